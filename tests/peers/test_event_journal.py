@@ -19,6 +19,7 @@ from exactlog.journal.stores.store_url import journal_store
 from exactlog.testing.journal_store_contract.action_script import ActionScript, apply, seq_nrs
 from tests.conformance.event_journal.replication_stages import WORLDS
 from tests.conformance.event_journal.test_journal_spec import check
+from tests.support.journal_histories import content_of, write_history
 from tests.support.waiting import async_wait_until
 from tests.unit.journal.projections.views import SqliteView, TopicView, running
 from tests.unit.journal.replicating import pointer_at, replicating
@@ -352,3 +353,10 @@ async def test_projections_share_partitions_and_apply_each_event_once(log_url, t
             await view.projection(journals, topic).run(follow=False)
 
             assert await view.events() == sorted(first + second)
+
+
+async def test_topic_copied_to_apache_kafka_has_equal_journals(log_url):
+    async with Journals.open("memory:") as old, Journals.open(log_url) as new:
+        await write_history(old, "moved-accounts", 1)
+        await old.copy("moved-accounts", "moved-accounts", partitions=3, to=new)
+        assert await content_of(new, "moved-accounts") == await content_of(old, "moved-accounts")

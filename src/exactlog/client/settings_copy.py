@@ -22,7 +22,9 @@ _DURING_THE_MOVE: Final = {
 """With these values the target keeps every copied record as it is, which the translation of offsets relies on."""
 _ALWAYS_COPIED: Final = frozenset({*_DURING_THE_MOVE, "max.message.bytes"})
 """These decide which records a topic has, so the target's own defaults must not replace them."""
-_NEVER_COPIED: Final = frozenset({"follower.replication.throttled.replicas", "leader.replication.throttled.replicas"})
+_NEVER_COPIED: Final = frozenset(
+    {"follower.replication.throttled.replicas", "leader.replication.throttled.replicas", "partitions.fixed"}
+)
 
 
 class Step(Struct, frozen=True):

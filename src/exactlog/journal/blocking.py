@@ -17,6 +17,7 @@ from exactlog.journal.commit.transactor import PendingAppend
 from exactlog.journal.entity import Entity
 from exactlog.journal.event_record import EventRecord
 from exactlog.journal.journal import Journal
+from exactlog.journal.maintenance.topic_copy import CopiedTopic
 from exactlog.journal.operations import JournalTransaction, OpenJournals
 from exactlog.journal.projections.projection import Projection, ProjectionOptions
 from exactlog.journal.projections.target import Handler
@@ -171,6 +172,10 @@ class BlockingJournals(BlockingWrapper[OpenJournals]):
             transaction_block(self.original.parts),
         ):
             yield BlockingTransaction(transaction)
+
+    def copy(self, source: str, target: str, *, partitions: int | None = None) -> CopiedTopic:
+        """See `Journals.copy`. A copy to another log or store needs the asyncio API or `exactlog journal copy`."""
+        return self.loop.wait(self.original.copy(source, target, partitions=partitions))
 
     def ids(self, topic: str) -> Iterator[str]:
         """See `Journals.ids`."""

@@ -4,11 +4,11 @@ import logging
 from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import asynccontextmanager
 from datetime import date
-from typing import Unpack
+from typing import Unpack, cast
 from uuid import UUID
 
 from exactlog.core.journal.errors import JournalInputError
-from exactlog.core.journal.validation import check_key, check_text, check_topic, names_of
+from exactlog.core.journal.validation import check_integer, check_key, check_text, check_topic, names_of
 from exactlog.core.model.flags import check_flags
 from exactlog.journal.commit.open_blocks import transaction_block, warn_if_in_transaction
 from exactlog.journal.commit.transactor import Transaction, Transactor
@@ -17,6 +17,7 @@ from exactlog.journal.log.store_binding import LostOffsets
 from exactlog.journal.maintenance.log_acceptance import accept_log
 from exactlog.journal.maintenance.purge_expired import expiry_cutoff_ms, purge_expired, purge_unreplicated
 from exactlog.journal.maintenance.snapshot_copy import copy_snapshots
+from exactlog.journal.maintenance.topic_copy import CopiedTopic, copy_topic
 from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.parts import Parts
 from exactlog.journal.projections.projection import Projection, ProjectionOptions
@@ -188,6 +189,32 @@ class OpenJournals:
             return await accept_log(
                 client, parts.store, topic, now_ms=parts.clock.now_ms(), is_dry_run=dry_run, allow_gaps=allow_gaps
             )
+
+    async def copy(
+        self, source: str, target: str, *, partitions: int | None = None, to: "OpenJournals | None" = None
+    ) -> CopiedTopic:
+        """Copy a topic's journals and snapshots into a new topic. Stop the writers first.
+
+        A trimmed partition is read from the store into memory, and its deleted events are copied as erased. After a
+        failure, delete the target and copy again.
+
+        Args:
+            source: the topic to copy. It is not changed.
+            target: a topic that is missing or empty.
+            partitions: the target's partition count. The default is the source's.
+            to: the open journals of the target, if it has another log or store.
+
+        Raises:
+            JournalInputError: the target has records, or another partition count.
+            NotFoundError: the source does not exist.
+            HeadLost: the source has deleted records that the store lacks.
+            Retriable: the source is still being written to.
+        """
+        if partitions is not None:
+            check_integer("partitions", partitions, lowest=1)
+        if not isinstance(cast("object", to), OpenJournals | None):
+            raise JournalInputError(f"to must be an open Journals, not {type(to).__name__}")
+        return await copy_topic(self.parts, check_topic(source), (to or self).parts, check_topic(target), partitions)
 
     async def copy_snapshots(self, topic: str, source: str | JournalStore) -> int:
         """Copy a topic's snapshots from a store that these journals' store replaces, and return their number.

@@ -186,3 +186,10 @@ def test_copy_snapshots_fills_the_store_from_another_one(run, topic, log_url, tm
     assert value(run("snapshot", topic, "a"))["state"] == {"total": 5}
     assert run("copy-snapshots", topic, "--from", f"{old}-misspelled")[0] == 4
     assert run("copy-snapshots", topic, "--from", old, "--store", "memory:")[0] == 2
+
+
+def test_copy_repartitions_a_topic(run, topic):
+    for event in (b"1", b"2"):
+        value(run("append", topic, "a", stdin=event))
+    assert value(run("copy", topic, "wider", "--partitions", 3)) == {"journals": 1, "records": 2, "snapshots": 0}
+    assert [row["event"] for row in rows(run("read", "wider", "a"))] == [1, 2]

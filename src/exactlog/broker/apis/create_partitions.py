@@ -5,7 +5,8 @@ partitions are durable and usable. If a crash interrupts the change, none of the
 
 Errors: INVALID_PARTITIONS, INVALID_REPLICA_ASSIGNMENT, UNKNOWN_TOPIC_OR_PARTITION, INVALID_REQUEST (duplicate topic),
 INVALID_TOPIC_EXCEPTION (an internal topic, whose partition count determines where each group is stored),
-POLICY_VIOLATION (too many partitions in one request), KAFKA_STORAGE_ERROR, TOPIC_AUTHORIZATION_FAILED.
+POLICY_VIOLATION (too many partitions in one request, or `partitions.fixed`), KAFKA_STORAGE_ERROR,
+TOPIC_AUTHORIZATION_FAILED.
 """
 
 from exactlog.broker.handling.topic_creation import check_is_not_internal, check_replicas
@@ -13,6 +14,7 @@ from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.rejection_log import log_rejection, logged_error
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.topic_registry import Topic
+from exactlog.core.journal.errors import COPY_HINT
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
@@ -62,6 +64,12 @@ async def _grow(requested: CreatePartitionsTopic, context: RequestContext, *, va
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic '{requested.name}'.")
     check_is_not_internal(context.broker, requested.name)
     _check_count(requested, topic)
+    if topic.config.partitions_fixed:
+        raise KafkaError(
+            ErrorCode.POLICY_VIOLATION,
+            f"Topic {topic.name} has partitions.fixed=true, because its keys must stay in their partitions. To "
+            f"re-partition an event journal, {COPY_HINT}. For any other topic, remove the setting.",
+        )
     if requested.assignments is not None:
         additional = requested.count - topic.partition_count
         if len(requested.assignments) != additional:

@@ -10,7 +10,8 @@ import click
 import msgspec
 
 from exactlog.cli.arguments.input_options import input_options, standard_input
-from exactlog.cli.client import broker_url, client_settings, run_with_client
+from exactlog.cli.client import broker_url, client_settings, run_with_client, target_settings
+from exactlog.cli.client_properties import target_options
 from exactlog.cli.commands.journal_projections import projections
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import Row, RowPrinter, cell, write_object, write_rows
@@ -402,6 +403,47 @@ async def _purge_periodically(
                     await journals.purge_expired([topic])
                 except ExactlogError as error:
                     _log.warning("cannot purge the expired journals of topic %s: %s", topic, error)
+
+
+@journal.command()
+@click.argument("source")
+@click.argument("target")
+@click.option("--partitions", type=click.IntRange(min=1), metavar="N", help="Partitions of TARGET. Default: SOURCE's.")
+@_store
+@click.option("--to", "to", metavar="HOST:PORT", help="The broker of TARGET. Default: that of SOURCE.")
+@target_options
+@click.option("--to-store", metavar="URL", help="The store of TARGET, which gets the snapshots. Default: --store.")
+@click.pass_obj
+def copy(
+    settings: Settings,
+    /,
+    *,
+    source: str,
+    target: str,
+    partitions: int | None,
+    store: str,
+    to: str | None,
+    to_config: str | None,
+    to_assignments: tuple[str, ...],
+    to_store: str | None,
+) -> None:
+    """Move or re-partition topic SOURCE by copying its journals into the new topic TARGET. Stop the writers first."""
+    to_store = to_store or store
+    if source == target and to_store == store != "memory:":
+        raise InvalidUsageError(
+            f"one store cannot hold two topics named {target}", hint="Pass --to-store, or choose another name."
+        )
+    if to is None and (to_config or to_assignments):
+        raise InvalidUsageError("the target's client properties need --to")
+    if store == "memory:":
+        settings.say("no snapshots are copied without --store")
+    other = settings if to is None else target_settings(settings, to, to_config, to_assignments)
+
+    async def work(old: Journals) -> Row:
+        async with Journals.open(broker_url(other), store=to_store, client_settings=client_settings(other)) as new:
+            return msgspec.structs.asdict(await old.copy(source, target, partitions=partitions, to=new))
+
+    write_object(_run(settings, store, work), output=settings.output_of_list())
 
 
 @journal.command("copy-snapshots")

@@ -209,6 +209,7 @@ class TopicConfig(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     delta_publish_before_ack: bool = setting(
         False, "Acknowledge a produce only after its version file exists. Each group commit then writes one."
     )
+    partitions_fixed: bool = setting(False, "Reject added partitions. The event journal sets it on its new topics.")
     confluent_key_schema_validation: bool = setting(
         False, "Reject records whose key lacks the id of a schema that its subject has registered."
     )
@@ -225,7 +226,7 @@ class TopicConfig(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
 
 _KEYS: Final = TopicConfig.declared_keys
 _KEYS_BY_NAME: Final = index_config_keys(_KEYS)
-EXTENSION_KEYS: Final = tuple(key for key in _KEYS if key.name.startswith(("confluent.", "delta.")))
+EXTENSION_KEYS: Final = tuple(key for key in _KEYS if key.name.startswith(("confluent.", "delta.", "partitions.")))
 """Confluent's and exactlog's keys. Apache Kafka lacks them, so a topic describes only those that are set on it."""
 TOPIC_CONFIG_KEYS: Final = tuple(key for key in _KEYS if key not in EXTENSION_KEYS)
 KAFKA_TOPIC_DEFAULTS: Final = TopicConfig()

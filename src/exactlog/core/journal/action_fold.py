@@ -27,4 +27,6 @@ def apply_action(state: JournalState | None, record: ActionRecord) -> JournalSta
 
 def incarnation_started_by(record: ActionRecord) -> UUID:
     """Return the record id that a journal gets if this action creates it."""
+    if isinstance(record.action, Append | Delete) and record.action.starts is not None:
+        return record.action.starts
     return record_id_of(TopicPartition(record.key.topic, record.place.partition), record.offset)

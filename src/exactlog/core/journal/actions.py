@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from enum import Enum
 from typing import TypeAlias
+from uuid import UUID
 
 from msgspec import Struct
 
@@ -29,6 +30,7 @@ class Append(Struct, frozen=True, kw_only=True):
         headers: the record headers, without the action header.
         event_ids: the writer's id for each event, or empty.
         erased_to: the events up to this number have been erased from the record. 0 if none has.
+        starts: the id of the incarnation that a copied action starts. Without it, the id follows from the position.
     """
 
     range: SeqRange
@@ -41,6 +43,7 @@ class Append(Struct, frozen=True, kw_only=True):
     event_ids: tuple[str, ...] = ()
     expect: Expectation = ANY
     erased_to: int = 0
+    starts: UUID | None = None
 
 
 class Mark(Struct, frozen=True, kw_only=True):
@@ -54,7 +57,7 @@ class Mark(Struct, frozen=True, kw_only=True):
 class Delete(Struct, frozen=True, kw_only=True):
     """Deletes the events up to number `to` that precede it in the log. Later events are kept.
 
-    `erase` marks it as an erasure (see `erasure.py`).
+    `erase` marks it as an erasure (see `erasure.py`). `starts` is as for `Append`.
     """
 
     to: int
@@ -62,6 +65,7 @@ class Delete(Struct, frozen=True, kw_only=True):
     version: str | None = None
     expect: Expectation = ANY
     erase: bool = False
+    starts: UUID | None = None
 
 
 class Purge(Struct, frozen=True, kw_only=True):

@@ -118,12 +118,14 @@ def _deletes(changes: Sequence[_Change], *, first_offset: int) -> DeleteBatch:
     """Merge consecutive deletes. Of several that reach equally far, `max` selects the first."""
     furthest = max(changes, key=_delete_to)
     last = changes[-1]
+    assert isinstance(last.action, Delete)
     return DeleteBatch(
         to=_delete_to(furthest),
         to_offset=furthest.record.offset,
         offset=last.record.offset,
         first_offset=first_offset,
         origin=last.action.origin,
+        starts=last.action.starts,
         expect=last.action.expect,
     )
 

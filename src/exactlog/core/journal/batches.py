@@ -6,6 +6,7 @@ them in the store.
 """
 
 from typing import TypeAlias
+from uuid import UUID
 
 from msgspec import Struct
 
@@ -40,6 +41,7 @@ class DeleteBatch(Struct, frozen=True, kw_only=True):
         offset: the offset of the last delete.
         first_offset: the offset of the first merged action, even if it was dropped.
         origin: the writer of the last delete.
+        starts: the incarnation that its only delete names.
     """
 
     to: int
@@ -47,6 +49,7 @@ class DeleteBatch(Struct, frozen=True, kw_only=True):
     offset: int
     first_offset: int
     origin: str | None = None
+    starts: UUID | None = None
     expect: Expectation = ANY
 
 

@@ -8,12 +8,13 @@ or a reader lags. Appends that never took effect, such as aborted ones, are repl
 from msgspec import Struct
 from msgspec.structs import replace
 
+from exactlog.core.journal.action_fold import incarnation_started_by
 from exactlog.core.journal.actions import ActionRecord, Append, Delete, Purge
 from exactlog.core.journal.event_journal_format import ACTION_HEADER, decode_action, encode_action_header
 from exactlog.core.journal.event_payload_format import AppendPayload, encode_payload
 from exactlog.core.journal.event_rows import payload_of
 from exactlog.core.journal.events import NO_HEADERS, Event
-from exactlog.core.journal.keys import SEQ_NR_MAX, record_id_of
+from exactlog.core.journal.keys import SEQ_NR_MAX
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.record_format import Record
@@ -73,9 +74,11 @@ class Erasure:
             found = decode_action(self._topic_partition, record)
         except DecodeError:
             return
+        if found is None:
+            return
         # A store that kafka-journal filled has record ids that do not follow from an offset.
-        is_purge = found is not None and isinstance(found.action, Purge) and found.action.expect.is_any
-        if (is_purge and not is_transactional) or record_id_of(self._topic_partition, record.offset) == self._record_id:
+        is_purge = isinstance(found.action, Purge) and found.action.expect.is_any
+        if (is_purge and not is_transactional) or incarnation_started_by(found) == self._record_id:
             self._live_from = record.offset
 
     def redact(self, record: Record) -> Record:

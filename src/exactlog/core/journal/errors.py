@@ -1,5 +1,7 @@
 """The errors of `exactlog.journal`. `Conflict` is in `conflict.py`."""
 
+from typing import Final
+
 from exactlog.core.journal.projection_format import FailedEvent
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DataLossError, DecodeError, ExactlogError, FencedError, LogChangedError
@@ -51,6 +53,10 @@ class HeadLost(JournalError, DataLossError):  # noqa: N818  public name
 
 
 UnreplicatedRecordsLost = HeadLost
+
+
+COPY_HINT: Final = "stop the writers, and run `exactlog journal copy SOURCE TARGET --partitions N --store URL`"
+"""The way to move an event journal topic, or to change its partition count."""
 
 
 class Repartitioned(JournalError, LogChangedError):  # noqa: N818  public name

@@ -14,7 +14,7 @@ The action header is an object with one field. `?` marks an optional field.
     {"delete": {"to": 3, "origin"?, "version"?, "expect"?, "erase"?: true}}
     {"purge":  {"origin"?, "version"?, "expect"?, "erase"?: true}}
 
-    "expect" is {"exists"?: bool, "seqNr"?: 3, "recordId"?: "uuid"}
+    "expect" is {"exists"?: bool, "seqNr"?: 3, "recordId"?: "uuid"}, or {"exists": false, "starts": "uuid"}
 
 A store's `metadata` column is `{"header": {"data"?}, "payload": {"expireAfter"?, "data"?}}`. Older rows hold only the
 header's `{"data"?}`.
@@ -60,6 +60,11 @@ class _Expect(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     exists: bool | None = None
     seq_nr: _SeqNr | None = None
     record_id: UUID | None = None
+    starts: UUID | None = None  # it is here because earlier releases reject only an expectation's unknown fields
+
+    def __post_init__(self) -> None:
+        if self.starts is not None and self.exists is not False:
+            raise ValueError("an action that starts an incarnation must expect that the journal does not exist")
 
 
 class _Append(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, rename="camel"):
@@ -172,14 +177,14 @@ def encode_action_header(action: Action) -> bytes:
                 payload_type=action.payload_type,
                 metadata=_Data(raw_data(action.header_data)),
                 event_ids=action.event_ids or None,
-                expect=_encoded(action.expect),
+                expect=_encoded(action.expect, action.starts),
                 erased_to=action.erased_to,
             )
             return _encode(_ActionHeader(append=append))
         case Mark():
             return _encode(_ActionHeader(mark=_Mark(action.id, origin, version)))
         case Delete():
-            delete = _Delete(action.to, origin, version, _encoded(action.expect), action.erase)
+            delete = _Delete(action.to, origin, version, _encoded(action.expect, action.starts), action.erase)
             return _encode(_ActionHeader(delete=delete))
         case Purge():
             return _encode(_ActionHeader(purge=_Purge(origin, version, _encoded(action.expect), action.erase)))
@@ -201,7 +206,14 @@ def decode_action_header(header: bytes, *, payload: bytes | None, headers: Heade
         return Mark(id=mark.id, origin=mark.origin, version=mark.version)
     if delete := decoded.delete:
         expect = _decoded(delete.expect)
-        return Delete(to=delete.to, origin=delete.origin, version=delete.version, expect=expect, erase=delete.erase)
+        return Delete(
+            to=delete.to,
+            origin=delete.origin,
+            version=delete.version,
+            expect=expect,
+            erase=delete.erase,
+            starts=_starts(delete.expect),
+        )
     if purge := decoded.purge:
         return Purge(origin=purge.origin, version=purge.version, expect=_decoded(purge.expect), erase=purge.erase)
     return None
@@ -221,6 +233,7 @@ def _append(append: _Append, payload: bytes, headers: Headers) -> Append:
         event_ids=append.event_ids or (),
         expect=_decoded(append.expect),
         erased_to=append.erased_to,
+        starts=_starts(append.expect),
     )
 
 
@@ -229,8 +242,12 @@ def _own_headers(headers: Headers) -> Mapping[str, str]:
     return {name: (value or b"").decode(errors="replace") for name, value in headers if name != ACTION_HEADER}
 
 
-def _encoded(expect: Expectation) -> _Expect | None:
-    return None if expect.is_any else _Expect(expect.exists, expect.seq_nr, expect.record_id)
+def _starts(expect: _Expect | None) -> UUID | None:
+    return None if expect is None else expect.starts
+
+
+def _encoded(expect: Expectation, starts: UUID | None = None) -> _Expect | None:
+    return None if expect.is_any else _Expect(expect.exists, expect.seq_nr, expect.record_id, starts)
 
 
 def _decoded(expect: _Expect | None) -> Expectation:

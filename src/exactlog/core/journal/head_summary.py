@@ -16,6 +16,7 @@ makes everything before it irrelevant, so after one the state is known and later
 
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, TypeAlias
+from uuid import UUID
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -43,6 +44,7 @@ class Run(Struct, frozen=True, kw_only=True):
         delete_to: the highest number that any delete names.
         deleted_to: the highest number that a delete reaches within the appends before it in this run.
         is_ahead: a delete names numbers that a later append uses. Applying such a run twice would delete that append.
+        starts: the incarnation that the action names. Such an action has an expectation, so it is never merged.
     """
 
     first_offset: int
@@ -53,6 +55,7 @@ class Run(Struct, frozen=True, kw_only=True):
     delete_to: int = _NONE
     deleted_to: int = _NONE
     is_ahead: bool = False
+    starts: UUID | None = None
 
     def then(self, later: "Run") -> "Run":
         """Return this run followed by a later one."""
@@ -73,11 +76,12 @@ class Run(Struct, frozen=True, kw_only=True):
         if state is not None and not state.is_reset:
             delete_to = max(state.delete_to, min(self.delete_to, state.seq_nr), self.deleted_to)
             return replace(state, seq_nr=max(state.seq_nr, self.last_seq_nr), delete_to=delete_to)
-        record_id = record_id_of(topic_partition, self.first_offset) if state is None else state.record_id
+        new_id = self.starts or record_id_of(topic_partition, self.first_offset)
+        record_id = new_id if state is None else state.record_id
         if self.last_seq_nr:
             delete_to = max(self.first_seq_nr - 1, self.deleted_to)
             return JournalState(self.last_seq_nr, delete_to, record_id=record_id)
-        return states.delete(state, to=self.delete_to, record_id=record_id_of(topic_partition, self.first_offset))
+        return states.delete(state, to=self.delete_to, record_id=new_id)
 
 
 class Conditional(Struct, frozen=True):
@@ -308,9 +312,10 @@ def _run_of(action: Append | Delete | Purge, offset: int) -> Run | None:
                 first_seq_nr=numbers.first,
                 lowest_seq_nr=numbers.first,
                 last_seq_nr=numbers.last,
+                starts=action.starts,
             )
         case Delete(to=to):
-            return Run(first_offset=offset, last_offset=offset, delete_to=to)
+            return Run(first_offset=offset, last_offset=offset, delete_to=to, starts=action.starts)
         case Purge():
             return None
 

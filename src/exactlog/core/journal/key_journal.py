@@ -24,7 +24,7 @@ from typing import Final
 from exactlog.core.journal import state as states
 from exactlog.core.journal.actions import ActionRecord, Append
 from exactlog.core.journal.batches import AppendBatch, Batch, DeleteBatch, PurgeBatch
-from exactlog.core.journal.errors import Repartitioned
+from exactlog.core.journal.errors import COPY_HINT, Repartitioned
 from exactlog.core.journal.event_rows import payload_of, rows_of
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.expiry import Expiry, expiry_of
@@ -47,7 +47,7 @@ def plan_batches(head: HeadRow | None, batches: Sequence[Batch], context: PlanCo
     if head is not None and head.place.partition != context.topic_partition.partition:
         raise Repartitioned(
             f"a journal that is stored for partition {head.place.partition} has actions in {context.topic_partition}",
-            hint="the topic's partition count was changed; copy the topic by key into a new one, and replicate that",
+            hint=COPY_HINT,
         )
     builder = _PlanBuilder(head, context)
     for batch in batches:
@@ -108,7 +108,9 @@ class _PlanBuilder:
         if append.range.first < next_free_seq_nr:
             self._forks.append(Fork(record.offset, append.range, next_free_seq_nr - 1))
         first = min(append.range.first, batch.first_seq_nr)  # a dropped append still starts the journal
-        record_id = record_id_of(self._context.topic_partition, batch.first_offset) if state is None else None
+        record_id = None
+        if state is None:
+            record_id = append.starts or record_id_of(self._context.topic_partition, batch.first_offset)
         after = states.append(state, first=first, last=append.range.last, record_id=record_id)
         rows = rows_of(record, payload, record_id=after.record_id)
         self._rows += [row for row in rows if row.seq_nr >= next_free_seq_nr]
@@ -118,7 +120,7 @@ class _PlanBuilder:
     def _delete(self, batch: DeleteBatch) -> None:
         """Delete the rows before updating the head. In the other order, a crash would leave rows behind forever."""
         state = self._state
-        record_id = record_id_of(self._context.topic_partition, batch.first_offset)
+        record_id = batch.starts or record_id_of(self._context.topic_partition, batch.first_offset)
         after = states.delete(state, to=batch.to, record_id=record_id)
         self._flush()
         if state is not None and not after.is_reset and after.delete_to > state.delete_to:

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from exactlog.core.journal import state as states
 from exactlog.core.journal.action_fold import apply_action
 from exactlog.core.journal.actions import ActionRecord, Append
-from exactlog.core.journal.errors import HeadLost, JournalDeleted, Repartitioned, Retriable
+from exactlog.core.journal.errors import COPY_HINT, HeadLost, JournalDeleted, Repartitioned, Retriable
 from exactlog.core.journal.event_rows import rows_of
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.head_summary import HeadSummary
@@ -151,7 +151,7 @@ def stored_offset(topic_partition: TopicPartition, *, pointer: int | None, head:
     if head.place.partition != topic_partition.partition:
         raise Repartitioned(
             f"a journal that is stored for partition {head.place.partition} now hashes to {topic_partition}",
-            hint="the topic's partition count was changed; copy the topic by key into a new one, and replicate that",
+            hint=COPY_HINT,
         )
     return max(replicated_to, head.offset)
 

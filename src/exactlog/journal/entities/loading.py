@@ -10,9 +10,10 @@ from typing import NamedTuple
 
 import msgspec
 
+from exactlog.core.journal.action_fold import incarnation_started_by
 from exactlog.core.journal.actions import Append
 from exactlog.core.journal.errors import HeadLost, JournalInputError, SnapshotMissing
-from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqNr, SeqRange, record_id_of
+from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqNr, SeqRange
 from exactlog.core.journal.payload import JsonPayload
 from exactlog.core.journal.read_plan import OffsetRange
 from exactlog.core.journal.rows import SnapshotRow
@@ -105,13 +106,14 @@ async def _has_first_event(key: JournalKey, parts: Parts, view: JournalView, fou
     """
     async with closing(parts.reader.read_view(key, view, SeqRange(SEQ_NR_MIN, SEQ_NR_MAX))) as rows:
         first = await anext(rows, None)
-    if first is None or record_id_of(view.topic_partition, first.place.offset) != found.record_id:
+    if first is None:
         return False
     offsets = OffsetRange(first.place.offset, first.place.offset + 1)
     try:
-        actions = [record.action async for record in parts.log.actions(view.topic_partition, offsets, key.id)]
+        records = [record async for record in parts.log.actions(view.topic_partition, offsets, key.id)]
     except HeadLost:
         return False
+    actions = [record.action for record in records if incarnation_started_by(record) == found.record_id]
     return any(isinstance(action, Append) and action.range.first == first.seq_nr for action in actions)
 
 

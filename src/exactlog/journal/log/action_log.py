@@ -10,7 +10,7 @@ from exactlog.client.ports import EARLIEST, LATEST, Client, ConsumedRecord
 from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.client.wire.partitioner import partition_of_key
 from exactlog.core.journal.actions import Action, ActionRecord
-from exactlog.core.journal.errors import HeadLost, Repartitioned, Retriable
+from exactlog.core.journal.errors import COPY_HINT, HeadLost, Repartitioned, Retriable
 from exactlog.core.journal.event_journal_format import ACTION_HEADER, decode_action, encode_action
 from exactlog.core.journal.keys import JournalKey, LogPosition
 from exactlog.core.journal.read_plan import IndexedRange, OffsetRange, head_lost
@@ -397,5 +397,5 @@ def _has_action_header(record: Record) -> bool:
 def _repartitioned(topic: str, what: str) -> Repartitioned:
     return Repartitioned(
         f"topic {topic} {what}",
-        hint="ids now hash to other partitions than their events are in; copy the topic by key into a new one",
+        hint=COPY_HINT,
     )

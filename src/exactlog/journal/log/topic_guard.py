@@ -6,6 +6,7 @@ import math
 import time
 from collections import defaultdict
 from collections.abc import Mapping
+from functools import partial
 from typing import Final
 
 from exactlog.client.ports import Client
@@ -274,12 +275,18 @@ class TopicGuard:
             warn_of_retention(topic.info)
 
 
-async def create_topic(client: Client, name: str, *, replication_factor: int, partition_count: int = -1) -> None:
-    """Create a topic whose records never expire, unless another client has just created it."""
+async def create_topic(
+    client: Client, name: str, *, replication_factor: int, partition_count: int = -1, configs: Mapping[str, str] = {}
+) -> None:
+    """Create a topic with fixed partitions whose records never expire, unless another client has just created it."""
+    create = partial(client.create_topic, name, partition_count=partition_count, replication_factor=replication_factor)
     try:
-        await client.create_topic(
-            name, partition_count=partition_count, replication_factor=replication_factor, configs=NEVER_EXPIRE
-        )
+        try:
+            await create(configs={**NEVER_EXPIRE, **configs, "partitions.fixed": "true"})
+        except KafkaError as error:
+            if error.error_code not in {ErrorCode.INVALID_CONFIG, ErrorCode.POLICY_VIOLATION}:
+                raise
+            await create(configs={**NEVER_EXPIRE, **configs})  # Apache Kafka and release 0.2.0 lack the setting
     except KafkaError as error:
         if error.error_code is not ErrorCode.TOPIC_ALREADY_EXISTS:
             raise

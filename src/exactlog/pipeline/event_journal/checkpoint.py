@@ -19,7 +19,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.core.journal.errors import Repartitioned
+from exactlog.core.journal.errors import COPY_HINT, Repartitioned
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.capabilities import checkpoint_package
@@ -129,8 +129,7 @@ class JournalCheckpoint:
             if now.partitions != known.partitions:
                 raise Repartitioned(
                     f"topic {name} had {known.partitions} partitions and now has {now.partitions}",
-                    hint="Its event journals now hash to other partitions. Copy the topic into a new topic with the "
-                    "new partition count.",
+                    hint=COPY_HINT,
                 )
 
     def note(self, found: Mapping[str, TopicIdentity]) -> None:

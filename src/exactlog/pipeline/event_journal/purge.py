@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from exactlog.client.ports import LATEST, Client, ClientSettings
 from exactlog.client.wire.partitioner import partition_of_key
-from exactlog.core.journal.errors import Repartitioned
+from exactlog.core.journal.errors import COPY_HINT, Repartitioned
 from exactlog.core.journal.expiry import day_of
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.rows import DueJournal, HeadRow
@@ -269,6 +269,5 @@ def require_its_partition(key: JournalKey, head: HeadRow, *, partition_count: in
         raise Repartitioned(
             f"journal {key} is in partition {head.place.partition}, and would be in {partition} of the "
             f"{partition_count} that the topic has now",
-            hint="Its actions would be split over two partitions. Copy the topic into a new topic with the new "
-            "partition count.",
+            hint=COPY_HINT,
         )

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.core.journal.errors import Repartitioned
+from exactlog.core.journal.errors import COPY_HINT, Repartitioned
 from exactlog.core.journal.read_plan import OffsetRange, head_lost
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.ids import TopicPartition
@@ -136,7 +136,7 @@ def check_positions(
         if extent is None:
             raise Repartitioned(
                 f"{topic_partition} was replicated, but no longer exists",
-                hint="copy the topic into one of the new number of partitions",
+                hint=COPY_HINT,
             )
         if max(next_offset, position or 0) > extent.end_offset:
             raise OtherLogError(

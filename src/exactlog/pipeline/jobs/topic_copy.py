@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
 
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.journal.errors import COPY_HINT
+from exactlog.core.journal.event_journal_format import ACTION_HEADER
+from exactlog.core.model.errors import ExactlogError, UnsupportedError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.lag import HasOffsetLag
 from exactlog.pipeline.capabilities import is_connect
@@ -35,6 +37,10 @@ BYTES_PER_BATCH_DEFAULT: Final = 64 * 1024 * 1024
 """The amount of the log in one micro-batch, which is one transaction."""
 
 _COPIED: Final = ("key", "value", "headers", "timestamp")
+_HAS_JOURNALS: Final = "a topic holds event journals, which would lose events at other offsets"
+_REJECT_JOURNALS: Final = (
+    f"assert_true(headers IS NULL OR NOT array_contains(headers.key, '{ACTION_HEADER}'), '{_HAS_JOURNALS}') IS NULL"
+)
 _POLL_INTERVAL_S: Final = 0.2
 
 
@@ -106,6 +112,7 @@ def copy_topics(
 
     Raises:
         CopyLoopError: a topic would be copied into itself.
+        UnsupportedError: a topic holds event journals, which `Journals.copy` moves.
         ExactlogError: any other failure, as `explain` reports it.
     """
     check_flags(keep_partitions=keep_partitions, follow=follow)
@@ -121,7 +128,7 @@ def copy_topics(
             sink(batch, batch_id)
 
     try:
-        rows = _stream(spark, read, found, connector, bytes_per_batch)
+        rows = _stream(spark, read, found, connector, bytes_per_batch).where(_REJECT_JOURNALS)
         columns = [*_COPIED, *(["partition"] if keep_partitions else []), *(["topic"] if target_topic is None else [])]
         writer = rows.select(*columns).writeStream.foreachBatch(write).option("checkpointLocation", str(checkpoint))
         trigger = {"processingTime": "0 seconds"} if follow else {"availableNow": True}
@@ -129,6 +136,9 @@ def copy_topics(
     except ExactlogError:
         raise
     except Exception as error:
+        # A query's error also quotes its plan, which has the message without the error class.
+        if f"[USER_RAISED_EXCEPTION] {_HAS_JOURNALS}" in str(error):
+            raise UnsupportedError(f"cannot copy: {_HAS_JOURNALS}", hint=f"For that topic, {COPY_HINT}.") from error
         raise explain(error) from error
 
 
