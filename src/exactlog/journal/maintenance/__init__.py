@@ -1,1 +1,1 @@
-"""Erasure, expiry, and recovery from a changed log."""
+"""Erasure, expiry, copies of a topic, and recovery from a changed log."""
