@@ -33,8 +33,8 @@ from exactlog.journal import (
     Journals,
     JournalSettings,
     Retriable,
-    erasure,
 )
+from exactlog.journal.maintenance import erasure
 from exactlog.journal.stores.sql_store import SqlJournalStore
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 from exactlog.storage.deltalog.table_reader import open_table
