@@ -1,6 +1,7 @@
 """The Spark copy leaves event journals to `exactlog journal copy`."""
 
 import pytest
+from confluent_kafka import Producer
 
 from exactlog.errors import UnsupportedError
 from exactlog.journal import Journals
@@ -16,11 +17,13 @@ def test_spark_copy_rejects_only_the_topic_with_journals(spark, tmp_path):
         return copy_topics(spark, **route, topics=[topic], txn_app_id=topic, checkpoint=tmp_path / topic)
 
     with Broker() as old, Broker() as new:
-        old.produce("plain", "a")
+        producer = Producer({"bootstrap.servers": old.bootstrap_servers})
+        producer.produce("plain", b"a")
+        producer.produce("plain", b"b", headers={"other": b"c"})
+        assert producer.flush(30) == 0
         with Journals.open_sync(f"kafka://{old.bootstrap_servers}") as journals:
             journals["accounts", "a"].append([1])
-        copy("plain")
-        assert [record.value for record in new.records("plain")] == [b"a"]
+        assert copy("plain").rows == 2
         with pytest.raises(UnsupportedError) as rejected:
             copy("accounts")
     assert "exactlog journal copy" in rejected.value.hint

@@ -195,6 +195,7 @@ class Journal:
             SnapshotMissing: early events are deleted, and no usable snapshot includes them.
             Conflict: at the end of the block, if another writer has appended to or purged the journal.
         """
+        check_flags(allow_deleted=allow_deleted)
         entity, expect = await self.load_entity(Fold(initial, evolve, allow_deleted, revision))
         try:
             yield entity
@@ -251,7 +252,6 @@ class Journal:
 
     async def load_entity(self, fold: Fold, queued: Sequence[NewEvent] = ()) -> tuple[Entity[Any], Expectation]:
         """Return the entity after `queued` events, and its next append's expectation. This is internal too."""
-        check_flags(allow_deleted=fold.allow_deleted)
         check_function(fold.initial, what="initial", hint="pass the state's class, or lambda: value")
         check_function(fold.evolve, what="evolve", hint="pass a plain function of a state and an event")
         fold = fold._replace(revision=_check_revision(fold.revision))

@@ -7,6 +7,7 @@ from typing import Any, TypeVar, Unpack, cast
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.expectation import ANY, Expectation
 from exactlog.core.journal.new_actions import NewEvent
+from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.append.appender import AppendOptions
 from exactlog.journal.commit.transactor import PendingAppend, Transaction
@@ -79,6 +80,7 @@ class JournalTransaction(Transaction):
         Raises:
             JournalInputError: the transaction got other events for this journal while the block was open.
         """
+        check_flags(allow_deleted=allow_deleted)
         self._check_journal(journal)
         queued = self._queued_events(journal)
         entity, expect = await journal.load_entity(Fold(initial, evolve, allow_deleted, revision), queued)

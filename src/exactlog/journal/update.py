@@ -14,6 +14,7 @@ from exactlog.core.journal.expectation import Expectation
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.validation import check_integer, check_ordered_items
 from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.flags import check_flags
 from exactlog.journal.append.appender import AppendOptions
 from exactlog.journal.encoding.typed_events import TypedEvents
 from exactlog.journal.entity import Entity, advance
@@ -61,6 +62,7 @@ class Update:
         revision: int | None = None,
         **options: Unpack[AppendOptions],
     ) -> None:
+        check_flags(allow_deleted=allow_deleted)
         if snapshot_every is not None:
             check_integer("snapshot_every", snapshot_every, lowest=1)
         self._journal = journal
