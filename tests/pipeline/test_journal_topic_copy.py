@@ -21,6 +21,7 @@ def test_spark_copy_rejects_only_the_topic_with_journals(spark, tmp_path):
         producer.produce("plain", b"a")
         producer.produce("plain", b"b", headers={"other": b"c"})
         assert producer.flush(30) == 0
+        del producer
         with Journals.open_sync(f"kafka://{old.bootstrap_servers}") as journals:
             journals["accounts", "a"].append([1])
         assert copy("plain").rows == 2

@@ -38,9 +38,8 @@ BYTES_PER_BATCH_DEFAULT: Final = 64 * 1024 * 1024
 
 _COPIED: Final = ("key", "value", "headers", "timestamp")
 _HAS_JOURNALS: Final = "a topic holds event journals, which would lose events at other offsets"
-_REJECT_JOURNALS: Final = (
-    f"assert_true(headers IS NULL OR NOT array_contains(headers.key, '{ACTION_HEADER}'), '{_HAS_JOURNALS}') IS NULL"
-)
+_IS_PLAIN: Final = f"headers IS NULL OR NOT array_contains(headers.name, '{ACTION_HEADER}')"
+_REJECT_JOURNALS: Final = f"assert_true({_IS_PLAIN}, '{_HAS_JOURNALS}') IS NULL"
 _POLL_INTERVAL_S: Final = 0.2
 
 
