@@ -29,15 +29,15 @@ def exactlog_options() -> dict[str, Any]:
 
 
 @pytest.fixture(scope="session")
-def exactlog_broker(request: pytest.FixtureRequest, exactlog_options: dict[str, Any]) -> "Iterator[Broker]":
+def exactlog_broker(request: pytest.FixtureRequest) -> "Iterator[Broker]":
     """A broker on a free port, shared by the session (one per xdist worker)."""
-    yield from _broker(request, exactlog_options)
+    yield from _broker(request)
 
 
 @pytest.fixture
-def exactlog_own_broker(request: pytest.FixtureRequest, exactlog_options: dict[str, Any]) -> "Iterator[Broker]":
+def exactlog_own_broker(request: pytest.FixtureRequest) -> "Iterator[Broker]":
     """A broker for this test only. Use it to kill the broker, move its clock or count its contents."""
-    yield from _broker(request, exactlog_options)
+    yield from _broker(request)
 
 
 @pytest.fixture
@@ -78,10 +78,10 @@ def pytest_runtest_makereport(item: pytest.Item) -> "Generator[None, Any, None]"
         report.sections += [(name, _description(broker)) for name, broker in running.items() if name in requested]
 
 
-def _broker(request: pytest.FixtureRequest, options: dict[str, Any]) -> "Iterator[Broker]":
+def _broker(request: pytest.FixtureRequest) -> "Iterator[Broker]":
     from exactlog.testing.broker import Broker  # noqa: PLC0415  slow to import
 
-    with Broker(**options) as broker:
+    with Broker(**request.getfixturevalue("exactlog_options")) as broker:
         running = request.config.stash.setdefault(_running, {})
         running[str(request.fixturename)] = broker
         yield broker
