@@ -35,7 +35,9 @@ class Transfers:
                 "linger.ms": 0,
                 "retry.backoff.max.ms": 100,
                 "reconnect.backoff.max.ms": 100,
-                "socket.timeout.ms": 5_000,
+                "socket.timeout.ms": 3_000,
+                "request.timeout.ms": 3_000,
+                "metadata.recovery.strategy": "none",
                 "log_level": 0,
             }
         )

@@ -79,7 +79,7 @@ class Worker:
             }
         )
         self._consumer.subscribe([arguments.source])
-        self._producer = Producer(common | {"transactional.id": INSTANCE})
+        self._producer = Producer(common | {"transactional.id": INSTANCE, "metadata.recovery.strategy": "none"})
         self._transaction = transaction_sync(self._producer, self._consumer, timeout_ms=STEP_MS, retries=RETRIES)
 
     def run_transaction(self) -> None:

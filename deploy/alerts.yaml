@@ -1,4 +1,4 @@
-# Prometheus alert rules for a scrape job named exactlog. See docs/deploy.md.
+# Prometheus alert rules for a scrape job named exactlog. docs/operations.md has a procedure for each.
 groups:
   - name: exactlog
     rules:
@@ -20,10 +20,13 @@ groups:
         labels: {severity: critical}
         annotations: {summary: The disk rejects writes.}
       - alert: ExactlogDiskNearlyFull
-        expr: exactlog_disk_free_bytes / exactlog_disk_size_bytes < 0.1
-        for: 5m
+        expr: exactlog_disk_free_bytes < exactlog_disk_size_bytes / 10 or exactlog_disk_free_bytes < 2 * exactlog_disk_reserve_bytes
         labels: {severity: warning}
-        annotations: {summary: Less than a tenth of the disk is free.}
+        annotations: {summary: Less than a tenth of the disk or twice the reserve is free.}
+      - alert: ExactlogDiskFull
+        expr: exactlog_disk_full == 1
+        labels: {severity: critical}
+        annotations: {summary: Only the reserve is free. Producers are rejected or the member has left the in-sync set.}
       - alert: ExactlogTransactionStuck
         expr: exactlog_transaction_age_seconds_max > 300
         labels: {severity: warning}

@@ -1,9 +1,7 @@
 """Handover, the disk reserve, upgrades and the forced choice of a leader."""
 
 import json
-import shutil
 import time
-from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -87,28 +85,6 @@ def test_handover_to_an_unsuitable_member_leaves_the_cluster_state_unchanged(tmp
         with pytest.raises(error, match=f"node {node_id}"):
             hand_over(store, node_id, timeout_s=0)
         assert read_state(store).cluster == before
-
-
-def test_producers_are_rejected_while_a_followers_disk_is_below_the_reserve(monkeypatch):
-    full = set()
-    monkeypatch.setattr(
-        shutil, "disk_usage", lambda path: SimpleNamespace(free=999 if path in full else 1000, total=10**9, used=0)
-    )
-
-    def write():
-        errors = []
-        producer = new_producer(cluster.bootstrap_servers, **{"enable.idempotence": False, "retries": 0})
-        producer.produce("t", b"x", partition=0, on_delivery=lambda error, _: errors.append(error))
-        producer.flush(60)
-        return errors[0] and errors[0].name()
-
-    with Cluster(config={**NO_FAILOVER, "cluster.disk.reserve.bytes": 1000}) as cluster:
-        assert write() is None
-        full.add(str(cluster.data_dir(2)))
-        wait_until(lambda: write() == "KAFKA_STORAGE_ERROR")
-        full.clear()
-        wait_until(lambda: write() is None)
-        assert cluster.in_sync == [1, 2, 3]
 
 
 def test_upgrade_raises_the_format_only_when_every_member_knows_it():

@@ -10,6 +10,10 @@ tests:
       - {series: 'exactlog_corrupt_fetches_total{job="exactlog"}', values: 0x20 1x19}
       - {series: 'exactlog_rounds_refused_total{job="exactlog"}', values: 0x20 1+1x19}
       - {series: 'exactlog_disk_free_bytes{job="exactlog"}', values: 50x20 5x19}
+      - {series: 'exactlog_disk_free_bytes{job="small"}', values: 60x20 40x19}
+      - {series: 'exactlog_disk_size_bytes{job="small"}', values: 100x40}
+      - {series: 'exactlog_disk_reserve_bytes{job="small"}', values: 25x40}
+      - {series: 'exactlog_disk_full{job="exactlog"}', values: 0x20 1x19}
       - {series: 'exactlog_transaction_age_seconds_max{job="exactlog"}', values: 60x20 400x19}
       - {series: 'exactlog_compaction_failures_total{job="exactlog"}', values: 0x20 1x19}
       - {series: 'exactlog_backup_age_seconds{job="exactlog"}', values: 10x20 1000x19}
@@ -26,7 +30,8 @@ tests:
           - {labels: '{alertname="ExactlogPartitionOffline"}', value: 1}
           - {labels: '{alertname="ExactlogCorruptRecords"}', value: 1}
           - {labels: '{alertname="ExactlogCommitsFail"}', value: 1}
-          - {labels: '{alertname="ExactlogDiskNearlyFull"}', value: 1}
+          - {labels: '{alertname="ExactlogDiskNearlyFull"}', value: 2}
+          - {labels: '{alertname="ExactlogDiskFull"}', value: 1}
           - {labels: '{alertname="ExactlogTransactionStuck"}', value: 1}
           - {labels: '{alertname="ExactlogCompactionFails"}', value: 1}
           - {labels: '{alertname="ExactlogBackupOld"}', value: 1}

@@ -29,6 +29,7 @@ from exactlog.core.model.clock import Clock
 from exactlog.core.model.metrics import Counter, Registry
 from exactlog.core.model.topic_name import INTERNAL_TOPICS, SCHEMAS_TOPIC
 from exactlog.core.protocol.messages.api_versions import ApiVersion
+from exactlog.storage.fs.disk_reserve import DiskReserve
 from exactlog.storage.group_commit.scheduler import CommitScheduler
 from exactlog.storage.runtime import SYSTEM, Runtime
 
@@ -191,6 +192,7 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     corrupt_fetches: Counter = field(default_factory=Counter)
     first_sequences: FirstSequences = field(default_factory=FirstSequences)
     long_work: LongWork = field(default_factory=LongWork)
+    disk_reserve: DiskReserve = field(default_factory=DiskReserve)
     runtime: Runtime = SYSTEM
     new_topic_id: Callable[[], UUID] = random_topic_id
     authorizer: Authorizer = AllowAll()

@@ -124,7 +124,10 @@ def _explain(error: Exception, settings: Settings) -> ExactlogError:
 
 
 def _report(error: ExactlogError, settings: Settings) -> None:
-    click.echo(error_text(error) if settings.prints_errors_as_text() else error_line(error), err=True)
+    if settings.prints_errors_as_text():
+        click.echo(settings.timed(error_text(error)), err=True)
+    else:
+        click.echo(error_line(error, time=settings.log_time()), err=True)
 
 
 def _help_hint(error: click.UsageError) -> str:

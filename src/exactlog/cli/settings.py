@@ -48,6 +48,7 @@ class Settings:
     is_csv: bool = False
     timeout_ms: int | None = None
     has_bootstrap: bool = False
+    is_broker: bool = False
     command_config: str | None = None
     has_command_config: bool = False
     assignments: tuple[str, ...] = field(default=(), repr=False)
@@ -74,7 +75,22 @@ class Settings:
     def say(self, line: str) -> None:
         """Print a message on standard error, unless `--quiet` was given."""
         if not self.quiet:
-            click.echo(escape_controls(line), err=True)
+            click.echo(self.timed(escape_controls(line)), err=True)
+
+    def log_time(self) -> str | None:
+        """Return the current time if standard error is a broker's log, and None for a terminal or another command."""
+        if not self.is_broker or is_terminal(sys.stderr):
+            return None
+        from exactlog.cli.formats.log_lines import log_time  # noqa: PLC0415  keeps startup fast
+
+        return log_time()
+
+    def timed(self, text: str) -> str:
+        """Start each line with the `log_time`, if there is one."""
+        time = self.log_time()
+        if time is None:
+            return text
+        return "\n".join(f"{time} {line}" for line in text.split("\n"))
 
 
 class GlobalOption(click.Option):

@@ -9,7 +9,6 @@ their writes is unknown.
 
 import asyncio
 import logging
-import shutil
 import socket
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -48,6 +47,7 @@ from exactlog.core.model.errors import ConfigError, UnsafeDiskError
 from exactlog.network.server import ListenError, bind
 from exactlog.storage.fs.atomic_write import SyncFailedError, remove_tree
 from exactlog.storage.fs.directory_lock import DirectoryLock
+from exactlog.storage.fs.disk_reserve import DiskReserve
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.fs.permissions import deny_others
 from exactlog.storage.fs.sync_failure import record_sync_failure
@@ -166,6 +166,7 @@ class ClusterNode:
             self._root,
             identity,
             min_in_sync=self.config.cluster_min_in_sync,
+            reserve=DiskReserve(self.config.data_dir, self.config.disk_reserve_bytes),
             file_bytes=self._log_file_bytes,
             may_need_copy=stored.cluster.in_sync != (identity.directory_id,),
         )
@@ -178,7 +179,6 @@ class ClusterNode:
             listener=listener,
             dial=self._dial,
             tls=self._tls,
-            free_bytes=lambda: shutil.disk_usage(self._root).free,
             on_leading=lambda leader: _call_soon(loop, self._takeovers.put_nowait, leader),
             on_handover=lambda leader: _call_soon(loop, self._begin_handover, leader),
             on_failure=lambda error: _call_soon(loop, self._fail, error),
@@ -280,6 +280,7 @@ class ClusterNode:
                 return
             raise
         self._serving = node, leader
+        _logger.warning("node %d serves clients as the leader of epoch %d", self.node_id, leader.stored.cluster.epoch)
         # The kill is scheduled before any commit fails, so no client gets an error for a write in doubt.
         leader.when_closed(lambda: _call_soon(loop, LeaderNode.abandon, node))
         await node.wait_stopped()

@@ -488,8 +488,8 @@ class BrokerAddress(Struct, frozen=True):
 class ClusterMember(Struct, frozen=True, kw_only=True):
     """A member of a cluster. `entries_behind` counts the committed entries that it lacks; only the leader knows it.
 
-    `condition` is ok, checking, repairing, copying, slow, outdated, diverged or unreachable. A follower knows only
-    its own.
+    `condition` is ok, checking, repairing, copying, slow, full, outdated, diverged or unreachable. A follower knows
+    only its own.
     """
 
     node_id: int

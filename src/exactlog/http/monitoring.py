@@ -66,7 +66,10 @@ def health_notes(services: BrokerServices) -> list[str]:
         "partitions whose last write failed": sum(log.storage_error is not None for log in online),
         "partitions that cannot publish a version": sum(log.is_publishing_stalled for log in online),
     }
-    return [f"{what}: {count}" for what, count in counts.items() if count]
+    notes = [f"{what}: {count}" for what, count in counts.items() if count]
+    if services.disk_reserve.shortage is not None:
+        notes.append("the disk is full, so producers are rejected")
+    return notes
 
 
 async def metrics(exchange: Exchange) -> Response:
@@ -151,6 +154,9 @@ def _add_broker(scrape: _Scrape, caller: Caller) -> None:
         usage = shutil.disk_usage(services.config.data_dir)
         scrape.gauge("exactlog_disk_size_bytes", "The size of the data directory's file system.", usage.total)
         scrape.gauge("exactlog_disk_free_bytes", "Free space on the data directory's file system.", usage.free)
+        reserve = services.disk_reserve
+        scrape.gauge("exactlog_disk_reserve_bytes", "The free space that producers cannot use.", reserve.reserve_bytes)
+        scrape.gauge("exactlog_disk_full", "1 while only the reserve is free.", reserve.shortage is not None)
 
 
 def _add_cluster(scrape: _Scrape, membership: Membership) -> None:

@@ -59,6 +59,7 @@ from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.fs.background import BackgroundWork
 from exactlog.storage.fs.descriptor_limit import RESERVED_DESCRIPTORS, fit_file_cache, raise_descriptor_limit
 from exactlog.storage.fs.directory_lock import DirectoryLock
+from exactlog.storage.fs.disk_reserve import DiskReserve
 from exactlog.storage.fs.filesystem import Filesystem, MemoryFilesystem, OsFilesystem
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.fs.sync_failure import check_no_sync_failure, record_sync_failure
@@ -121,6 +122,7 @@ class Node:
     ) -> None:
         self.config = config
         self.runtime = runtime
+        self.disk_reserve = DiskReserve(config.data_dir, config.disk_reserve_bytes)
         self.authorizer: Authorizer = authorizer or AllowAll()
         self.faults = faults
         self.metrics_registry = Registry()
@@ -432,6 +434,11 @@ class _Parts:
         self._every(_PRODUCER_EXPIRY_CHECK_MS, self._expire_producers)
         self._every(config.retention_check_interval_ms, self.upkeep.start_retention)
         self._every(_SWEEP_MS, self.upkeep.sweep)
+        if self._node.membership is None:  # a member measures its disk in every role
+            reserve = self._node.disk_reserve
+            reserve.pending_bytes = self.scheduler.uncommitted_bytes
+            reserve.measure()
+            self._every(_SWEEP_MS, reserve.measure)
         if config.log_cleaner_enable:
             self._every(max(config.log_cleaner_backoff_ms, _CLEANER_BACKOFF_MS_LEAST), self.upkeep.cleaner.start)
 
@@ -600,6 +607,7 @@ class _Parts:
             new_topic_id=self._new_topic_id,
             first_producer_id=node.first_producer_id,
             client_clock=node.client_clock,
+            disk_reserve=node.disk_reserve,
             listeners=node.listeners,
             access=self.access,
             api_versions=ADVERTISED_VERSIONS,

@@ -21,14 +21,18 @@ class RateLimitedLog:
 
     def log(self, key: Hashable, message: str) -> None:
         """Log the message, unless one with the same key was logged recently."""
+        suffix = self.admit(key)
+        if suffix is not None:
+            self._logger.log(self._level, "%s%s", message, suffix)
+
+    def admit(self, key: Hashable) -> str | None:
+        """Count a message. Return None if it is suppressed, and otherwise the text to append to it."""
         now_s = self._now_s()
         logged_s, suppressed = self._logged.get(key, (now_s - 2 * INTERVAL_S, 0))
         if now_s - logged_s < INTERVAL_S:
             self._logged[key] = logged_s, suppressed + 1
-            return
+            return None
         if len(self._logged) >= _KEYS_MAX:
             self._logged.clear()
         self._logged[key] = now_s, 0
-        self._logger.log(
-            self._level, "%s%s", message, f" ({suppressed} similar messages suppressed)" if suppressed else ""
-        )
+        return f" ({suppressed} similar messages suppressed)" if suppressed else ""

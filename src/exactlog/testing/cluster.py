@@ -72,7 +72,6 @@ class Cluster:
             raise ConfigError(f"a cluster needs at least one member, not {size}")
         self.security = Security() if security is True else security or None
         settings = {
-            "cluster.disk.reserve.bytes": 0,  # temporary directories are often small
             **(self.security.broker_config() if self.security else {}),
             **(config or {}),
         }

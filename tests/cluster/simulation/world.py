@@ -239,7 +239,6 @@ class World:
                 listener=Listener(self.network, node_id),
                 dial=self.network.dial,
                 tls=None,
-                free_bytes=lambda: 2**40,
                 on_leading=lambda leading: self.scheduler.spawn(process, lambda: serve(leading)),
                 on_handover=hand_over,
                 on_failure=fail,

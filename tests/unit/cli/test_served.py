@@ -1,9 +1,12 @@
 """The command line run as real processes, with signals, pipes and exit codes."""
 
 import json
+import re
 import signal
+import socket
 import subprocess
 import sys
+from uuid import uuid4
 
 import pytest
 
@@ -92,6 +95,7 @@ def test_data_directory_that_is_a_file_fails_with_cannot_start(tmp_path, clean_e
 
     assert served.returncode == 1
     assert json.loads(served.stderr)["error"]["code"] == "cannot-start"
+    assert re.match(r"\d{4}-", json.loads(served.stderr)["time"])
 
 
 @pytest.mark.slow
@@ -196,3 +200,19 @@ def test_environment_configures_the_broker_and_an_unknown_variable_is_named(star
     assert rejected.returncode == 2
     assert "EXACTLOG_FLUSHMODE" in json.loads(rejected.stderr)["error"]["message"]
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="systemd and abstract sockets need Linux")
+def test_serve_notifies_systemd_and_logs_a_time_on_every_line(start, monkeypatch):
+    name = f"exactlog-{uuid4()}"
+    monkeypatch.setenv("NOTIFY_SOCKET", f"@{name}")
+    monkeypatch.setenv("WATCHDOG_USEC", "500000")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(f"\0{name}")
+        systemd.settimeout(PATIENCE_S)
+        process, _ = start("--in-memory")
+        assert [systemd.recv(100) for _ in range(3)] == [b"READY=1", b"WATCHDOG=1", b"WATCHDOG=1"]
+        process.terminate()
+        assert set(iter(lambda: systemd.recv(100), b"STOPPING=1")) <= {b"WATCHDOG=1"}
+
+    assert re.fullmatch(r"(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d,\d{3} .*\n){3,}", process.stderr.read())

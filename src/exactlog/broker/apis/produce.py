@@ -190,7 +190,10 @@ def _check_request(produce: PendingProduce, topic: Topic, part: PartitionProduce
             reason = f"min.insync.replicas requires {required} replicas in sync, and there are {len(view.in_sync)}."
             return InvalidRecords(ErrorCode.NOT_ENOUGH_REPLICAS, reason)
     cluster = context.broker.cluster
-    if cluster is not None and (shortage := cluster.disk_shortage) is not None:
+    shortage = context.broker.disk_reserve.admit(len(part.records or b""))
+    if cluster is not None:
+        shortage = cluster.disk_shortage or shortage
+    if shortage is not None:
         return InvalidRecords(ErrorCode.KAFKA_STORAGE_ERROR, shortage)
     if part.conditions is not None or part.direct is not None:
         return check_conditional_request(produce.request, part, context)

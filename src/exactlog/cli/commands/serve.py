@@ -28,6 +28,7 @@ from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.node.config import load_config
 from exactlog.node.event_loop import new_event_loop
+from exactlog.node.systemd import notifying_systemd
 
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 KILL_AT: Final = "EXACTLOG_KILL_AT"
@@ -108,6 +109,7 @@ def serve(
 
     For crash tests, EXACTLOG_KILL_AT=POINT[:N] kills the broker with SIGKILL the Nth time it reaches a fault point.
     """
+    settings.is_broker = True
     if data_dir is not None and in_memory:
         raise InvalidUsageError("--data-dir and --in-memory cannot be used together", hint="Use only one of them.")
     overrides = [(name.replace("_", "."), str(value)) for name, value in flags.items() if value is not None]
@@ -289,7 +291,8 @@ async def _start(node: RunningNode, requests: StopRequests) -> None:
 async def _run(node: RunningNode, requests: StopRequests, on_ready: Callable[[RunningNode], None]) -> None:
     try:
         on_ready(node)
-        await _first_of(node.wait_stopped(), requests.wait_requested())
+        with notifying_systemd(os.environ):
+            await _first_of(node.wait_stopped(), requests.wait_requested())
     except BaseException:
         node.kill()
         raise

@@ -215,7 +215,7 @@ def cell(value: object) -> str:
             return encode_json(value)
 
 
-def error_line(error: ExactlogError) -> str:
+def error_line(error: ExactlogError, *, time: str | None = None) -> str:
     """Format the error as one line of JSON. Keys may be added but are never removed."""
     fault = {
         "code": error.code,
@@ -224,6 +224,8 @@ def error_line(error: ExactlogError) -> str:
         "kafka_error": None if error.kafka_error is None else int(error.kafka_error),
         "hint": error.hint,
     }
+    if time is not None:
+        return encode_json({"time": time, "error": fault})
     return encode_json({"error": fault})
 
 

@@ -16,6 +16,7 @@ from exactlog.core.cluster.manifest import Manifest, top_name
 from exactlog.core.cluster.member import MemberState, Tail
 from exactlog.core.cluster.replication_log_format import Change, Entry, Rename, decode_changes
 from exactlog.core.model.errors import DamageError
+from exactlog.storage.fs.disk_reserve import DiskReserve
 from exactlog.storage.fs.filesystem import Filesystem, MemoryFilesystem
 from exactlog.storage.runtime import SYSTEM, Runtime
 
@@ -37,7 +38,7 @@ class Replica:
         files: the replicated files, as the broker reads them.
         state: the protocol state. The current role replaces it.
         has_data: whether it has a log and a manifest. Its files may still be incomplete; see `MemberFile.unfinished`.
-        free_bytes: the free space on its disk when it was last measured, or None.
+        reserve: the free space on its disk. The control thread measures it.
         maintenance: held while the directory is settled in the background, or replaced by a copy.
         on_applied: called with the changes of each entry that a follower applies, and with None after any other
             change of its files. It must not block.
@@ -55,6 +56,7 @@ class Replica:
         min_in_sync: int,
         file_bytes: int = FILE_BYTES,
         may_need_copy: bool = False,
+        reserve: DiskReserve | None = None,
         runtime: Runtime = SYSTEM,
     ) -> None:
         self.runtime = runtime
@@ -64,7 +66,7 @@ class Replica:
         self.files = CheckedFilesystem(filesystem, root, runtime)
         self.state = MemberState(directory_id=member.directory_id, min_in_sync=min_in_sync)
         self.has_data = False
-        self.free_bytes: int | None = None
+        self.reserve = reserve or DiskReserve()
         self.maintenance = runtime.lock()
         self.on_applied: Callable[[Sequence[Change] | None], None] = lambda _: None
         self._manifest_file = ManifestFile(filesystem, root)

@@ -62,5 +62,6 @@ class EtcdAccess:
                 _logger.warning("no failover or change of the in-sync set is possible: %s. %s", error, error.hint)
             return None
         if self._problems.pop(kind, None) is not None and self.problem is None:
-            _logger.info("etcd is available again")
+            self._warned_at = None
+            _logger.warning("etcd is available again")
         return result

@@ -107,9 +107,15 @@ class _Feed:
                     leader.check_open()
                     progress.responded_at, progress.has_hung_up = sent_at, False
                     progress.lease_until = sent_at + Timing(promised_s, leader.timing.lag_s).lease_s
-                    progress.free_bytes, progress.health = response.free_bytes, response.health
+                    progress.health = response.health
+                    progress.is_disk_full = self._is_disk_full(response)
                     leader.renew_lease()
             self._runtime.sleep(leader.timing.heartbeat_s)
+
+    def _is_disk_full(self, response: Heartbeat) -> bool:
+        if isinstance(response.is_disk_full, bool):
+            return response.is_disk_full
+        return response.free_bytes is not None and response.free_bytes < self._replica.reserve.reserve_bytes
 
     # --- comparing the logs ---
 

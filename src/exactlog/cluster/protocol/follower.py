@@ -115,7 +115,8 @@ class Follower:
         while True:
             link.expect(Heartbeat)
             self.responded_at = self._runtime.monotonic()
-            link.send(Heartbeat(self._replica.free_bytes, self._health(), self._takeover_s))
+            reserve = self._replica.reserve
+            link.send(Heartbeat(reserve.free_bytes, self._health(), self._takeover_s, reserve.shortage is not None))
 
     def _receive_entries(self, link: Link) -> None:
         link.set_timeout(TRANSFER_TIMEOUT_S)

@@ -21,6 +21,7 @@ from exactlog.core.cluster.replication_log_format import Change, Entry, encode_c
 from exactlog.core.cluster.set_review import SetReview
 from exactlog.core.cluster.timing import IDLE_NOTICE_S, Timing
 from exactlog.storage.fault_points import ENTRY_AFTER_APPLY, ENTRY_AFTER_SYNC, ENTRY_BEFORE_APPLY, ENTRY_BEFORE_WRITE
+from exactlog.storage.fs.disk_reserve import FULL_DISK_HINT
 
 _logger = logging.getLogger(__name__)
 
@@ -391,29 +392,36 @@ class Leader:
                     self._report_slow(directory_id, f"has not synced an entry for {now - self.appended_at:.0f} s")
 
     def ready_successors(self) -> list[str]:
-        """Return the followers that could take over now."""
+        """Return the followers that could take over now. Those with a full disk come last."""
         with self.changed:
-            return [] if self.is_closed else sorted(filter(self._view().is_fit, self.replica.state.leadership.in_sync))
+            if self.is_closed:
+                return []
+            ready = filter(self._view().is_fit, self.replica.state.leadership.in_sync)
+            return sorted(ready, key=lambda each: (self.progress[each].is_disk_full, each))
 
-    def check_disks(self, reserve_bytes: int) -> None:
-        """Update `disk_shortage`. All disks fill at the same pace, and a member stops when its disk is full."""
+    @property
+    def can_write_without_own_disk(self) -> bool:
+        """Whether the leader's disk is full, while enough followers have room to form a set without it."""
+        if not self._own.is_disk_full:
+            return False
+        with_room = [each for each in self.ready_successors() if not self.progress[each].is_disk_full]
+        return len(with_room) >= self.replica.state.min_in_sync
+
+    def check_disks(self) -> None:
+        """Update `disk_shortage`, which protects the members that cannot leave the set. A failed write stops one."""
+        self.replica.reserve.measure()
         with self.changed:
             if self.is_closed:
                 return
-            self._own.free_bytes, awaited = self.replica.free_bytes, self.replica.state.awaited
-            nodes = [
-                str(member.node_id)
-                for member in self.stored.cluster.members
-                if member.directory_id in awaited
-                and (free := self.progress[member.directory_id].free_bytes) is not None
-                and free < reserve_bytes
-            ]
-        self.disk_shortage = (
-            f"The disk of node {', '.join(nodes)} has less than {reserve_bytes} bytes free "
-            "(cluster.disk.reserve.bytes). Delete topics or records, or enlarge the disk."
-            if nodes
-            else None
-        )
+            self._own.is_disk_full = self.replica.reserve.shortage is not None
+            full = [each for each in self.replica.state.awaited if self.progress[each].is_disk_full]
+        shortage = None
+        if full:
+            nodes = ", ".join(sorted(str(self.node_id(each)) for each in full))
+            shortage = f"The disk of node {nodes} is full, apart from disk.reserve.bytes. {FULL_DISK_HINT}"
+        if shortage != self.disk_shortage:
+            _logger.warning("%s", shortage or "the in-sync members have room again, so producers are accepted")
+        self.disk_shortage = shortage
 
     def _view(self) -> SetReview:
         """Return the followers as they are now. The caller holds `changed`."""

@@ -47,6 +47,7 @@ _FIRST_MESSAGE_BYTES_MAX: Final = 256 * 1024
 _PROBE_INTERVAL_S: Final = 10.0
 _DAMAGED_WAITS: Final = 3  # a damaged member waits this many timeouts, so that any intact one takes over first
 _WARNING_INTERVAL_S: Final = 30.0
+_CANNOT_FOLLOW: Final = "cannot follow the leader: %s"
 
 
 def check_membership(cluster: ClusterState, member: MemberFile, root: str) -> None:
@@ -81,7 +82,6 @@ class Member:
     Args:
         stored: a recently read cluster state.
         listener: the listening socket for links. `close` closes it.
-        free_bytes: measures the free space on the member's disk.
         on_leading: called on the control thread when this member has taken over and its broker may start.
         on_handover: called on the control thread, repeatedly, while the state requests a handover. The owner stops
             the broker and calls `hand_over`.
@@ -99,7 +99,6 @@ class Member:
         listener: socket.socket,
         dial: Dial,
         tls: ClusterTls | None,
-        free_bytes: Callable[[], int],
         on_leading: Callable[[Leader], None],
         on_handover: Callable[[Leader], None],
         on_failure: Callable[[Exception], None],
@@ -115,7 +114,6 @@ class Member:
         self._listener = listener
         self._dial = dial
         self._tls = tls
-        self._free_bytes = free_bytes
         self._on_leading = on_leading
         self._on_handover = on_handover
         self._entry: MemberEntry | None = None
@@ -162,7 +160,6 @@ class Member:
     def start(self, stored: StoredState) -> None:
         """Start the threads, with the cluster state in which this member's addresses are registered."""
         self.stored, self._entry = stored, stored.cluster.member(self._replica.member.directory_id)
-        self._replica.free_bytes = self._free_bytes()
         for thread in self._threads:
             thread.start()
 
@@ -299,10 +296,13 @@ class Member:
             self._end_session()
 
     def _step(self) -> None:
+        self._replica.reserve.measure()
         if self._follower is not None and self._follower.is_ended:
             self._end_session()
         responded_at = 0.0 if self._follower is None else self._follower.responded_at
         is_hearing = self._runtime.monotonic() - responded_at < 3 * self._timing.heartbeat_s
+        if is_hearing and self._warned_at.pop(_CANNOT_FOLLOW, None) is not None:
+            _logger.warning("following the leader again, in epoch %d", self._replica.state.epoch)
         # The leader sends readers to a follower as soon as it is in the set, so the follower must learn that quickly.
         is_quiet = is_hearing and self._replica.member.directory_id in self.stored.cluster.in_sync
         is_due = self._runtime.monotonic() - self._read_at >= (STATE_POLL_S if is_quiet else self._timing.heartbeat_s)
@@ -322,6 +322,9 @@ class Member:
                     None if previous is None or previous.node_id in self._refused_by else previous.node_id
                 )
                 self._lead()
+        elif replica.reserve.is_nearly_used_up and replica.member.directory_id not in cluster.in_sync:
+            self._end_session()  # further entries would fill the disk, and a failed write stops the member
+            self._warn(_CANNOT_FOLLOW, "the disk is full. Delete other files, or enlarge it")
         elif self._follower is None and cluster.leader != replica.member.directory_id:
             leader = cluster.member(cluster.leader)
             if leader is not None and replica.state.may_follow(cluster.epoch):
@@ -343,7 +346,7 @@ class Member:
                 follower.link_error is not None
                 and self._runtime.monotonic() - self._waiting_since > self._timing.lease_s
             ):
-                self._warn("cannot follow the leader: %s", follower.link_error)
+                self._warn(_CANNOT_FOLLOW, follower.link_error)
 
     def _may_take_over(self) -> bool:
         cluster, replica = self.stored.cluster, self._replica
@@ -378,7 +381,7 @@ class Member:
         try:
             while not leader.is_closed and not self._stopping.is_set():
                 self._maintain_set(leader)
-                leader.check_disks(self._config.cluster_disk_reserve_bytes)
+                leader.check_disks()
                 if is_serving and self._should_hand_over(leader):
                     self._on_handover(leader)
                 if is_serving and leader.has_lost_lease:
@@ -417,6 +420,8 @@ class Member:
             reason = "its repair takes long"
         elif ready and leader.is_slow:
             reason = "its disk is slow"
+        elif leader.can_write_without_own_disk:
+            reason = "its disk is full"
         else:
             return self.stored.cluster.successor in ready
         self._warn("this member gives up the leadership, because %s", reason)
@@ -512,7 +517,6 @@ class Member:
             if self._runtime.monotonic() - probed_at >= _PROBE_INTERVAL_S:
                 self.etcd.probe(self.stored)
                 probed_at = self._runtime.monotonic()
-            replica.free_bytes = self._free_bytes()
             with replica.maintenance:
                 has_ended_file = replica.log.current_first > replica.applier.settled + 1
                 if has_ended_file or self._runtime.monotonic() - settled_at >= _SETTLE_INTERVAL_S:
@@ -522,6 +526,6 @@ class Member:
                 replica.log.retire(
                     settled=settled,
                     keep_from=settled + 1 if leader is None else int(min(settled, leader.first_needed - 1)) + 1,
-                    bytes_max=self._config.cluster_hints_bytes,
+                    bytes_max=0 if replica.reserve.shortage else self._config.cluster_hints_bytes,
                     age_ms_max=self._config.cluster_hints_ms,
                 )

@@ -41,6 +41,7 @@ class FollowerNode(Node):
         super().__init__(config, filesystem=membership.replica.files, runtime=membership.replica.runtime)
         self.membership = self._membership = membership
         self._replica = membership.replica
+        self.disk_reserve = membership.replica.reserve
         self.handlers = FollowerFront(membership, forwarder).handlers()
         self.registry_relay.send = forwarder.relay
         self._loop = asyncio.get_running_loop()

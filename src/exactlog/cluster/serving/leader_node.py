@@ -47,6 +47,7 @@ class LeaderNode(Node):
         self._replicated = ReplicatedFilesystem(leader.replica.files, leader.commit)
         super().__init__(config, filesystem=self._replicated, runtime=leader.replica.runtime)
         self.membership = membership
+        self.disk_reserve = leader.replica.reserve
         self._forwarded: ForwardedRequests | None = None
 
     async def start(self) -> None:

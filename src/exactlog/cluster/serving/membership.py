@@ -115,14 +115,19 @@ class MemberView:
 
     def _status_of(self, member: MemberEntry) -> MemberStatus:
         leading, health, condition, behind = self.leading, None, None, None
+        is_disk_full = False
         if leading is not None:
             progress, is_reachable, behind = leading.describe(member.directory_id)
             health, condition = (progress.health, progress.condition) if is_reachable else (None, "unreachable")
+            is_disk_full = progress.is_disk_full
         if member.directory_id == self.replica.member.directory_id:
             health = self.member.health
+            is_disk_full = self.replica.reserve.shortage is not None
             condition = "slow" if condition == "slow" else health.condition
             if leading is None and condition == "ok" and self.member.has_lost_entries:
                 condition = "outdated"
+        if condition == "ok" and is_disk_full:
+            condition = "full"
         return MemberStatus(
             node_id=member.node_id,
             bootstrap_servers=member.bootstrap_servers,

@@ -5,7 +5,7 @@ from typing import Final, TypeAlias
 
 import crc32c
 import msgspec
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 from exactlog.core.cluster.manifest_format import Row
 from exactlog.core.cluster.member import Tail
@@ -54,6 +54,8 @@ class Heartbeat(Struct, frozen=True, tag="heartbeat"):
     health: Health | None = None
     takeover_s: float | None = None
     """The follower's own timeout, which is what it promises."""
+    is_disk_full: bool | UnsetType = UNSET
+    """Whether the follower has only its reserve left. Release 0.2.0 does not send this."""
 
 
 class Entries(Struct, frozen=True, tag="entries"):

@@ -22,7 +22,7 @@ class Progress(Struct, kw_only=True):
         responded_at: when the last heartbeat that it returned was sent.
         lease_until: until when it has promised not to take over.
         has_hung_up: whether its last link for heartbeats has ended.
-        free_bytes: the free space on its disk, from its last heartbeat.
+        is_disk_full: whether its disk has only the reserve left, from its last heartbeat.
         health: the state of its files, from its last heartbeat. None for a release that does not check them.
         is_caught_up: whether it is connected and lacks at most the entry in flight.
         knows_committed: the last commit that it was notified of, or None if it has not connected for entries.
@@ -42,7 +42,7 @@ class Progress(Struct, kw_only=True):
     responded_at: float = -math.inf
     lease_until: float = -math.inf
     has_hung_up: bool = False
-    free_bytes: int | None = None
+    is_disk_full: bool = False
     health: Health | None = None
     is_caught_up: bool = False
     knows_committed: int | None = None

@@ -89,7 +89,16 @@ class SetReview(Struct, frozen=True, kw_only=True):
         if progress.agrees is False and not progress.has_hung_up:  # either of the two may be wrong
             return self.has_second_opinion
         is_unfit = progress.condition not in ("ok", "checking") and not self._is_excused(progress)
-        return is_unfit or progress.needs_copy or not self._can_sync(follower)
+        return is_unfit or progress.needs_copy or self._stops_producers(progress) or not self._can_sync(follower)
+
+    def _stops_producers(self, progress: Progress) -> bool:
+        """Return whether a follower's full disk is a reason to do without it.
+
+        It is not if the leader's disk is full too. Nor is it if nothing commits without this follower, because
+        consumers and the deletions that free space need commits.
+        """
+        is_leader_full = self.progress[self.state.directory_id].is_disk_full
+        return progress.is_disk_full and not is_leader_full and not self.is_blocked
 
     def _is_excused(self, progress: Progress) -> bool:
         """Return whether a follower may be in the set although its files are incomplete.

@@ -129,6 +129,13 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
         "delta versions follow shortly after. `files`: several fsyncs per partition; the version is published "
         "immediately.",
     )
+    disk_reserve_bytes: Long = setting(
+        -1,
+        "The free disk space that producers cannot use. -1 means a twentieth of the disk, between 16 MiB and 1 GiB, "
+        "and at most a quarter of it.",
+        Between(-1),
+        aliases=("cluster.disk.reserve.bytes",),
+    )
 
     # --- topics ---
     num_partitions: int = setting(
@@ -300,7 +307,12 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
         "The maximum size of fetched data not yet sent, across all connections.",
         Between(1),
     )
-    open_files_max: int = setting(limits.OPEN_FILES_MAX, "The maximum number of open segment files.", Between(16))
+    open_files_max: int = setting(
+        limits.OPEN_FILES_MAX,
+        "The maximum number of open segment files. The broker raises its soft limit to this + connections.max + 64. "
+        "Under a lower hard limit, files get at most half of it.",
+        Between(16),
+    )
 
     # --- schema registry ---
     schema_registry_enable: bool = setting(
@@ -354,11 +366,6 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
         "cluster.advertised.",
     )
     cluster_tls_key: str = setting("", "The PEM file of that certificate's unencrypted private key.")
-    cluster_disk_reserve_bytes: Long = setting(
-        1024**3,
-        "Producers get KAFKA_STORAGE_ERROR while an in-sync member has less free disk space than this.",
-        Between(0),
-    )
     controlled_shutdown_enable: bool = setting(
         True, "Whether a cluster's leader hands over to a follower when it is shut down."
     )

@@ -74,6 +74,7 @@ from exactlog.storage.settings import FlushMode, LogSettings
 __all__ = ["DELETED", "HIGH_WATERMARK", "AppendRejected", "Appended", "PartitionLog"]
 
 _logger = logging.getLogger(__name__)
+_recoveries = RateLimitedLog(_logger, logging.WARNING)
 
 _RETIRE_POLL_S = 0.001
 
@@ -513,6 +514,8 @@ class PartitionLog:
     def complete_write(self, outcome: WriteOutcome, *, now_ms: int) -> None:
         """Apply the outcome of a round. A failed sync stops the node and is never passed here."""
         taken, self._in_flight = self._in_flight, []
+        if self._write_error is not None and isinstance(outcome, Stored):
+            _recoveries.log(self.directory, f"{self._name}: writes succeed again")
         self._write_error = None
         match outcome:
             case Stored():

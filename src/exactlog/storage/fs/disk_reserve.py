@@ -1,0 +1,84 @@
+"""Keeps producers from using the last free space of the data directory's disk.
+
+Deleting records, committing an offset and starting a broker all write before anything is freed. So a disk that
+producers had filled completely could never be freed again.
+"""
+
+import logging
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+_logger = logging.getLogger(__name__)
+
+_SCALED_BYTES_MIN: Final = 16 * 1024**2
+_SCALED_BYTES_MAX: Final = 1024**3
+_MEASUREMENTS_PER_RESERVE: Final = 16
+_COPIES: Final = 2  # a batch is written to its segment, and to the commit journal or the replication log
+_NEVER: Final = 2**60
+
+FULL_DISK_HINT: Final = "Delete topics or records, or enlarge the disk. See 'Full disk' in docs/operations.md."
+
+
+def scaled_reserve(disk_bytes: int) -> int:
+    """Return a twentieth of a disk, between 16 MiB and 1 GiB, but never more than a quarter of it."""
+    wanted = max(disk_bytes // 20, _SCALED_BYTES_MIN)
+    return min(wanted, _SCALED_BYTES_MAX, disk_bytes // 4)
+
+
+class DiskReserve:
+    """The free space of one disk, as last measured.
+
+    Args:
+        directory: None if the data is not on a disk. Such a reserve is never short.
+        configured_bytes: the size of the reserve, or -1 to scale it to the disk.
+
+    Attributes:
+        shortage: why producers are rejected, or None.
+        pending_bytes: returns the size of the batches that are accepted, but not yet written.
+    """
+
+    def __init__(self, directory: Path | None = None, configured_bytes: int = -1) -> None:
+        self._directory = directory
+        self._configured_bytes = configured_bytes
+        self._bytes_until_measurement = _NEVER
+        self.reserve_bytes = 0
+        self.free_bytes: int | None = None
+        self.shortage: str | None = None
+        self.pending_bytes: Callable[[], int] = lambda: 0
+
+    @property
+    def is_nearly_used_up(self) -> bool:
+        """Whether less than a quarter of the reserve is left."""
+        return self.free_bytes is not None and self.free_bytes < self.reserve_bytes // 4
+
+    def admit(self, batch_bytes: int) -> str | None:
+        """Count a producer's batch, and return `shortage`. Producers could fill a small disk between two timers."""
+        self._bytes_until_measurement -= batch_bytes
+        if self._bytes_until_measurement < 0:
+            self.measure()
+        return self.shortage
+
+    def measure(self) -> None:
+        """Update the attributes. The owner calls this periodically, because other programs use the disk too."""
+        if self._directory is None:
+            return
+        try:
+            usage = shutil.disk_usage(self._directory)
+        except OSError as error:  # writes report a directory that is missing or broken
+            _logger.debug("cannot measure the free space of %s: %s", self._directory, error)
+            return
+        reserve = self._configured_bytes
+        if reserve < 0:
+            reserve = scaled_reserve(usage.total)
+        self.reserve_bytes = reserve
+        self.free_bytes = usage.free
+        self._bytes_until_measurement = reserve // _MEASUREMENTS_PER_RESERVE or _NEVER
+        left = max(0, usage.free - _COPIES * self.pending_bytes())
+        if self.shortage is None and left < reserve:
+            self.shortage = f"The disk is full, apart from {reserve} bytes (disk.reserve.bytes). {FULL_DISK_HINT}"
+            _logger.warning("%s: %s", self._directory, self.shortage)
+        elif self.shortage is not None and left >= reserve + reserve // 8:  # the margin prevents flapping
+            self.shortage = None
+            _logger.warning("%s: the disk has room again, with %d bytes free", self._directory, usage.free)
