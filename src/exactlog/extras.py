@@ -9,9 +9,10 @@ from typing import Final
 _EXTRA_BY_PACKAGE: Final = {
     "deltalake": "lakehouse",
     "eventsourcing": "eventsourcing",
+    "numpy": "arrow",
     "obstore": "backup",
     "py4j": "spark",
-    "pyarrow": "spark",
+    "pyarrow": "arrow",
     "pyiceberg": "iceberg",
     "pyspark": "spark",
 }

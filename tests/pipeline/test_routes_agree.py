@@ -1,4 +1,4 @@
-"""Generated rows of every type reach `sql`, a typed read and the exports unchanged, from CSV, JSON and Parquet."""
+"""Generated rows of every type reach `sql`, the typed reads and the exports unchanged, from CSV, JSON and Parquet."""
 
 import csv
 import io
@@ -15,10 +15,13 @@ import pyarrow.parquet as pq
 import pytest
 from confluent_kafka import Producer
 from deltalake import DeltaTable
+from pyspark.sql.types import StructType
 
 from exactlog import pipeline
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.main import main
+from exactlog.pipeline.schema import arrow_schema
+from exactlog.pipeline.typed.ddl import parse_fields
 from exactlog.testing import Broker
 from tests.support.export_targets import Delta, Iceberg
 from tests.unit.pipeline.typed.test_debezium import ROW, event
@@ -155,6 +158,8 @@ def rows_by_route(spark, broker, folder, capfd, *, schema, nulls):
         "flat Delta": DeltaTable(folder / "flat").to_pyarrow_table(),
         "Iceberg": Iceberg(folder / "iceberg").rows(),
     }
+    tables["Arrow"] = pipeline.read_arrow(**arguments, flatten=True).read_all()
+    assert tables["Arrow"].equals(tables["read"])
     found = {route: table.select(names).to_pylist() for route, table in tables.items()}
     found["Delta"] = [row | row["value"] for row in DeltaTable(folder / "nested").to_pyarrow_table().to_pylist()]
     capfd.readouterr()
@@ -181,12 +186,15 @@ def broker():
         yield running
 
 
-def load(broker, source):
-    assert main(["-b", broker.bootstrap_servers, "pipeline", "load", str(source), "rows", "--key-field", "id"]) == 0
+def load(broker, source, *options):
+    assert (
+        main(["-b", broker.bootstrap_servers, "pipeline", "load", str(source), "rows", "--key-field", "id", *options])
+        == 0
+    )
 
 
-@pytest.mark.parametrize("seed", [1, 2])
-def test_stated_schema_gives_the_true_rows_on_every_route(spark, broker, tmp_path, capfd, seed):
+@pytest.mark.parametrize(("seed", "options"), [(1, []), (2, ["--master", "local[2]"])])
+def test_stated_schema_gives_the_true_rows_on_every_route(spark, broker, tmp_path, capfd, *, seed, options):
     dice, files = random.Random(seed), tmp_path / "files"
     files.mkdir()
     in_csv, in_json, in_parquet = (
@@ -199,7 +207,7 @@ def test_stated_schema_gives_the_true_rows_on_every_route(spark, broker, tmp_pat
     write_csv(files / "a.csv", in_csv)
     (files / "b.jsonl").write_text("\n".join(map(as_json, in_json)), encoding="utf-8")
     write_parquet(files / "c.parquet", in_parquet)
-    load(broker, files)
+    load(broker, files, *options)
     schema = ", ".join(["id BIGINT", *(f"{name} {ddl}" for name, (ddl, _, _) in COLUMNS.items())])
 
     for route, rows in rows_by_route(spark, broker, tmp_path, capfd, schema=schema, nulls=[NULL]).items():
@@ -214,6 +222,15 @@ def test_types_of_a_parquet_file_are_inferred_on_every_route(spark, broker, tmp_
     for route, rows in rows_by_route(spark, broker, tmp_path, capfd, schema="infer", nulls=[]).items():
         assert rows == [row | {"is_corrupt": False} for row in written], route
     assert DeltaTable(tmp_path / "flat").to_pyarrow_table()["price"].type == pa.decimal128(12, 2)
+
+
+def test_ddl_gives_the_same_types_with_and_without_spark(spark):
+    ddl = (
+        "a BYTE, b Short, c integer, d LONG, e REAL, f DEC, g NUMERIC( 7 ), h TIMESTAMP_LTZ COMMENT 'x, <y', "
+        "`i ``j` MAP<STRING, ARRAY<STRUCT<`k:l`: DECIMAL(9, 2) COMMENT 'z', m DATE>>>, n STRUCT<>"
+    )
+
+    assert pa.schema(parse_fields(ddl)) == arrow_schema(StructType.fromDDL(ddl))
 
 
 @pytest.mark.quick

@@ -44,7 +44,9 @@ if TYPE_CHECKING:
     from exactlog.pipeline.jobs.tables import profile, register_tables
     from exactlog.pipeline.jobs.topic_copy import copy_topics
     from exactlog.pipeline.jobs.verify_log import verify_log
+    from exactlog.pipeline.load.job import load_files
     from exactlog.pipeline.locations import StorageError
+    from exactlog.pipeline.read.arrow_reader import read_arrow
     from exactlog.pipeline.read.stream_offsets import OtherLogError
     from exactlog.pipeline.spark.spark_session import register, session
     from exactlog.pipeline.write.batch_record import InputChangedError, TargetChangedError, TwoQueriesError
@@ -89,8 +91,10 @@ __all__ = [
     "export_journals",
     "export_parquet",
     "export_topics",
+    "load_files",
     "profile",
     "purge_expired",
+    "read_arrow",
     "register",
     "register_tables",
     "replicate_journals",

@@ -9,12 +9,18 @@ import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import import_module
-from typing import Final
+from typing import Any, Final, Self
+
+from msgspec import Struct
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import HINT_NOTE, ExactlogError, KafkaError
 
 JARS_HINT: Final = "In a clone of exactlog, make spark-jars fetches the connectors. Load them with session(jars=...)."
+_UPDATE_HINT: Final = (
+    'Replace format("exactlog") with `sink = exactlog.pipeline.exactly_once_sink(bootstrap=..., topic=..., '
+    'txn_app_id=...)` and `df.writeStream.outputMode("update").foreachBatch(sink)`.'
+)
 _MESSAGE_LENGTH_MAX: Final = 500
 _NOISE_PREFIXES: Final = (
     "WARNING",
@@ -93,6 +99,25 @@ class PackageMissingError(ExactlogError):
     """A worker's Python lacks a package that the job needs."""
 
     code = "package-missing"
+
+
+class PackedError(Struct, frozen=True):
+    """An error that a task returns, taken apart because most errors cannot be pickled."""
+
+    kind: type[ExactlogError]
+    arguments: tuple[object, ...]
+    attributes: dict[str, Any]
+
+    @classmethod
+    def of(cls, error: ExactlogError) -> Self:
+        return cls(type(error), error.args, dict(error.__dict__))
+
+    def error(self) -> ExactlogError:
+        """Rebuild the error."""
+        raised = self.kind.__new__(self.kind)
+        raised.args = self.arguments
+        raised.__dict__.update(self.attributes)
+        return raised
 
 
 @contextmanager
@@ -201,6 +226,8 @@ def _known(error: BaseException, text: str) -> ExactlogError | None:
     if source := _MISSING_SOURCE.search(text):
         hint = "Call exactlog.pipeline.register(spark) first." if source[1] == "exactlog" else JARS_HINT
         return ConnectorMissingError(f"this Spark session does not know the format {source[1]}", hint=hint)
+    if "exactlog does not support Update mode" in text:
+        return SparkRefusedError('Spark allows no Python data source in outputMode("update")', hint=_UPDATE_HINT)
     if "Python worker exited unexpectedly" in text:
         return ExecutorLostError(
             "the Python of a Spark worker ended unexpectedly", hint="It may have been killed because memory ran out."

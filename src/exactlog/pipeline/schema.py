@@ -1,4 +1,4 @@
-"""The columns of a topic in Spark, and the validation of a user's schema.
+"""The columns of a topic in Spark.
 
 Spark does not tell a Python data source which columns a query uses. To prune columns, pass a schema:
 `spark.read.format("exactlog").schema("offset bigint, value binary")` reads only those two.
@@ -25,7 +25,6 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from exactlog.core.config.definition import nearest_name
 from exactlog.core.model.errors import ExactlogError
 
 if TYPE_CHECKING:
@@ -94,55 +93,9 @@ def spark_type(column: Column) -> "DataType":
     return next(each for each in (*scalars, t.ArrayType(header)) if each.simpleString() == column.spark_type)
 
 
-def check_schema(schema: "StructType", columns: Sequence[Column] = COLUMNS) -> tuple[str, ...]:
-    """Validate a schema and return its column names in order.
-
-    Raises:
-        InvalidSchemaError: it is empty, or a column is unknown, repeated, of the wrong type, or wrongly NOT NULL.
-    """
-    names = tuple(field.name for field in schema.fields)
-    by_name = {column.name: column for column in columns}
-    listed = f"the columns are: {ddl_of(columns)}"
-    if not names:
-        raise InvalidSchemaError("the schema has no column", hint=listed)
-    for field in schema.fields:
-        column = by_name.get(field.name)
-        if column is None:
-            nearest = nearest_name(field.name.lower(), by_name)
-            did_you_mean = f"did you mean {nearest}? " if nearest else ""
-            raise InvalidSchemaError(
-                f"a log has no column {field.name}; there are {', '.join(by_name)}",
-                hint=f"{did_you_mean}{listed}",
-            )
-        if field.dataType.simpleString() != column.spark_type:
-            raise InvalidSchemaError(
-                f"column {field.name} of a log is {column.spark_type}, not {field.dataType.simpleString()}",
-                hint="Read it with its own type and cast it afterwards.",
-            )
-        if column.is_nullable and not field.nullable:
-            raise InvalidSchemaError(
-                f"column {field.name} of a log may be NULL, but the schema declares it NOT NULL",
-                hint="Remove NOT NULL and filter the rows instead.",
-            )
-        if not _header_values_may_be_null(field.dataType):
-            raise InvalidSchemaError("column headers of a log may hold a NULL value", hint="Remove NOT NULL.")
-        if names.count(field.name) > 1:
-            raise InvalidSchemaError(f"the schema has column {field.name} twice")
-    return names
-
-
 def arrow_schema(schema: "StructType") -> "pa.Schema":
     """Convert a Spark schema to the Arrow schema in which Spark expects record batches."""
     from pyspark.sql.pandas.types import to_arrow_schema  # noqa: PLC0415  optional dependency
 
     takes_zone = "timezone" in signature(to_arrow_schema).parameters  # Before Spark 4.2, it always uses UTC.
     return to_arrow_schema(schema, timezone="UTC") if takes_zone else to_arrow_schema(schema)
-
-
-def _header_values_may_be_null(data_type: "DataType") -> bool:
-    """Return whether the type allows NULL header values. Types other than the header array pass."""
-    from pyspark.sql.types import ArrayType, StructType  # noqa: PLC0415  optional dependency
-
-    if not isinstance(data_type, ArrayType) or not isinstance(data_type.elementType, StructType):
-        return True
-    return all(field.nullable for field in data_type.elementType.fields if field.name == "value")

@@ -5,13 +5,18 @@ import re
 import pytest
 from pyspark.sql.types import ArrayType, BinaryType, LongType, StringType, StructField, StructType
 
-from exactlog.pipeline.schema import COLUMN_NAMES, COLUMNS, InvalidSchemaError, arrow_schema, check_schema, ddl_of
+from exactlog.pipeline.read.schema_check import check_schema
+from exactlog.pipeline.schema import COLUMN_NAMES, COLUMNS, InvalidSchemaError, arrow_schema, ddl_of
 from tests.support.spark_schemas import HEADERS, schema_of
+
+
+def checked(schema):
+    return check_schema(arrow_schema(schema))
 
 
 def rejection(*fields):
     with pytest.raises(InvalidSchemaError) as caught:
-        check_schema(StructType(list(fields)))
+        checked(StructType(list(fields)))
     assert caught.value.code == "invalid-schema"
     return str(caught.value), caught.value.hint
 
@@ -26,12 +31,12 @@ def test_ddl_lists_the_documented_columns():
 
 
 def test_schema_may_select_columns_in_any_order():
-    assert check_schema(schema_of()) == COLUMN_NAMES
-    assert check_schema(schema_of("value", "offset")) == ("value", "offset")
+    assert checked(schema_of()) == COLUMN_NAMES
+    assert checked(schema_of("value", "offset")) == ("value", "offset")
 
 
 def test_non_nullable_column_may_be_declared_not_null():
-    assert check_schema(StructType([StructField("offset", LongType(), nullable=False)])) == ("offset",)
+    assert checked(StructType([StructField("offset", LongType(), nullable=False)])) == ("offset",)
 
 
 def test_unknown_column_error_suggests_nearest_and_lists_all():

@@ -86,6 +86,14 @@ def connection_of(settings: Settings) -> "Connection":
     return Connection(bootstrap_of(settings), (*client_properties(settings).items(), *timeout))
 
 
+def spark_config(settings: Settings, assignments: tuple[str, ...]) -> dict[str, str]:
+    """Return the Spark properties of `--conf` and `--verbose`."""
+    config = dict(split_assignment(assignment) for assignment in assignments)
+    if settings.verbose:
+        config.setdefault("spark.log.level", _LOG_LEVELS[min(settings.verbose, len(_LOG_LEVELS)) - 1])
+    return config
+
+
 def job_options(command: Callable[..., object], *, reads_path: bool = True) -> Callable[..., object]:
     """Add the shared options to a command, and pass them as a `Job`. `reads_path` adds `--path`."""
 
@@ -101,9 +109,7 @@ def job_options(command: Callable[..., object], *, reads_path: bool = True) -> C
         path: str | None = None,
         **own: object,
     ) -> object:
-        config = dict(split_assignment(assignment) for assignment in assignments)
-        if settings.verbose:
-            config.setdefault("spark.log.level", _LOG_LEVELS[min(settings.verbose, len(_LOG_LEVELS)) - 1])
+        config = spark_config(settings, assignments)
         bootstrap = connection_of(settings) if path is None else None
         job = Job(path=path, bootstrap=bootstrap, topics=topics, master=master, config=config, jars=jars)
         return command(settings, job=job, **own)

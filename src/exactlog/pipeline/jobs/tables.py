@@ -2,7 +2,7 @@
 
 import logging
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -50,6 +50,24 @@ _EXTENTS_DDL: Final = (
 )
 
 
+class RegisteredTables(dict[str, str]):
+    """The names of the views that `register_tables` created, by topic."""
+
+    def __init__(self, register: Callable[[], dict[str, str]]) -> None:
+        super().__init__(register())
+        self._register = register
+
+    def refresh(self) -> None:
+        """Register the views again, so that they show the current records, fields and topics."""
+        names = self._register()
+        self.clear()
+        self.update(names)
+
+    def __reduce__(self) -> tuple[type[dict[str, str]], tuple[dict[str, str]]]:
+        """Pickle only the names, because a session cannot be pickled."""
+        return dict, (dict(self),)
+
+
 def register_tables(
     spark: "SparkSession",
     *,
@@ -60,11 +78,11 @@ def register_tables(
     options: Mapping[str, str] | None = None,
     value_schema: str | Mapping[str, str] | None = None,
     **value_format: Unpack[ValueFormatArguments],
-) -> dict[str, str]:
+) -> RegisteredTables:
     """Register a temporary view for each topic, and return the view names by topic.
 
-    A view shows the records that were readable when it was registered, so that queries agree with each other. Register
-    it again to see newer records.
+    A view shows the records that were readable when it was registered, so that queries agree with each other. Call
+    `refresh()` on the result to see newer records.
 
     A view has the topic's name, with `_` for each character other than a letter, a digit or `_` (`order.events` becomes
     `order_events`). A name that would start with a digit gets the prefix `t_`. If names collide, ignoring case, the
@@ -87,10 +105,14 @@ def register_tables(
         InvalidOptionError: the arguments are invalid.
         ExactlogError: the log cannot be read.
     """
-    given = _options(path, bootstrap, topics, options) | ValueFormat(**value_format).options()
-    names = view_names(list_topics(given), prefix=prefix)
-    create_views(spark, given, names, value_schema)
-    return names
+
+    def register() -> dict[str, str]:
+        given = _options(path, bootstrap, topics, options) | ValueFormat(**value_format).options()
+        names = view_names(list_topics(given), prefix=prefix)
+        create_views(spark, given, names, value_schema)
+        return names
+
+    return RegisteredTables(register)
 
 
 def list_topics(options: Mapping[str, str]) -> set[str]:
@@ -141,7 +163,7 @@ def create_views(
 
 def describe_corrupt(spark: "SparkSession", view: str, options: ReadOptions) -> str | None:
     """Read a typed view, and say how many of its values are corrupt and why one is. Return None if none is."""
-    from exactlog.pipeline.read.row_layout import registry_plan  # noqa: PLC0415  needs Spark
+    from exactlog.pipeline.read.row_layout import registry_plan  # noqa: PLC0415  needs Arrow
     from exactlog.pipeline.typed.records import RecordDecoder  # noqa: PLC0415  needs Arrow
 
     rows = spark.table(view)
@@ -164,7 +186,7 @@ def _fields_of(rows: "DataFrame") -> list[str]:
 
 def _registered(options: ReadOptions) -> tuple[str | None, ValueFormat]:
     """Return a topic's value schema and format, without the registry for keys or values that it has no schema of."""
-    from exactlog.pipeline.read.row_layout import registry_plan  # noqa: PLC0415  needs Spark
+    from exactlog.pipeline.read.row_layout import registry_plan  # noqa: PLC0415  needs Arrow
 
     schema, stated = options.value_schema, options.value_format
     if (plan := registry_plan(options)) is not None:

@@ -6,6 +6,7 @@ Each fingerprint also has a hash of each directory above the file, because a fil
 """
 
 import hashlib
+import time
 from base64 import urlsafe_b64encode
 from collections.abc import Collection, Iterable, Sequence
 from itertools import chain
@@ -15,7 +16,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.client.ports import Client
+from exactlog.client.transactions import ONGOING
 from exactlog.core.codec.compression import Compression
+from exactlog.core.model.errors import NotFoundError
+from exactlog.core.model.topic_name import is_internal
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.write.batch_input import fingerprint
 from exactlog.pipeline.write.batch_record import InputChangedError, parse_records
@@ -30,6 +34,8 @@ if TYPE_CHECKING:
 FOLDERS_MAX: Final = 8
 """The number of recorded directories above a file. Their hashes must fit the offset metadata."""
 _FOLDER_HASH_LENGTH: Final = 4
+_POLL_S: Final = 0.25
+_STALLED_S: Final = 10.0
 
 
 class LoadReport(Struct, frozen=True):
@@ -61,6 +67,7 @@ def load_records(
     is_new: bool = False,
     compression: Compression = Compression.NONE,
     transaction_timeout_ms: int | None = None,
+    is_repeated_task: bool = False,
 ) -> LoadReport:
     """Write the rows in one transaction, unless they have already been written.
 
@@ -72,6 +79,7 @@ def load_records(
             the directories that `name` has.
         folders: the names of the directories above the file, from the root down.
         is_new: whether to load contents that differ from those loaded under this name.
+        is_repeated_task: whether an earlier attempt of the same Spark task may still be writing the file.
 
     Raises:
         InputChangedError: other contents were loaded under this name, and `is_new` is not set.
@@ -84,6 +92,8 @@ def load_records(
     options = parse_write_options(connection.options() | named)
     batches = iter(rows)
     first = next(batches, None)  # A file that cannot be read at all must not create the topic.
+    if is_repeated_task:
+        _wait_while_written(connection, SINK_PREFIX + app_id)
     # This aborts the transaction of a killed load, and only then reads the record.
     transaction = begin(options, SINK_PREFIX + app_id)
     recorded = transaction.recorded.get(topic)
@@ -105,6 +115,39 @@ def load_records(
     batches = chain([] if first is None else [first], batches)
     outcome = write_alone(options, transaction, batches, batch_input=own)
     return LoadReport(topic, sum(written.count for written in outcome.written), is_skipped=False)
+
+
+def _wait_while_written(connection: Connection, transactional_id: str) -> None:
+    """Wait until a file's transaction has ended or stalled.
+
+    Beginning a transaction fences the open one. Without this wait, each speculative attempt would discard the work of
+    the one before, and a large file would never be complete.
+    """
+
+    async def last_sequences(client: Client) -> list[int | None] | None:
+        try:
+            described = await client.describe_transaction(transactional_id)
+        except NotFoundError:
+            return None
+        if described.state != ONGOING:
+            return None
+        written = [each for each in described.partitions if not is_internal(each.topic)]
+        producers = await client.describe_producers(written)
+        return [
+            each.last_sequence
+            for name in written
+            for each in producers[name]
+            if each.producer_id == described.producer_id
+        ]
+
+    seen = None
+    moved_at = time.monotonic()
+    with ClientThread(connection, CONTACT_SETTINGS) as thread:
+        while time.monotonic() - moved_at < _STALLED_S and (current := thread.run(last_sequences)) is not None:
+            if current != seen:
+                seen = current
+                moved_at = time.monotonic()
+            time.sleep(_POLL_S)
 
 
 def _fingerprint(contents: str, folders: Sequence[str]) -> str:

@@ -1,7 +1,6 @@
 """Infers the type of a log's JSON values, from a sample in one process or from all values with Spark."""
 
-import pickle
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -9,12 +8,12 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import pyarrow as pa
 from msgspec.structs import replace
 
-from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.read.arrow_rows import read_rows
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Slice, Source
 from exactlog.pipeline.read.source_factory import open_source
+from exactlog.pipeline.spark.tasks import SparkTasks
 from exactlog.pipeline.typed.records import advise_fields, infer_fields
 from exactlog.pipeline.typed.shapes import Fields, merge
 
@@ -64,11 +63,7 @@ def scan_tasks(
     summarize: Callable[[Source, Sequence[Slice], ReadOptions], T],
 ) -> list[T]:
     """Call `summarize` for each group of slices in a Spark task."""
-    if not tasks:
-        return []
-    scan = partial(_scan, tasks=tasks, options=options, summarize=summarize)
-    rows = spark.range(0, len(tasks), 1, len(tasks)).mapInArrow(scan, "summary binary").collect()
-    return [pickle.loads(row["summary"]) for row in rows]  # noqa: S301  our own task's result
+    return list(SparkTasks(spark).run(partial(_scan, options=options, summarize=summarize), tasks))
 
 
 def advise(fields: Fields, options: ReadOptions, pieces: Sequence[Slice]) -> list[str]:
@@ -86,16 +81,10 @@ def advise(fields: Fields, options: ReadOptions, pieces: Sequence[Slice]) -> lis
 
 
 def _scan(
-    indexes: Iterable[pa.RecordBatch],
-    *,
-    tasks: Sequence[Sequence[Slice]],
-    options: ReadOptions,
-    summarize: Callable[[Source, Sequence[Slice], ReadOptions], object],
-) -> Iterator[pa.RecordBatch]:
-    with preserve_hints():
-        for index in (number for batch in indexes for number in batch.column(0).to_pylist()):
-            with closing(open_source(options, _VALUES.names)) as source:
-                yield pa.RecordBatch.from_pydict({"summary": [pickle.dumps(summarize(source, tasks[index], options))]})
+    pieces: Sequence[Slice], *, options: ReadOptions, summarize: Callable[[Source, Sequence[Slice], ReadOptions], T]
+) -> T:
+    with closing(open_source(options, _VALUES.names)) as source:
+        return summarize(source, pieces, options)
 
 
 def _fields_of(source: Source, pieces: Sequence[Slice], options: ReadOptions) -> Fields:

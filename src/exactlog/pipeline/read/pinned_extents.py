@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import TypeVar
 
 import msgspec
-from pyspark import SparkFiles
 
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.source import Extent
@@ -27,6 +26,8 @@ def pinned_extents(frame_id: str, load: Callable[[], Mapping[TopicPartition, Ext
 
 def pinned(name: str, load: Callable[[], T], kind: type[T]) -> T:
     """Return the value that the first call with this name loaded. Of concurrent first calls, one wins."""
+    from pyspark import SparkFiles  # noqa: PLC0415  optional dependency
+
     path = Path(SparkFiles.getRootDirectory(), ".exactlog-reads", f"{name}.json")
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True)

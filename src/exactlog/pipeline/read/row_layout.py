@@ -11,15 +11,17 @@ which keeps its bytes. A stream stops instead if the record's schema declares th
 from collections.abc import Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
+import pyarrow as pa
 from msgspec.structs import replace
-from pyspark.sql.types import StructField, StructType
 
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.read.arrow_rows import read_rows
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.read_options import ReadOptions
+from exactlog.pipeline.read.schema_check import check_schema, require_nullable
 from exactlog.pipeline.read.source import Slice, Source
-from exactlog.pipeline.schema import COLUMNS, KAFKA_COLUMNS, Column, arrow_schema, check_schema, ddl_of, spark_type
+from exactlog.pipeline.schema import COLUMNS, KAFKA_COLUMNS, Column, ddl_of
+from exactlog.pipeline.typed.ddl import ddl_type, parse_type, type_name
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
 from exactlog.pipeline.typed.value_conventions import REGISTRY_OPTION
 from exactlog.pipeline.typed.value_schema import (
@@ -39,8 +41,6 @@ from exactlog.pipeline.typed.value_schema import (
 from exactlog.pipeline.worker_warnings import warn_from_worker
 
 if TYPE_CHECKING:
-    import pyarrow as pa
-
     from exactlog.pipeline.typed.records import RecordDecoder
     from exactlog.pipeline.typed.registry.keys import KeyDecoder
 
@@ -77,12 +77,14 @@ class RowLayout:
     """The validated columns of a read. Spark pickles it for the workers.
 
     Attributes:
+        schema: the columns that `read` returns.
         log_names: the log's columns that must be read.
 
     Args:
         nulls: log columns that are NULL instead of being read.
         plan: None if the user gave the schema.
         is_stream: whether a field that the registry's schemas have gained is an error.
+        is_nested: whether to return the fields in the struct `value`. The log's columns then keep their names.
 
     Raises:
         InvalidSchemaError, ValueSchemaError: the schema does not match the options.
@@ -90,28 +92,29 @@ class RowLayout:
 
     def __init__(
         self,
-        schema: StructType,
+        schema: pa.Schema,
         options: ReadOptions,
         *,
         nulls: Collection[str] = (),
         plan: ColumnPlan | None = None,
         is_stream: bool = False,
+        is_nested: bool = False,
     ) -> None:
-        self._schema = schema
+        self._flat_schema = schema
         self._options = options
         field_names = _field_names(schema, options)
-        self._value_type = StructType([field for field in schema if field.name in field_names])
-        others = StructType([field for field in schema if field.name not in field_names])
+        self._value_type = pa.schema([field for field in schema if field.name in field_names])
+        others = pa.schema([field for field in schema if field.name not in field_names])
         self._key_name = _key_name(others, field_names, options)
-        log_columns = _log_columns(options, self._key_name and others[self._key_name].dataType.simpleString())
+        log_columns = _log_columns(options, self._key_name and type_name(others.field(self._key_name).type))
         columns = {column.name: column for column in log_columns}
         if field_names:
             columns = _beside_fields(log_columns, field_names, options)
-        if others.fields or not field_names:
+        if others.names or not field_names:
             check_schema(others, list(columns.values()))
         self._origins = {column.name: name for name, column in columns.items() if name not in nulls}
         read = {
-            origin: StructField(origin, field.dataType, field.nullable)
+            origin: pa.field(origin, field.type, field.nullable)
             for field in others
             if (origin := self._origins.get(field.name, CORRUPT)) not in {CORRUPT, CORRUPT_KEY, DELETED}
         }
@@ -120,25 +123,31 @@ class RowLayout:
             "value": bool(field_names),
             "headers": bool(options.registry_parts) and "headers" not in read,
         }
-        read |= {each.name: StructField(each.name, spark_type(each)) for each in COLUMNS if needed.get(each.name)}
-        self._read_type = StructType(list(read.values()))
+        read |= {
+            each.name: pa.field(each.name, parse_type(each.spark_type)) for each in COLUMNS if needed.get(each.name)
+        }
+        self._read_type = pa.schema(list(read.values()))
         self.log_names = tuple(self._read_type.names)
+        self._is_nested = is_nested and bool(field_names)
+        self.schema = schema
+        if self._is_nested:
+            renamed = [field.with_name(self._origins[field.name]) for field in others]
+            self.schema = pa.schema([("value", pa.struct(self._value_type)), *renamed])
         self._plan = registry_plan(options) if plan is None else plan.registry
         self._is_projection, self._is_stream = plan is None, is_stream
         if field_names:
-            _check_value_type(self._value_type)
+            for field in self._value_type:
+                require_nullable(field)
             self._decoder()  # This rejects unsupported types before any task starts.
 
-    def read(self, source: Source, pieces: Sequence[Slice]) -> "Iterator[pa.RecordBatch]":
+    def read(self, source: Source, pieces: Sequence[Slice]) -> Iterator[pa.RecordBatch]:
         """Yield the rows of the slices. In a stream, it raises `ValueSchemaError` before a record with a new field."""
-        import pyarrow as pa  # noqa: PLC0415  optional dependency
-
-        schema = arrow_schema(self._schema)
         guarded = GuardedSource(source, fail_on_data_loss=self._options.fail_on_data_loss)
-        decoder, keys = self._decoder() if self._value_type.fields else None, self._key_decoder(schema)
+        decoder = self._decoder() if self._value_type.names else None
+        keys = self._key_decoder()
         corrupt_count, example = 0, ""
         where = f"topic {pieces[0].topic}, partition {pieces[0].partition}" if pieces else ""
-        for batch in read_rows(guarded, pieces, arrow_schema(self._read_type)):
+        for batch in read_rows(guarded, pieces, self._read_type):
             read = dict(zip(batch.schema.names, batch.columns, strict=True))
             columns = {}
             if keys is not None:
@@ -152,29 +161,39 @@ class RowLayout:
                     example = example or decoder.explain_first(typed.corrupt, read.get("headers"))
             if self._is_stream and not self._is_projection:
                 _reject_new_fields([*(decoder.dropped if decoder else ()), *(keys.dropped if keys else ())], pieces)
-            columns |= {name: read[origin] for name, origin in self._origins.items() if origin in read}
-            arrays = [columns[f.name] if f.name in columns else pa.nulls(batch.num_rows, f.type) for f in schema]
-            yield pa.RecordBatch.from_arrays(arrays, schema=schema)
+            yield self._assembled(columns, read, batch.num_rows)
         if corrupt_count:
             warn_from_worker(corrupt_message(corrupt_count, example, where=where))
         if keys is not None and (warning := keys.warning()):
             warn_from_worker(f"in {where}, {warning}")
 
+    def _assembled(self, fields: dict[str, pa.Array], read: dict[str, pa.Array], row_count: int) -> pa.RecordBatch:
+        if self._is_nested:
+            members = list(self._value_type)
+            value = pa.StructArray.from_arrays(list(fields.values()), fields=members, mask=read["value"].is_null())
+            columns = read | {"value": value}
+        else:
+            columns = fields | {name: read[origin] for name, origin in self._origins.items() if origin in read}
+        arrays = [columns[f.name] if f.name in columns else pa.nulls(row_count, f.type) for f in self.schema]
+        return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
+
     def _decoder(self) -> "RecordDecoder":
         from exactlog.pipeline.typed.records import RecordDecoder  # noqa: PLC0415  only typed reads need it
 
-        schema, options = arrow_schema(self._value_type), self._options
+        options = self._options
         plan = self._plan if "value" in options.registry_parts else None
         derived = is_derived(options.value_schema)
         marks = derived and not self._is_projection
-        return RecordDecoder(schema, options.value_format, is_inferred=derived, marks_unknown=marks, registry=plan)
+        return RecordDecoder(
+            self._value_type, options.value_format, is_inferred=derived, marks_unknown=marks, registry=plan
+        )
 
-    def _key_decoder(self, schema: "pa.Schema") -> "KeyDecoder | None":
+    def _key_decoder(self) -> "KeyDecoder | None":
         if self._key_name is None or self._plan is None:
             return None
         from exactlog.pipeline.typed.registry.keys import KeyDecoder  # noqa: PLC0415  only typed keys need it
 
-        key_type = schema.field(self._key_name).type
+        key_type = self._flat_schema.field(self._key_name).type
         return KeyDecoder(key_type, self._options.value_format, self._plan, marks_unknown=not self._is_projection)
 
 
@@ -190,14 +209,14 @@ def _reject_new_fields(paths: Sequence[str], pieces: Sequence[Slice]) -> None:
         )
 
 
-def _key_name(others: StructType, field_names: Collection[str], options: ReadOptions) -> str | None:
+def _key_name(others: pa.Schema, field_names: Collection[str], options: ReadOptions) -> str | None:
     """Return the name of the column of decoded keys, or None if the read has none."""
     name = log_column_name("key", field_names)
     return name if options.value_format.key_schema is not None and name in others.names else None
 
 
 def _planned_ddl(plan: RegistryPlan | None, part: str) -> str:
-    from exactlog.pipeline.typed.registry.columns import arrow_type, ddl_type, key_type  # noqa: PLC0415  needs Arrow
+    from exactlog.pipeline.typed.registry.columns import arrow_type, key_type  # noqa: PLC0415  needs Arrow
 
     if (columns := getattr(plan, part, None)) is None:
         raise no_schema_error(part)
@@ -222,7 +241,7 @@ def _beside_fields(columns: Sequence[Column], field_names: Collection[str], opti
     }
 
 
-def _field_names(schema: StructType, options: ReadOptions) -> Collection[str]:
+def _field_names(schema: pa.Schema, options: ReadOptions) -> Collection[str]:
     """Return the names of the value's fields, and check that a typed read has at least one of them."""
     if options.value_schema is None:
         of_keys = ("keySchema", REGISTRY_OPTION) if options.value_format.key_schema is not None else ()
@@ -241,14 +260,6 @@ def _field_names(schema: StructType, options: ReadOptions) -> Collection[str]:
             hint="Give valueSchema as DDL, or leave the schema out.",
         )
     return names
-
-
-def _check_value_type(value_type: StructType) -> None:
-    if value_type != value_type.toNullable():
-        raise ValueSchemaError(
-            "the value schema declares a field NOT NULL, but a field is NULL if a value lacks it",
-            hint="Remove NOT NULL and filter the rows instead.",
-        )
 
 
 def _sampled_ddl(options: ReadOptions) -> str:

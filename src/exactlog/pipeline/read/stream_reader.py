@@ -43,6 +43,7 @@ from exactlog.pipeline.read.stream_offsets import (
     rejection,
 )
 from exactlog.pipeline.read.stream_source import StreamSource, open_stream_source
+from exactlog.pipeline.schema import arrow_schema
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -89,7 +90,7 @@ class BaseStreamReader(DataSourceStreamReader):
         with preserve_hints():
             parsed = parse_read_options(options, is_stream=True)
             self._layout = RowLayout(
-                schema, parsed, nulls=() if can_count_rows else (ROW_COLUMN,), plan=plan, is_stream=True
+                arrow_schema(schema), parsed, nulls=() if can_count_rows else (ROW_COLUMN,), plan=plan, is_stream=True
             )
         if parsed.path is not None:
             parsed = replace(parsed, path=absolute_path(parsed.path))

@@ -61,16 +61,17 @@ def require_spark() -> None:
             f"SPARK_HOME ({home}) is Spark {found}, and PySpark is {installed}",
             hint="Unset SPARK_HOME, or point it to the same version.",
         )
-    require_arrow()
+    require_arrow("spark")
 
 
-def require_arrow() -> None:
-    """Raise `SparkMissingError` unless Arrow is installed."""
+def require_arrow(extra: str = "arrow") -> None:
+    """Raise `SparkMissingError` unless Arrow and NumPy are installed. Its hint names the extra."""
     try:
-        import pyarrow as pa  # noqa: F401, PLC0415  optional dependency
+        import numpy as np  # noqa: F401, PLC0415  optional dependency
+        import pyarrow as pa  # noqa: F401, PLC0415
     except ImportError as error:
         raise SparkMissingError(
-            "Arrow is not installed: the pipeline needs pyarrow", hint=install_hint("spark")
+            "Arrow is not installed: the pipeline needs pyarrow and numpy", hint=install_hint(extra)
         ) from error
 
 

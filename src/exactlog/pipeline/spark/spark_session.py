@@ -125,21 +125,28 @@ def is_running() -> bool:
 
 
 def register(spark: "SparkSession") -> None:
-    """Register `format("exactlog")` in a session that `session` did not create.
+    """Register `format("exactlog")` in a session that gets exactlog through `--py-files`.
 
+    Spark finds an installed exactlog by itself. This call then only makes its Python processes start faster.
     The session may be a Spark Connect client. The server's Python then needs exactlog too.
 
     Raises:
         SparkMissingError: Spark is older than 4.0.
     """
     require_version(spark.version)
+    from pyspark.errors import AnalysisException  # noqa: PLC0415  optional dependency
+
     from exactlog.pipeline.data_source import ExactlogDataSource  # noqa: PLC0415  needs pyspark
 
     if is_running() and not is_connect(spark):
         # First, because registering captures the workers' environment.
         _prefer_installed_pyspark(spark.sparkContext)
         _include_in_streams()
-    spark.dataSource.register(ExactlogDataSource)
+    try:
+        spark.dataSource.register(ExactlogDataSource)
+    except AnalysisException as error:
+        if error.getCondition() != "DATA_SOURCE_ALREADY_EXISTS":  # An older Spark keeps a source that it found itself.
+            raise
 
 
 def _is_submitted() -> bool:

@@ -8,6 +8,7 @@ import pyarrow.compute as pc
 
 from exactlog.pipeline.typed.advice import advise_cell, shortened
 from exactlog.pipeline.typed.cells import dump
+from exactlog.pipeline.typed.ddl import type_name
 from exactlog.pipeline.typed.debezium import Change, ChangeReader, operation_of
 from exactlog.pipeline.typed.decode import ValueDecoder
 from exactlog.pipeline.typed.json_objects import load_object
@@ -55,7 +56,7 @@ class JsonRows:
             return f"{shown} ({shortened(change.problem or 'it is not one JSON object in UTF-8')})"
         for field in self._values.misfits(found):
             cell = found[field.name]
-            reason = shortened(f"field {field.name} has {dump(cell)}, which does not fit {_type_name(field.type)}")
+            reason = shortened(f"field {field.name} has {dump(cell)}, which does not fit {type_name(field.type)}")
             is_time = pa.types.is_timestamp(field.type)
             advice = advise_cell(cell, self._format, is_time=is_time) if isinstance(cell, str) else None
             return f"{shown} ({reason}{f'; {advice}' if advice else ''})"
@@ -71,9 +72,3 @@ def no_column_reason(paths: Iterable[str]) -> str:
 
 def rows_of(changes: list[Change]) -> pa.Array:
     return pa.array([change.row for change in changes], pa.binary())
-
-
-def _type_name(data_type: pa.DataType) -> str:
-    from pyspark.sql.pandas.types import from_arrow_type  # noqa: PLC0415  optional dependency
-
-    return str(from_arrow_type(data_type, prefer_timestamp_ntz=True).simpleString())

@@ -1,7 +1,4 @@
-"""The option `valueSchema`: its fields, and the column names of a typed read.
-
-Spark parses the types. A data source runs without a JVM, so this module only splits the DDL into fields.
-"""
+"""The option `valueSchema`: its fields, and the column names of a typed read."""
 
 import re
 from collections.abc import Collection, Iterator
@@ -57,18 +54,23 @@ def split_fields(ddl: str) -> dict[str, str]:
     """Return the type of each top-level field as text. Raises `ValueSchemaError`."""
     struct = _STRUCT.fullmatch(ddl)
     fields: dict[str, str] = {}
-    for text in _top_level_parts(struct[1] if struct else ddl):
-        match = _FIELD.fullmatch(text)
-        if match is None:
-            raise ValueSchemaError(f"the value schema {ddl!r} is not valid Spark DDL at {text!r}", hint=DDL_HINT)
-        name = match["plain"] or match["quoted"].replace("``", "`")
+    for name, type_text in members_of(struct[1] if struct else ddl):
         if name.lower() == CORRUPT or name.lower() in map(str.lower, fields):
             raise ValueSchemaError(
                 f"the value schema would give two columns the name {name}",
                 hint=f"Spark ignores the case of names, and {CORRUPT} is added as a separate column.",
             )
-        fields[name] = match["type"]
+        fields[name] = type_text
     return fields
+
+
+def members_of(ddl: str) -> Iterator[tuple[str, str]]:
+    """Yield the name and the type of each member of a comma-separated list. Raises `ValueSchemaError`."""
+    for text in top_level_parts(ddl):
+        match = _FIELD.fullmatch(text)
+        if match is None:
+            raise ValueSchemaError(f"the value schema {ddl!r} is not valid Spark DDL at {text!r}", hint=DDL_HINT)
+        yield match["plain"] or match["quoted"].replace("``", "`"), match["type"]
 
 
 def corrupt_message(count: int, example: str, *, where: str | None = None) -> str:
@@ -89,7 +91,7 @@ def log_column_name(name: str, field_names: Collection[str]) -> str:
     return name
 
 
-def _top_level_parts(ddl: str) -> Iterator[str]:
+def top_level_parts(ddl: str) -> Iterator[str]:
     depth = start = 0
     for token in _TOKEN.finditer(ddl):
         depth += (token[0] in {"<", "("}) - (token[0] in {">", ")"})

@@ -6,8 +6,8 @@ the record commit atomically.
 
 import logging
 import time
-from collections.abc import Iterable, Sequence
-from typing import Any, Final, Self
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, Self
 
 import msgspec
 from msgspec.structs import replace
@@ -23,6 +23,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, ExactlogError, FencedError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.sequences import SEQUENCE_MAX
+from exactlog.pipeline.errors import PackedError
 from exactlog.pipeline.worker_warnings import warn_from_worker
 from exactlog.pipeline.write.batch_record import (
     BatchId,
@@ -132,29 +133,17 @@ class TaskOutcome(msgspec.Struct, frozen=True):
 
 
 class TaskFailure(msgspec.Struct, frozen=True):
-    """A task's error, taken apart because most errors cannot be pickled.
-
-    Attributes:
-        kind: the error's class.
-        arguments: its `args`.
-        attributes: its `__dict__`.
-    """
+    """The result of a failed task."""
 
     transaction: SinkTransaction
-    kind: type[ExactlogError]
-    arguments: tuple[object, ...]
-    attributes: dict[str, Any]
+    cause: PackedError
 
     @classmethod
     def of(cls, error: ExactlogError, transaction: SinkTransaction) -> Self:
-        return cls(transaction, type(error), error.args, dict(error.__dict__))
+        return cls(transaction, PackedError.of(error))
 
     def error(self) -> ExactlogError:
-        """Rebuild the error."""
-        raised = self.kind.__new__(self.kind)
-        raised.args = self.arguments
-        raised.__dict__.update(self.attributes)
-        return raised
+        return self.cause.error()
 
 
 def begin(options: WriteOptions, transactional_id: str) -> SinkTransaction:
@@ -186,13 +175,20 @@ def begin(options: WriteOptions, transactional_id: str) -> SinkTransaction:
         return thread.run(work)
 
 
-def commit(options: WriteOptions, ends: Sequence[TaskOutcome | TaskFailure], batch_input: str | None = None) -> None:
+def commit(
+    options: WriteOptions,
+    ends: Sequence[TaskOutcome | TaskFailure],
+    batch_input: str | None = None,
+    *,
+    warn: Callable[[str], None] = warn_from_worker,
+) -> None:
     """Commit the rows of all tasks together with the record of the batch.
 
     Args:
         options: the options of the write.
         ends: the result of each task.
         batch_input: the fingerprint of the batch's input, if known.
+        warn: receives the warnings.
 
     Raises:
         ExactlogError: the error of a failed task.
@@ -210,14 +206,14 @@ def commit(options: WriteOptions, ends: Sequence[TaskOutcome | TaskFailure], bat
     check_input(options, batch, transaction.recorded, skipped)
     check_no_gap(options, batch, transaction.recorded)
     if skipped:
-        warn_from_worker(describe_skip(options, batch, skipped))
+        warn(describe_skip(options, batch, skipped))
         if not written:
             return
     topics = {each.topic_partition.topic for each in written} if options.topic is None else {options.topic}
     if options.is_consecutive and batch.version:
         newest = newest_record(options, transaction.recorded)
         if newest is None and topics and batch.is_micro_batch:
-            warn_from_worker(
+            warn(
                 f"txnAppId {options.txn_app_id} has no record of the batches before {batch.version}; if it wrote any, "
                 "the target was restored or recreated and may have lost them"
             )
@@ -261,7 +257,7 @@ def _all_written(ends: Sequence[TaskOutcome | TaskFailure]) -> list[TaskOutcome]
     """Return the task outcomes, or raise the task error that is most likely the root cause."""
     failures = [end for end in ends if isinstance(end, TaskFailure)]
     if failures:
-        raise min(failures, key=lambda failure: _rank(failure.kind)).error()
+        raise min(failures, key=lambda failure: _rank(failure.cause.kind)).error()
     return [end for end in ends if isinstance(end, TaskOutcome)]
 
 

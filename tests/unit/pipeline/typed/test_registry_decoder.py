@@ -15,9 +15,10 @@ from exactlog.core.schemas.schemas_format import Schema
 from exactlog.pipeline.export.evolution import DigitsLostError, convert_rows
 from exactlog.pipeline.export.registry_types import extend_types
 from exactlog.pipeline.read.inference import HEADERS
+from exactlog.pipeline.typed.ddl import ddl_type
 from exactlog.pipeline.typed.records import RecordDecoder
 from exactlog.pipeline.typed.registry import decoder as decoder_module
-from exactlog.pipeline.typed.registry.columns import arrow_type, ddl_type, merged, row_type
+from exactlog.pipeline.typed.registry.columns import arrow_type, merged, row_type
 from exactlog.pipeline.typed.registry.fast_paths import fast_path
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
 from exactlog.pipeline.typed.value_conventions import ValueFormat

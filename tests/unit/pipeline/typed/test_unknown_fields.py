@@ -14,6 +14,7 @@ from exactlog.pipeline.read.batch_reader import BatchReader
 from exactlog.pipeline.read.read_options import parse_read_options
 from exactlog.pipeline.read.row_layout import ColumnPlan, RowLayout, registry_plan
 from exactlog.pipeline.read.source_factory import open_source
+from exactlog.pipeline.schema import arrow_schema
 from exactlog.pipeline.typed.decode import ValueDecoder
 from exactlog.pipeline.typed.registry.keys import KeyDecoder
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
@@ -61,7 +62,7 @@ def plan_of(options):
 
 def read(options, plan, *, is_stream=False):
     (task,) = BatchReader(COLUMNS, options).partitions()
-    layout = RowLayout(COLUMNS, parsed := parse_read_options(options), plan=plan, is_stream=is_stream)
+    layout = RowLayout(arrow_schema(COLUMNS), parsed := parse_read_options(options), plan=plan, is_stream=is_stream)
     with closing(open_source(parsed, layout.log_names)) as source:
         return [tuple(row.values()) for batch in layout.read(source, task.pieces) for row in batch.to_pylist()]
 

@@ -12,7 +12,7 @@ from typing import Final
 import pyarrow as pa
 
 from exactlog.pipeline.typed.shapes import DECIMAL_DIGITS_MAX
-from exactlog.pipeline.typed.value_schema import ValueSchemaError, quote
+from exactlog.pipeline.typed.value_schema import ValueSchemaError
 from exactlog.schemas.values.value_types import (
     JSON,
     NUMBERS,
@@ -40,13 +40,6 @@ _ARROW: Final = {
     "date": pa.date32(),
     "timestamp": pa.timestamp("us", "UTC"),
     "local_timestamp": pa.timestamp("us"),
-}
-_DDL: Final = {
-    **{_ARROW[kind]: kind for kind in ("boolean", "int", "float", "double", "date", "timestamp")},
-    pa.int64(): "bigint",
-    pa.string(): "string",
-    pa.binary(): "binary",
-    pa.timestamp("us"): "timestamp_ntz",
 }
 _DIGITS: Final = {"int": 10, "long": 19, "uint64": 20}
 _DDL_HINT: Final = "Give the columns as DDL, together with the URL of the registry."
@@ -101,17 +94,6 @@ def arrow_type(value_type: ValueType) -> pa.DataType:
 def key_type(columns: Record) -> pa.DataType:
     """Return the type of the one column that holds a key: a struct, unless the key is not a record."""
     return arrow_type(columns.fields[0].type if columns.names == WRAPPER else columns)
-
-
-def ddl_type(data_type: pa.DataType) -> str:
-    """Print a result of `arrow_type` as Spark DDL."""
-    if pa.types.is_struct(data_type):
-        return f"struct<{','.join(f'{quote(field.name)}:{ddl_type(field.type)}' for field in data_type)}>"
-    if pa.types.is_map(data_type):
-        return f"map<string,{ddl_type(data_type.item_type)}>"
-    if pa.types.is_list(data_type):
-        return f"array<{ddl_type(data_type.value_type)}>"
-    return _DDL.get(data_type) or f"decimal({data_type.precision},{data_type.scale})"
 
 
 def as_union(value_type: ValueType) -> Record:

@@ -1,0 +1,160 @@
+"""Plans a load, and loads one of its files. The command's own process and Spark's tasks both do it this way."""
+
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from pathlib import PurePosixPath
+from typing import Final, cast
+
+from msgspec import Struct
+
+from exactlog.core.codec.compression import Compression
+from exactlog.core.text.decoding import InputError
+from exactlog.inputs.options import checked_input
+from exactlog.inputs.reader import InputFormat
+from exactlog.pipeline.connection import Connection
+from exactlog.pipeline.load.file_reader import AvroTarget, FileOptions, Progress, open_file
+from exactlog.pipeline.load.loaded_files import LoadReport, load_records
+from exactlog.pipeline.load.sources import SourceFile, find_files
+from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
+
+SUFFIXES: Final = {
+    ".csv": "csv",
+    ".tsv": "csv",
+    ".json": "json",
+    ".jsonl": "jsonl",
+    ".ndjson": "jsonl",
+    ".parquet": "parquet",
+}
+_DECODE_LATER: Final = "Pass that option to pipeline sql or export, with --schema."
+
+
+class LoadOptions(Struct, frozen=True, kw_only=True):
+    """The options of a load. `load_files` documents them."""
+
+    connection: Connection
+    topic: str
+    file_format: str | None = None
+    key_field: str | None = None
+    value_format: ValueFormat = PLAIN
+    infers_numbers: bool = False
+    infers_types: bool = False
+    encoding: str | None = None
+    separator: str | None = None
+    skip_lines: int | None = None
+    avro: AvroTarget | None = None
+    is_new: bool = False
+    compression: Compression = Compression.NONE
+    transaction_timeout_ms: int | None = None
+
+
+class FileOutcome(Struct, frozen=True):
+    """The result for one file. `advice` names the options that would turn its text into numbers or dates."""
+
+    records: int = 0
+    is_skipped: bool = False
+    has_text_numbers: bool = False
+    advice: Sequence[str] = ()
+
+
+class FileLoad(Struct, frozen=True):
+    """The work for one file.
+
+    Attributes:
+        aliases: see `load_records`.
+        is_alone: whether the load has no other file, so that messages need not name this one.
+    """
+
+    source: SourceFile
+    reading: FileOptions
+    options: LoadOptions
+    aliases: set[str]
+    is_alone: bool
+
+    def run(
+        self, *, say: Callable[[str], None], progress: AbstractContextManager[Progress], is_repeated_task: bool = False
+    ) -> FileOutcome:
+        """Write the file in one transaction, unless it is already loaded. Raises `InputError`, or as `load_records`."""
+        options = self.options
+        name = self.source.name
+        prefix = "" if self.is_alone else f"{name}: "
+        with open_file(self.source, self.reading, say=lambda line: say(prefix + line)) as opened, progress as bar:
+            report = load_records(
+                opened.rows(bar),
+                connection=options.connection,
+                topic=options.topic,
+                name=name,
+                contents=opened.fingerprint(),
+                aliases=self.aliases,
+                folders=self.source.folders,
+                is_new=options.is_new,
+                compression=options.compression,
+                transaction_timeout_ms=options.transaction_timeout_ms,
+                is_repeated_task=is_repeated_task,
+            )
+        if report.is_skipped:
+            say(f"{name} is already loaded into {options.topic}; nothing was written")
+            return FileOutcome(is_skipped=True)
+        if not self.is_alone:
+            say(f"{name}: loaded {report.records} record(s)")
+        is_csv = self.reading.text is not None and self.reading.text.format == "csv"
+        is_typed = options.infers_numbers or options.infers_types or options.value_format.has_comma or options.avro
+        return FileOutcome(report.records, has_text_numbers=is_csv and not is_typed, advice=opened.advice())
+
+
+def plan_load(addresses: Sequence[str], options: LoadOptions) -> list[FileLoad]:
+    """Find the files and check the options against their formats. Raises `InputError`, or as `find_files`."""
+    files = find_files(addresses)
+    formats = [options.file_format or _format_of(file.name) for file in files]
+    _check_notation(options.value_format, formats, infers=options.infers_numbers or options.infers_types)
+    readings = {name: _reading(name, options) for name in sorted(set(formats))}
+    names = {file.name for file in files}
+    return [
+        FileLoad(file, readings[name], options, file.aliases - names, is_alone=len(files) == 1)
+        for file, name in zip(files, formats, strict=True)
+    ]
+
+
+def summarize(topic: str, outcomes: Sequence[FileOutcome], *, say: Callable[[str], None]) -> LoadReport:
+    """Give each piece of advice once, and return the totals."""
+    if any(outcome.has_text_numbers for outcome in outcomes):
+        say("numbers were written as text; give --schema to pipeline sql and export, or load with --infer-types")
+    advice = dict.fromkeys(line for outcome in outcomes for line in outcome.advice)
+    for line in advice:
+        say(line)
+    if advice:
+        say("pipeline sql and export take these options too, with --schema, so no second load is needed")
+    records = sum(outcome.records for outcome in outcomes)
+    skipped = sum(outcome.is_skipped for outcome in outcomes)
+    return LoadReport(topic, records, is_skipped=skipped == len(outcomes), files=len(outcomes), skipped_files=skipped)
+
+
+def _reading(file_format: str, options: LoadOptions) -> FileOptions:
+    if file_format not in SUFFIXES.values():
+        raise InputError(f"the format must be csv, json, jsonl or parquet, not {file_format!r}")
+    text = None
+    if file_format != "parquet":
+        text = checked_input(cast("InputFormat", file_format), options.encoding, options.separator, options.skip_lines)
+    elif options.encoding is not None:
+        raise InputError("--encoding cannot be used with a Parquet file")
+    elif options.separator is not None or options.skip_lines is not None:
+        raise InputError("--separator and --skip-lines require --format csv")
+    return FileOptions(
+        text, options.key_field, options.value_format, options.infers_numbers, options.infers_types, options.avro
+    )
+
+
+def _check_notation(stated: ValueFormat, formats: list[str], *, infers: bool) -> None:
+    if (stated.timestamp_format or "").startswith("epoch-"):
+        raise InputError("load cannot detect which numbers are times", hint=_DECODE_LATER)
+    if set(formats) != {"csv"} and (infers or not stated.is_default):
+        raise InputError("the options for types, dates, numbers and nulls require --format csv", hint=_DECODE_LATER)
+
+
+def _format_of(name: str) -> str:
+    file_format = SUFFIXES.get(PurePosixPath(name).suffix.lower())
+    if file_format is None:
+        raise InputError(
+            f"the name {name} does not show the file's format",
+            hint="Pass --format, or select the other files with a pattern such as '*.csv'.",
+        )
+    return file_format

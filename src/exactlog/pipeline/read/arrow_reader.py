@@ -1,0 +1,73 @@
+"""Reads topics as Arrow batches in this process, with the reader of Spark's tasks and without Spark."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Unpack
+
+from exactlog.core.model.flags import check_flags
+from exactlog.pipeline.connection import Connection
+from exactlog.pipeline.read.read_options import options_of_log, parse_read_options
+from exactlog.pipeline.spark.spark_requirements import require_arrow
+from exactlog.pipeline.typed.value_conventions import ValueFormat, ValueFormatArguments
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+
+def read_arrow(
+    *,
+    path: str | Path | None = None,
+    bootstrap: str | Connection | None = None,
+    topics: Sequence[str] = (),
+    schema: str | None = None,
+    flatten: bool = False,
+    version_as_of: int | None = None,
+    timestamp_as_of: str | int | None = None,
+    fail_on_data_loss: bool = True,
+    **value_format: Unpack[ValueFormatArguments],
+) -> "pa.RecordBatchReader":
+    """Return the records that are committed now, as a stream of Arrow batches for pandas, polars or DuckDB.
+
+    The stream can be consumed once, and `read_all()` turns it into a table. Each partition is in offset order.
+
+    Args:
+        path: the data directory, partition directory or backup to read. Give this or `bootstrap`.
+        bootstrap: the `host:port` of a Kafka-compatible broker to read.
+        topics: the topics to read. The default is all except internal topics.
+        schema: the type of the values, as DDL, `infer` or `registry`. `value` becomes a struct, and `_corrupt_record`
+            holds the values that do not fit. None keeps values as bytes.
+        flatten: whether the fields are top-level columns, as in a Spark read with `valueSchema`. `schema` then defaults
+            to `infer`.
+        version_as_of: read this version of each partition. Requires `path`.
+        timestamp_as_of: read the log as it was at this time, in ISO 8601 or epoch milliseconds. Requires `path`.
+        fail_on_data_loss: whether to fail if records are deleted before the stream reaches them.
+        value_format: how the values are written, as for `export_delta`.
+
+    Raises:
+        InvalidOptionError, ValueSchemaError: the arguments are invalid.
+        ExactlogError: the log cannot be read. The stream can raise it too.
+    """
+    check_flags(flatten=flatten, fail_on_data_loss=fail_on_data_loss)
+    require_arrow()
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
+
+    from exactlog.pipeline.read.batch_scan import BatchScan  # noqa: PLC0415  these need Arrow
+    from exactlog.pipeline.read.row_layout import ColumnPlan, RowLayout, default_schema, registry_plan  # noqa: PLC0415
+    from exactlog.pipeline.typed.ddl import parse_fields  # noqa: PLC0415
+
+    stated = ValueFormat(**value_format)
+    if schema is None and (flatten or not stated.is_default):
+        schema = stated.implied_schema
+    named = {
+        "valueSchema": schema,
+        "versionAsOf": version_as_of,
+        "timestampAsOf": timestamp_as_of,
+        "failOnDataLoss": fail_on_data_loss,
+    }
+    given = {name: str(value) for name, value in named.items() if value is not None}
+    options = parse_read_options(options_of_log(path, bootstrap, topics) | given | stated.options())
+    plan = ColumnPlan(registry_plan(options))
+    columns = pa.schema(parse_fields(default_schema(options, plan.registry)))
+    layout = RowLayout(columns, options, plan=plan, is_nested=not flatten)
+    scan = BatchScan(layout, options)
+    return pa.RecordBatchReader.from_batches(layout.schema, scan.read(scan.plan()))

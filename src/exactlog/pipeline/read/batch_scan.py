@@ -1,0 +1,97 @@
+"""Plans and reads a fixed range of a log, for Spark's tasks and for `read_arrow`.
+
+The plan fixes the offsets and the version of each partition, so all tasks see one state of it.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from exactlog.core.model.ids import TopicPartition
+from exactlog.pipeline.read.backup_source import choose_cut
+from exactlog.pipeline.read.bounds import bounded_extents, check_start
+from exactlog.pipeline.read.broker_source import BrokerSource
+from exactlog.pipeline.read.lost_records import GuardedSource
+from exactlog.pipeline.read.path_source import PathSource
+from exactlog.pipeline.read.pinned_extents import pinned, pinned_extents
+from exactlog.pipeline.read.planning import plan_tasks
+from exactlog.pipeline.read.read_options import ReadOptions, absolute_path
+from exactlog.pipeline.read.row_layout import RowLayout
+from exactlog.pipeline.read.source import Extent, Slice
+from exactlog.pipeline.read.source_factory import open_source
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+ROW_COLUMN: Final = "row_seq"
+
+
+class BatchScan:
+    """One read of a data directory, a backup or a broker.
+
+    Args:
+        frame_id: identifies a DataFrame, so that all its plans use the same extents. None reads the current ones.
+    """
+
+    def __init__(self, layout: RowLayout, options: ReadOptions, *, frame_id: str | None = None) -> None:
+        if options.path is not None:
+            options = replace(options, path=absolute_path(options.path))
+        if options.reads_backup:  # All plans and tasks read one cut.
+            choose = partial(choose_cut, options)
+            cut = choose() if frame_id is None else pinned(f"{frame_id}-cut", choose, int)
+            options = replace(options, backup_cut=cut, backup_time_ms=None)
+        self.options = options
+        self._frame_id = frame_id
+        self._layout = layout
+        self._columns = layout.log_names
+
+    def plan(self) -> list[tuple[Slice, ...]]:
+        """Return the slices of one or more tasks for each partition that has rows."""
+        with closing(open_source(self.options, self._columns)) as source:
+            return plan_tasks(
+                self._guarded(source),
+                list(self._pieces(source)),
+                bytes_max=self.options.bytes_per_partition_max if self._can_skip_rows else None,
+                tasks_min=self.options.tasks_min,
+                offsets_max=self.options.offsets_per_task_max,
+            )
+
+    def read(self, tasks: Sequence[Sequence[Slice]]) -> "Iterator[pa.RecordBatch]":
+        with closing(open_source(self.options, self._columns)) as source:
+            for pieces in tasks:
+                yield from self._layout.read(source, pieces)
+
+    @property
+    def _counts_rows(self) -> bool:
+        return ROW_COLUMN in self._columns
+
+    @property
+    def _can_skip_rows(self) -> bool:
+        """Return whether a task may start mid-partition. Over a broker, `row_seq` needs all earlier rows."""
+        return self.options.path is not None or not self._counts_rows
+
+    def _guarded(self, source: BrokerSource | PathSource) -> GuardedSource:
+        return GuardedSource(source, fail_on_data_loss=self.options.fail_on_data_loss)
+
+    def _extents(self, source: BrokerSource | PathSource) -> Mapping[TopicPartition, Extent]:
+        extents = source.extents()
+        if not isinstance(source, PathSource):
+            return bounded_extents(self.options, extents, source)
+        if isinstance(version := self.options.starting_version, int) and version:  # Version 0 means earliest.
+            for topic_partition, extent in extents.items():
+                start = source.first_added(topic_partition, version)
+                check_start(self.options, topic_partition, extent, start, extent.end_offset)
+        return extents
+
+    def _pieces(self, source: BrokerSource | PathSource) -> Iterator[Slice]:
+        """Yield the slice to read from each partition."""
+        load = partial(self._extents, source)
+        extents = load() if self._frame_id is None else pinned_extents(self._frame_id, load)
+        for topic_partition, extent in extents.items():
+            start, end = extent.start_offset, extent.end_offset
+            if start < end:
+                first_row = 0 if self._counts_rows else None
+                yield Slice(*topic_partition, start, end, extent.version, first_row, extent.size_bytes, extent.cutoff)

@@ -1,0 +1,94 @@
+"""Runs a Python function on each of some work items, as the tasks of one Spark job."""
+
+import gc
+import pickle
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+from exactlog.core.model.errors import ExactlogError, FencedError
+from exactlog.pipeline.capabilities import parallelism
+from exactlog.pipeline.errors import PackedError, explain, preserve_hints
+from exactlog.pipeline.locations import StorageError
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+    from pyspark.sql import DataFrame, SparkSession
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+
+
+class Tasks(Protocol):
+    """Runs work in tasks. `cores` of them run concurrently."""
+
+    cores: int
+
+    def run(self, work: Callable[[Item], Result], items: Sequence[Item]) -> Iterator[Result]:
+        """Yield the results of the items that succeeded, in order. Then raise the first error, if there was one.
+
+        The function, the items and the results must be picklable. An item may run twice, even concurrently, and only
+        one attempt's result is used.
+        """
+
+
+class SparkTasks:
+    """The `Tasks` of a session."""
+
+    def __init__(self, spark: "SparkSession") -> None:
+        self._spark = spark
+        self.cores = parallelism(spark)
+
+    def run(self, work: Callable[[Item], Result], items: Sequence[Item]) -> Iterator[Result]:
+        if not items:
+            return
+        pickled = [pickle.dumps(item) for item in items]  # Each task receives all items, and unpacks only its own.
+        indexes = self._spark.range(0, len(items), 1, len(items))
+        results = collect_results(indexes, partial(_run_item, work=work, items=pickled))
+        yield from (result for result in results if not isinstance(result, PackedError))
+        for result in results:
+            if isinstance(result, PackedError):
+                raise result.error()
+
+
+def collect_results(rows: "DataFrame", work: "Callable[[Iterator[pa.RecordBatch]], Result]") -> list[Result]:
+    """Call `work` with the rows of each task, and return the results in order. Errors become `ExactlogError`s."""
+    try:
+        results = rows.mapInArrow(partial(_run_task, work=work), "result binary").collect()
+    except Exception as error:
+        raise explain(error) from error
+    return [pickle.loads(result) for (result,) in results]  # noqa: S301  our own tasks' results
+
+
+def is_worth_retrying(error: ExactlogError) -> bool:
+    """Return whether another attempt of the task, perhaps on another machine, can succeed."""
+    return error.retryable or isinstance(error, StorageError | FencedError)
+
+
+@cache
+def freeze_modules() -> None:
+    """Exempt a worker's present objects from the full garbage collection that Spark runs after each of its tasks.
+
+    Most of them belong to imported modules, and scanning those takes longer than a small task.
+    """
+    gc.collect()
+    gc.freeze()
+
+
+def _run_task(rows: "Iterable[pa.RecordBatch]", *, work: Callable[[Any], object]) -> "Iterator[pa.RecordBatch]":
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
+
+    with preserve_hints():
+        result = pa.RecordBatch.from_pydict({"result": [pickle.dumps(work(iter(rows)))]})
+    freeze_modules()
+    yield result
+
+
+def _run_item(indexes: "Iterable[pa.RecordBatch]", *, work: Callable[[Any], object], items: Sequence[bytes]) -> object:
+    (index,) = (number for batch in indexes for number in batch.column(0).to_pylist())
+    try:
+        return work(pickle.loads(items[index]))  # noqa: S301  our own driver's item
+    except ExactlogError as error:
+        if is_worth_retrying(error):
+            raise
+        return PackedError.of(error)

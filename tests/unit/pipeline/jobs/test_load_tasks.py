@@ -1,0 +1,84 @@
+"""The tasks of a distributed load, without a JVM."""
+
+import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import pyarrow as pa
+import pytest
+
+from exactlog.cli.main import main
+from exactlog.core.text.decoding import InputError
+from exactlog.pipeline import Connection, InvalidOptionError, load_files
+from exactlog.pipeline.load import job
+from exactlog.pipeline.load.loaded_files import load_records
+from exactlog.testing import Broker
+from tests.support.local_tasks import LocalTasks
+from tests.support.written_topics import committed_values
+
+
+@pytest.fixture
+def broker():
+    with Broker(config={"in.memory": True}) as running:
+        yield running
+
+
+@pytest.fixture
+def load(broker, tmp_path, monkeypatch):
+    monkeypatch.setattr(job, "SparkTasks", lambda tasks: tasks)
+    for number in range(3):
+        (tmp_path / f"{number}.csv").write_text(f"id\n{number}0\n{number}1\n")
+    return partial(load_files, sources=tmp_path, bootstrap=broker.bootstrap_servers, topic="t")
+
+
+def ids(broker):
+    return sorted(json.loads(value)["id"] for value in committed_values(broker.bootstrap_servers, "t"))
+
+
+def test_tasks_and_the_command_skip_each_others_files(broker, load, tmp_path):
+    command = ["-b", broker.bootstrap_servers, "pipeline", "load", "--null", "NA"]
+    assert main([*command, str(tmp_path / "1.csv"), "t"]) == 0
+
+    report = load(LocalTasks(), nulls=["NA"])
+
+    assert (report.records, report.files, report.skipped_files) == (4, 3, 1)
+    assert main([*command, str(tmp_path), "t"]) == 0
+    assert ids(broker) == ["00", "01", "10", "11", "20", "21"]
+
+
+def test_bad_file_is_named_and_the_others_are_loaded_once_by_repeated_tasks(broker, load, tmp_path):
+    (tmp_path / "1.csv").write_text('id\n10\n"11\n')
+
+    with pytest.raises(InputError, match=r"^1\.csv: .*line 3"):
+        load(LocalTasks(attempts=2))
+
+    assert ids(broker) == ["00", "01", "20", "21"]
+
+
+@pytest.mark.parametrize("wrong", [{"sources": []}, {"compression": "rar"}, {"unwrap": "debezium"}])
+def test_invalid_argument_is_rejected_before_any_task(load, wrong):
+    with pytest.raises(InvalidOptionError):
+        load(None, **wrong)
+
+
+@pytest.mark.slow
+def test_speculative_attempt_does_not_fence_an_attempt_that_is_writing(broker):
+    rows = pa.record_batch({"value": [b"x" * 100_000] * 10})
+    write = partial(load_records, connection=Connection(broker.bootstrap_servers), topic="t", name="a", contents="a")
+    has_written = threading.Event()
+    is_second_done = threading.Event()
+
+    def slowly():
+        yield from [rows] * 12  # This exceeds what a task may have in flight.
+        has_written.set()
+        is_second_done.wait(1)
+        yield rows
+
+    with ThreadPoolExecutor() as pool:
+        first = pool.submit(write, slowly())
+        assert has_written.wait(60)
+        second = write([rows] * 13, is_repeated_task=True)
+        is_second_done.set()
+
+    assert (first.result().records, second.is_skipped) == (130, True)
