@@ -5,15 +5,15 @@
     sink = exactly_once_sink(bootstrap="127.0.0.1:9092", topic="orders", txn_app_id="orders-copy")
     query = df.writeStream.foreachBatch(sink).option("checkpointLocation", ...).start()
 
-A row's partition depends only on its contents, so a stage that Spark reruns routes it the same way. The `partition`
-column decides first, then the hash of the key (as in Kafka's clients), then the hash of the value.
+The calling process begins and commits the transaction. Through the data source, Spark would ask three more Python
+processes for that in each batch.
 """
 
 import logging
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -24,6 +24,7 @@ from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.capabilities import is_connect, parallelism
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import InvalidOptionError, explain
+from exactlog.pipeline.spark.tasks import collect_results
 from exactlog.pipeline.typed.value_conventions import REGISTRY_OPTION
 from exactlog.pipeline.write.batch_input import fingerprint, input_of_query, input_of_rows
 from exactlog.pipeline.write.batch_record import (
@@ -36,11 +37,20 @@ from exactlog.pipeline.write.batch_record import (
 )
 from exactlog.pipeline.write.checkpoint_files import checkpoint_of_query
 from exactlog.pipeline.write.client_thread import ClientThread
-from exactlog.pipeline.write.partitioner import partitions_of_keys
-from exactlog.pipeline.write.record_input import check_input_schema, record_columns, with_registered_schema
-from exactlog.pipeline.write.sink_transaction import BATCH_PROPERTY, CONTACT_SETTINGS, QUERY_PROPERTY
+from exactlog.pipeline.write.record_input import check_input_schema, with_registered_schema
+from exactlog.pipeline.write.sink_transaction import (
+    BATCH_PROPERTY,
+    CONTACT_SETTINGS,
+    QUERY_PROPERTY,
+    SinkTransaction,
+    TaskFailure,
+    TaskOutcome,
+    abort,
+    begin,
+    commit,
+)
 from exactlog.pipeline.write.target_positions import TargetPositions
-from exactlog.pipeline.write.task_writer import check_attempt
+from exactlog.pipeline.write.task_writer import check_attempt, run_task
 from exactlog.pipeline.write.write_options import (
     TRANSACTION_TIMEOUT_MS_DEFAULT,
     WriteOptions,
@@ -49,15 +59,9 @@ from exactlog.pipeline.write.write_options import (
 
 if TYPE_CHECKING:
     import pyarrow as pa
-    from pyspark.sql import Column, DataFrame, SparkSession
+    from pyspark.sql import DataFrame, SparkSession
 
 _log = logging.getLogger(__name__)
-
-_OWNER: Final = "__exactlog_owner"
-_ORDER: Final = "__exactlog_order_"
-_FORMAT: Final = "exactlog"
-_HASHES: Final = 2**31
-"""The number of distinct key hashes in Kafka's default partitioner."""
 
 
 def write_exactly_once(
@@ -206,6 +210,8 @@ class _Writer(Struct, frozen=True):
         self, df: "DataFrame", version: int, *, order_by: Sequence[str], tasks_max: int | None, is_micro_batch: bool
     ) -> bool:
         """Write one batch. `is_micro_batch` matters only on Spark Connect, which cannot detect it."""
+        from exactlog.pipeline.write.routing import Routing  # noqa: PLC0415  needs Spark
+
         options = parse_write_options(self.options(version))
         _check_arguments(self.txn_app_id, order_by, tasks_max)
         check_input_schema(df.schema, options)
@@ -214,20 +220,15 @@ class _Writer(Struct, frozen=True):
         check_attempt(attempt_number=0, is_speculative=speculation.lower() == "true")
         counts, records = _look_up(options)
         try:
-            batch, identity = _identify(df, version, is_micro_batch=is_micro_batch)
+            batch = _identify(df, version, is_micro_batch=is_micro_batch)
             target = _target_of(spark, options, batch)
             if target is not None:
                 target.check()
             if _skip_if_written(df, options, batch, records):
                 return False
-            sort_keys = order_by
-            if options.is_typed:
-                df, sort_keys = _encoded(df, with_registered_schema(df.schema, options), order_by)
-            owned = _routed(df, options, counts, tasks_max or parallelism(spark))
-            if order_by:
-                owned = owned.sortWithinPartitions(*sort_keys).drop(*(sort_keys if options.is_typed else ()))
-            plain = replace(self, value_format=None, key_column=None, registry=None, avro_schema=None).options(version)
-            owned.write.format(_FORMAT).mode("append").options(**plain, **identity).save()
+            options = with_registered_schema(df.schema, options)
+            routing = Routing(options, counts, tasks_max=tasks_max or parallelism(spark), order_by=order_by)
+            _write_in_transaction(routing.shuffled(df), options, batch)
             if target is not None:
                 target.record()
         except ExactlogError as error:
@@ -253,23 +254,19 @@ def _is_connect_worker(module: Mapping[str, object]) -> bool:
     return getattr(module.get("__spec__"), "name", "").endswith(".foreach_batch_worker")
 
 
-def _identify(df: "DataFrame", version: int, *, is_micro_batch: bool) -> tuple[BatchId, dict[str, str]]:
-    """Return the batch's identity, and the options that pass it on to the tasks."""
+def _identify(df: "DataFrame", version: int, *, is_micro_batch: bool) -> BatchId:
     spark = df.sparkSession
     if is_connect(spark):
         if not is_micro_batch:
-            return BatchId(version, None), {}
+            return BatchId(version, None)
         # Spark Connect does not say which query is calling, nor where its checkpoint is.
         active, rows = spark.streams.active, input_of_rows(df)
         query = str(active[0].id) if len(active) == 1 else None
-        named = {"txnInput": rows} | ({} if query is None else {"txnQuery": query})
-        return BatchId(version, query, is_micro_batch, fingerprint(rows)), named
-    _register_in_thread(spark)
+        return BatchId(version, query, is_micro_batch, fingerprint(rows))
     query = spark.sparkContext.getLocalProperty(QUERY_PROPERTY)
     is_micro_batch = spark.sparkContext.getLocalProperty(BATCH_PROPERTY) == str(version)
     description = input_of_query(spark, query, version) if query and is_micro_batch else None
-    batch = BatchId(version, query, is_micro_batch, fingerprint(description))
-    return batch, {} if description is None else {"txnInput": description}
+    return BatchId(version, query, is_micro_batch, fingerprint(description))
 
 
 def _target_of(spark: "SparkSession", options: WriteOptions, batch: BatchId) -> TargetPositions | None:
@@ -278,25 +275,26 @@ def _target_of(spark: "SparkSession", options: WriteOptions, batch: BatchId) -> 
     return None if files is None else TargetPositions(files, options)
 
 
-def _encoded(df: "DataFrame", options: WriteOptions, order_by: Sequence[str]) -> tuple["DataFrame", list[str]]:
-    """Encode typed rows before the shuffle, which needs their keys. Return them with the names of the sort columns."""
-    from pyspark.sql import functions as sf  # noqa: PLC0415  optional dependency
-    from pyspark.sql.types import StructType  # noqa: PLC0415
+def _write_in_transaction(shuffled: "DataFrame", options: WriteOptions, batch: BatchId) -> None:
+    assert options.group_id is not None, "txnVersion requires txnAppId"
+    transaction = begin(options, options.group_id)
+    try:
+        ends = collect_results(shuffled, partial(_write_task, options=options, transaction=transaction, batch=batch))
+        if not ends:  # Spark may run no task for an empty DataFrame, but the batch must be recorded.
+            ends = [run_task(options, transaction, batch, [], spread_from=0)]
+        commit(options, ends, batch.input, warn=_log.warning)
+    except BaseException:
+        abort(options, transaction)
+        raise
 
-    names = [f"{_ORDER}{number}" for number in range(len(order_by))]
-    rows = df.select("*", *(sf.col(column).alias(name) for column, name in zip(order_by, names, strict=True)))
-    schema = StructType().add("key", "binary").add("value", "binary")
-    for name in names:
-        schema.add(rows.schema[name])
-    return rows.mapInArrow(partial(_encode, options=options, kept=names), schema), names
 
+def _write_task(
+    rows: "Iterator[pa.RecordBatch]", *, options: WriteOptions, transaction: SinkTransaction, batch: BatchId
+) -> TaskOutcome | TaskFailure:
+    from exactlog.pipeline.write.batch_writer import running_task  # noqa: PLC0415  these need Spark
+    from exactlog.pipeline.write.routing import records_of  # noqa: PLC0415
 
-def _encode(rows: "Iterable[pa.RecordBatch]", *, options: WriteOptions, kept: list[str]) -> "Iterator[pa.RecordBatch]":
-    for batch in rows:
-        (encoded,) = record_columns([batch.drop_columns(kept)], options)
-        for name in kept:
-            encoded = encoded.append_column(name, batch.column(name))
-        yield encoded
+    return run_task(options, transaction, batch, records_of(rows), spread_from=running_task().number)
 
 
 def _check_arguments(txn_app_id: object, order_by: object, tasks_max: object) -> None:
@@ -337,82 +335,3 @@ def _look_up(options: WriteOptions) -> tuple[dict[str, int], dict[str, Recorded]
 
     with ClientThread(options.connection, CONTACT_SETTINGS) as thread:
         return thread.run(work)
-
-
-def _routed(df: "DataFrame", options: WriteOptions, counts: Mapping[str, int], tasks_max: int) -> "DataFrame":
-    """Assign each row its target partition, and shuffle the rows so that one task owns each partition.
-
-    The partitions of all topics are numbered consecutively. All rows for a topic that does not exist yet go to one
-    task, which has the broker create the topic and then chooses the partitions itself.
-    """
-    from pyspark.sql import functions as sf  # noqa: PLC0415  optional dependency
-
-    columns = set(df.columns)
-    if options.topic is not None:
-        topic, count, first = sf.lit(options.topic), sf.lit(counts[options.topic]), sf.lit(0)
-    else:
-        topic = sf.col("topic")
-        count, first = _of_topic(topic, counts), _of_topic(topic, _first_numbers(counts))
-    target = sf.pmod(sf.xxhash64("value"), count).cast("int")
-    if "key" in columns:
-        by_key = (_hash_of_key()(sf.col("key").cast("binary")) % count).cast("int")
-        target = sf.when(sf.col("key").isNull(), target).otherwise(by_key)
-    if "partition" in columns:
-        target = sf.coalesce(sf.col("partition"), target)
-    owner = sf.coalesce(first + target, sf.pmod(sf.xxhash64(topic), sf.lit(2**31 - 1)).cast("int"))
-    routed = df.withColumn("partition", target).withColumn(_OWNER, owner)
-    tasks = max(1, min(tasks_max, sum(counts.values())))
-    if hasattr(type(routed), "repartitionById"):
-        return routed.repartitionById(tasks, _OWNER).drop(_OWNER)
-    return routed.repartition(tasks, _OWNER).drop(_OWNER)  # Spark 4.0 hashes the owner, which balances less evenly.
-
-
-def _of_topic(topic: "Column", numbers: Mapping[str, int]) -> "Column":
-    """Look up each row's topic in `numbers`. The result is NULL for a topic that is missing."""
-    from pyspark.sql import functions as sf  # noqa: PLC0415  optional dependency
-
-    if not numbers:
-        return sf.lit(None).cast("int")
-    entries = [sf.lit(part) for name, number in numbers.items() for part in (name, number)]
-    return sf.try_element_at(sf.create_map(*entries), topic)
-
-
-def _first_numbers(counts: Mapping[str, int]) -> dict[str, int]:
-    """Number the partitions of all topics consecutively, and return each topic's first number."""
-    numbers: dict[str, int] = {}
-    taken = 0
-    for topic, count in counts.items():
-        numbers[topic] = taken
-        taken += count
-    return numbers
-
-
-def _hash_of_key() -> "Callable[[Column], Column]":
-    """Return a Spark UDF that computes the key hash of Kafka's default partitioner."""
-    import pandas as pd  # type: ignore[import-untyped]  # noqa: PLC0415  optional dependency
-    import pyarrow as pa  # noqa: PLC0415
-    from pyspark.sql.pandas import functions  # noqa: PLC0415
-
-    def hashes(keys: pa.Array) -> pa.Array:
-        return pa.array(partitions_of_keys(keys, partition_count=_HASHES), pa.int32())
-
-    def hashes_of_series(keys: pd.Series) -> pd.Series:
-        return hashes(pa.array(keys, pa.binary())).to_pandas()
-
-    # The type hints select the kind of UDF. Spark 4.0 has no Arrow UDFs.
-    udfs: Any = functions
-    found: Callable[[Column], Column] = (
-        udfs.arrow_udf(hashes, "int") if hasattr(udfs, "arrow_udf") else udfs.pandas_udf(hashes_of_series, "int")
-    )
-    return found
-
-
-def _register_in_thread(spark: "SparkSession") -> None:
-    """Make the data source available in this thread. Spark looks in the active session, and a new thread has none."""
-    from exactlog.pipeline.data_source import ExactlogDataSource  # noqa: PLC0415  needs pyspark
-
-    session, jvm = spark._jsparkSession, spark._jvm  # noqa: SLF001  no public API sets the active session
-    assert jvm is not None, "a session that has not been stopped has a JVM"
-    jvm.SparkSession.setActiveSession(session)
-    if not session.sessionState().dataSourceManager().dataSourceExists(_FORMAT):
-        spark.dataSource.register(ExactlogDataSource)

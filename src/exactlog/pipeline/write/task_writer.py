@@ -18,6 +18,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.sequences import add_to_sequence
+from exactlog.pipeline.spark.tasks import freeze_modules
 from exactlog.pipeline.write.batch_record import BatchId, is_recorded
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.encode import InvalidRowError, RecordRows, build_batch_of_rows, concatenate
@@ -173,7 +174,9 @@ def write_rows(
                     skipped.add(topic_partition.topic)
                 else:
                     writer.add(topic_partition, partition_rows)
-        return TaskOutcome(transaction, batch, writer.finish(), tuple(sorted(skipped)))
+        written = writer.finish()
+    freeze_modules()
+    return TaskOutcome(transaction, batch, written, tuple(sorted(skipped)))
 
 
 class _PartitionBuffer:

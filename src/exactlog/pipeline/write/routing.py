@@ -1,0 +1,130 @@
+"""Shuffles the rows of a write so that one task owns each target partition.
+
+A row's partition depends only on its contents, so a stage that Spark reruns routes it the same way. The `partition`
+column decides first, then the hash of the key (as in Kafka's clients), then the hash of the value. All rows for a topic
+that does not exist yet go to one task, which has the broker create the topic and then chooses the partitions itself.
+
+Unless Spark must sort them, the rows cross the shuffle as serialized Arrow batches, which saves work on each row.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate
+from typing import Final
+from zlib import crc32
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as sf
+from pyspark.sql.types import StructType
+
+from exactlog.pipeline.errors import preserve_hints
+from exactlog.pipeline.spark.tasks import freeze_modules
+from exactlog.pipeline.write.partitioner import partitions_of_keys
+from exactlog.pipeline.write.record_input import record_columns
+from exactlog.pipeline.write.write_options import WriteOptions, is_ignored
+
+_OWNER: Final = "__exactlog_owner"
+_ORDER: Final = "__exactlog_order_"
+_PACKED: Final = "__exactlog_rows"
+_HASHES: Final = 2**31
+"""The number of distinct key hashes in Kafka's default partitioner."""
+
+
+class Routing:
+    """The routing of one batch. `counts` has the partition count of each existing target topic."""
+
+    def __init__(
+        self, options: WriteOptions, counts: Mapping[str, int], *, tasks_max: int, order_by: Sequence[str]
+    ) -> None:
+        self._options = options
+        self._counts = counts
+        self._tasks = max(1, min(tasks_max, sum(counts.values())))
+        self._sort_columns = {f"{_ORDER}{number}": column for number, column in enumerate(order_by)}
+        # The partitions of all topics are numbered consecutively, and dealt out to the tasks.
+        self._first_numbers = dict(zip(counts, accumulate(counts.values(), initial=0), strict=False))
+
+    def shuffled(self, df: DataFrame) -> DataFrame:
+        """Return the input of the writing tasks, which read it with `records_of`."""
+        if not self._sort_columns:
+            schema = StructType().add(_OWNER, "integer").add(_PACKED, "binary")
+            return self._by_owner(df.mapInArrow(self._packed, schema))
+        rows = df.select("*", *(sf.col(column).alias(name) for name, column in self._sort_columns.items()))
+        if self._options.is_typed:
+            schema = StructType().add("key", "binary").add("value", "binary")
+        else:
+            written = [field for field in df.schema if not is_ignored(field.name, self._options)]
+            schema = StructType([field for field in written if field.name != "partition"])
+        schema.add("partition", "integer").add(_OWNER, "integer")
+        for name in self._sort_columns:
+            schema.add(rows.schema[name])
+        owned = self._by_owner(rows.mapInArrow(self._routed, schema.toNullable()))
+        return owned.sortWithinPartitions(*self._sort_columns).drop(_OWNER, *self._sort_columns)
+
+    def _by_owner(self, rows: DataFrame) -> DataFrame:
+        if hasattr(type(rows), "repartitionById"):
+            return rows.repartitionById(self._tasks, _OWNER)
+        return rows.repartition(self._tasks, _OWNER)  # Spark 4.0 hashes the owner, which balances less evenly.
+
+    def _packed(self, rows: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        for batch in self._routed(rows):
+            owners = pc.unique(batch[_OWNER])
+            records = batch.drop_columns([_OWNER])
+            packed = [_serialized(records.filter(pc.equal(batch[_OWNER], owner))) for owner in owners]
+            yield pa.record_batch({_OWNER: owners, _PACKED: pa.array(packed, pa.binary())})
+
+    def _routed(self, rows: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        """Yield the columns of the records, their partitions, their owners and the sort columns."""
+        with preserve_hints():
+            for batch in rows:
+                (records,) = record_columns([batch.drop_columns(list(self._sort_columns))], self._options)
+                columns = {name: records[name] for name in records.schema.names if name != "partition"}
+                columns["partition"], columns[_OWNER] = self._targets(records)
+                yield pa.record_batch(columns | {name: batch[name] for name in self._sort_columns})
+        freeze_modules()
+
+    def _targets(self, records: pa.RecordBatch) -> tuple[pa.Array, pa.Array]:
+        """Return each record's partition and the task that owns it. The task rejects an invalid topic or partition."""
+        if self._options.topic is None:
+            encoded = records["topic"].fill_null("").dictionary_encode()
+            topics = encoded.dictionary.to_pylist()
+            codes = encoded.indices.to_numpy()
+        else:
+            topics = [self._options.topic]
+            codes = np.zeros(len(records), np.int32)
+        counts = np.array([self._counts.get(topic, 0) for topic in topics], np.int64)[codes]
+        firsts = np.array([self._first_numbers.get(topic, crc32(topic.encode())) for topic in topics], np.int64)[codes]
+        partitions = pa.nulls(len(records), pa.int32())
+        if "partition" in records.schema.names:
+            partitions = records["partition"].cast(pa.int32())
+        if partitions.null_count:
+            hashed = pa.array(_hashes(records) % counts.clip(1), pa.int32(), mask=counts == 0)
+            partitions = pc.coalesce(partitions, hashed)
+        numbers = firsts + np.where(counts == 0, 0, partitions.fill_null(0).to_numpy())
+        return partitions, pa.array(numbers % self._tasks, pa.int32())
+
+
+def records_of(shuffled: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    """Yield the records in a task's part of `Routing.shuffled`."""
+    for batch in shuffled:
+        if _PACKED not in batch.schema.names:
+            yield batch
+            continue
+        for packed in batch[_PACKED]:
+            yield from pa.ipc.open_stream(packed.as_buffer())
+
+
+def _serialized(records: pa.RecordBatch) -> bytes:
+    """Encode a batch as an Arrow stream."""
+    return b"".join((records.schema.serialize(), records.serialize()))
+
+
+def _hashes(records: pa.RecordBatch) -> "np.typing.NDArray[np.int64]":
+    hashes = np.full(len(records), -1, np.int64)
+    if "key" in records.schema.names:
+        hashes = partitions_of_keys(records["key"].cast(pa.binary()), partition_count=_HASHES)
+    keyless = np.flatnonzero(hashes < 0)
+    values = records["value"].cast(pa.binary()).take(keyless).fill_null(b"")
+    hashes[keyless] = [crc32(value) for value in values.to_numpy(zero_copy_only=False)]
+    return hashes
