@@ -12,16 +12,17 @@ from deltalake import DeltaTable
 
 from exactlog.pipeline import export_delta, export_iceberg, export_parquet
 from exactlog.pipeline.export.columns import ExportColumns
-from exactlog.pipeline.export.delta import delta_target
 from exactlog.pipeline.export.delta_log import commit_file, storage_options
 from exactlog.pipeline.export.driver import ExportTarget
 from exactlog.pipeline.export.files import WrittenFile
-from exactlog.pipeline.export.iceberg import iceberg_target
+from exactlog.pipeline.export.formats import new_target
 from exactlog.pipeline.export.iceberg_catalog import open_catalog, table_address
-from exactlog.pipeline.export.parquet import parquet_target
 from exactlog.pipeline.export.plan import ExportedUpTo
-from exactlog.pipeline.export.tasks import decode_written, write_rows
+from exactlog.pipeline.export.state import ExportState
+from exactlog.pipeline.export.target import TargetOptions
+from exactlog.pipeline.export.tasks import write_rows
 from exactlog.pipeline.locations import parse_location
+from tests.support.local_tasks import LocalTasks
 
 DAY_MS = 24 * 3600 * 1000
 
@@ -35,6 +36,10 @@ class Kind:
         self.address = address
         self.location = parse_location(address)
 
+    def target(self, attempts: int = 1, **options: Any) -> ExportTarget:
+        tasks = LocalTasks(attempts=attempts)
+        return new_target(type(self).__name__.lower(), self.address, TargetOptions(tasks, **options))
+
     def data_files(self) -> list[str]:
         """List the Parquet files under the address, committed or not."""
         return [each.path for each in self.location.list_files() if each.extension == "parquet"]
@@ -42,9 +47,6 @@ class Kind:
 
 class Delta(Kind):
     run = staticmethod(export_delta)
-
-    def target(self, **options: Any) -> ExportTarget:
-        return delta_target(self.address, **options)
 
     def table(self) -> DeltaTable:
         return DeltaTable(self.location.url, storage_options=storage_options(self.location))
@@ -64,9 +66,6 @@ class Delta(Kind):
 class Iceberg(Kind):
     run = staticmethod(export_iceberg)
 
-    def target(self, **options: Any) -> ExportTarget:
-        return iceberg_target(self.address, **options)
-
     def table(self) -> Any:
         address = table_address(self.address, None)
         with closing(open_catalog(address)) as catalog:
@@ -79,9 +78,6 @@ class Iceberg(Kind):
 class Parquet(Kind):
     run = staticmethod(export_parquet)
     in_steps_of = "bytes_per_batch"
-
-    def target(self, **options: Any) -> ExportTarget:
-        return parquet_target(self.address, **options)
 
     def rows(self) -> pa.Table:
         return ds.dataset(self.address, format="parquet", partitioning="hive").to_table()
@@ -101,6 +97,18 @@ def new_kind(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest
     server.export(monkeypatch)
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
     return KINDS[name](f"s3://{server.create_bucket()}/lake/target")
+
+
+def exported(target: ExportTarget, topic_id: str, partition: int) -> ExportedUpTo | None:
+    return target.state([(topic_id, partition)]).positions.get((topic_id, partition))
+
+
+def commit(target, files, reached, *, before=None):
+    """Commit the files. `before` has offsets, and defaults to those that the target currently reports."""
+    planned = target.state(reached)
+    if before is not None:
+        planned = ExportState({key: ExportedUpTo(offset) for key, offset in before.items()})
+    target.commit(files, ExportState(reached), before=planned)
 
 
 class Record(NamedTuple):
@@ -123,17 +131,16 @@ class Exporter:
             raise
 
     def offset(self, partition: int = 0) -> int:
-        done = self.target.exported("id", partition)
+        done = exported(self.target, "id", partition)
         return 0 if done is None else done.offset
 
     def commit(self, *records: Record, partition: int = 0) -> None:
         self.commit_parts({partition: records})
 
     def commit_parts(self, parts: Mapping[int, Sequence[Record]]) -> None:
-        known = {("id", number): self.target.exported("id", number) for number in parts}
         reached = {("id", number): ExportedUpTo(self.offset(number) + len(each)) for number, each in parts.items()}
         files = [file for number, records in parts.items() for file in self.write(records, number)]
-        self.target.commit(files, reached, before={key: done and done.offset for key, done in known.items()})
+        commit(self.target, files, reached)
 
     def write(self, records: Sequence[Record], partition: int = 0) -> list[WrittenFile]:
         rows = [
@@ -142,5 +149,4 @@ class Exporter:
             for offset, (key, value, time_ms, time_type, header) in enumerate(records, self.offset(partition))
         ]
         batch = pa.RecordBatch.from_pylist(rows, schema=self.columns.read_schema)
-        results = write_rows([batch], layout=self.target.layout(), columns=self.columns)
-        return [decode_written(text) for result in results for text in result.column(0).to_pylist()]
+        return write_rows([batch], layout=self.target.layout(), columns=self.columns)

@@ -19,7 +19,7 @@ from exactlog.errors import (
     StoreMismatch,
 )
 from exactlog.journal import Journals
-from exactlog.pipeline.export import driver
+from exactlog.pipeline.export import table_schema
 from exactlog.pipeline.jobs import topic_copy
 from exactlog.wal import Wal
 from tests.contract.positions.logs import ChangingLog, settled
@@ -209,7 +209,9 @@ def test_export_rejects_a_run_that_omits_a_value_option_or_adds_unwrap(log, name
         log.transact({name: [NewRecord(b'{"op": "c", "n": 1, "after": {"n": 1}}', b"%d" % number)]})
         return export.export(SparkInProcess(), schema="n INT", flatten=True, **options).rows
 
-    monkeypatch.setattr(driver, "parse_value_type", lambda *_: StructType().add("n", "integer"))  # It needs a JVM.
+    monkeypatch.setattr(
+        table_schema, "parse_value_type", lambda *_: StructType().add("n", "integer")
+    )  # It needs a JVM.
     export = READERS[name](log, name)
     log.create([name])
     assert run(0) == run(1, decimal_comma=True) == 1

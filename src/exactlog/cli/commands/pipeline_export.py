@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypedDict
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -18,11 +18,12 @@ from exactlog.cli.commands.pipeline import (
 )
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.settings import Command, Settings
+from exactlog.pipeline.errors import InvalidOptionError
+from exactlog.pipeline.export.formats import FORMATS, table_format
 from exactlog.pipeline.export.losses import LOSSES, accepted_losses
 
 if TYPE_CHECKING:
     from exactlog.pipeline.export.arguments import ExportArguments
-    from exactlog.pipeline.export.topic_tables import TableKind
     from exactlog.pipeline.read.kafka_connector import Connector
     from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 
@@ -39,9 +40,7 @@ _TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "offset_lag", "er
     required=True,
     help="Directory or s3://BUCKET/PREFIX of the table. With --catalog, also NAMESPACE.TABLE.",
 )
-@click.option(
-    "--format", "kind", type=click.Choice(["delta", "iceberg", "parquet"]), default="delta", show_default=True
-)
+@click.option("--format", "kind", type=click.Choice(list(FORMATS)), default="delta", show_default=True)
 @click.option(
     "--catalog", metavar="NAME|URL", help="Iceberg catalog, as named in pyiceberg's settings. Default: a SQLite file."
 )
@@ -54,6 +53,7 @@ _TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "offset_lag", "er
     help="Decode the values into this type, such as 'id BIGINT, name STRING'. New fields are added to the target.",
 )
 @click.option("--flatten", is_flag=True, help="Make the fields of the values top-level columns.")
+@click.option("--sql", metavar="QUERY", help="Row-by-row query on the table `records`, whose result is exported.")
 @value_format_options
 @click.option(
     "--partition-by",
@@ -96,11 +96,12 @@ def export(
     as_of: str | None,
     connector: "Connector",
     target: str,
-    kind: "TableKind",
+    kind: str,
     catalog: str | None,
     topic_pattern: str | None,
     schema: str | None,
     flatten: bool,
+    sql: str | None,
     value_format: "ValueFormatArguments",
     partition_by: tuple[str, ...],
     no_date: bool,
@@ -115,13 +116,18 @@ def export(
     Each record is exported once, even if the job is killed or repeated. The first SIGTERM or Ctrl-C stops the job after
     the current commit, and the second stops it immediately.
     """
-    from exactlog import pipeline  # noqa: PLC0415  keeps startup fast
+    from exactlog.pipeline.export.arguments import export_settings  # noqa: PLC0415  keeps startup fast
+    from exactlog.pipeline.export.driver import run_export  # noqa: PLC0415
+    from exactlog.pipeline.export.topic_tables import export_topics  # noqa: PLC0415
     from exactlog.pipeline.locations import parse_location  # noqa: PLC0415
 
     version, timestamp_ms = version_and_time(as_of)
-    upserts = _upsert_arguments(kind, upsert=upsert, order_by_timestamp=order_by_timestamp)
-    if catalog is not None and kind != "iceberg":
-        raise click.UsageError("--catalog needs --format iceberg")
+    try:
+        table_format(kind, upsert=upsert, catalog=catalog)
+    except InvalidOptionError as error:
+        raise click.UsageError(str(error)) from error
+    if order_by_timestamp and not upsert:
+        raise click.UsageError("--order-by-timestamp needs --upsert")
     if follow and as_of is not None:
         raise click.UsageError("--follow cannot be combined with --as-of")
     if topic_pattern is not None and job.topics:
@@ -133,6 +139,7 @@ def export(
         "connector": connector,
         "schema": schema,
         "flatten": flatten,
+        "transform": sql,
         "partition_by": partition_by,
         "partition_by_date": not no_date,
         "version_as_of": version,
@@ -142,33 +149,15 @@ def export(
     }
     if interval is not None:
         arguments["interval_s"] = interval
-    run: Callable[..., Any]
+    given: dict[str, Any] = {**arguments, **value_format}
+    given.update(kind=kind, catalog=catalog, upsert=upsert, order_by_timestamp=order_by_timestamp)
+    run: Callable[..., Any] = partial(run_export, settings=export_settings(topics=job.topics, **given))
     if topic_pattern is not None:
-        run = partial(pipeline.export_topics, pattern=topic_pattern, kind=kind, catalog=catalog, **upserts)
-    elif kind == "delta":
-        run = partial(pipeline.export_delta, topics=job.topics, **upserts)
-    elif kind == "iceberg":
-        run = partial(pipeline.export_iceberg, topics=job.topics, catalog=catalog)
-    else:
-        run = partial(pipeline.export_parquet, topics=job.topics)
-    given: dict[str, Any] = {**arguments, **value_format, "target": target, "progress": settings.say}
+        run = partial(export_topics, pattern=topic_pattern, **given)
     with running(settings, job) as (spark, stop):
-        report: Any = run(spark, is_stopping=stop.is_requested, **given)
+        report = run(spark, target=target, progress=settings.say, is_stopping=stop.is_requested)
     if topic_pattern is None:
         write_report(settings, report, rows_of="partitions", columns=_PARTITION_COLUMNS)
         return ExitCode.OK
     write_report(settings, report, rows_of="tables", columns=_TABLE_COLUMNS)
     return ExitCode.PARTLY_DONE if report.failed else ExitCode.OK
-
-
-class _UpsertArguments(TypedDict):
-    upsert: bool
-    order_by_timestamp: bool
-
-
-def _upsert_arguments(kind: "TableKind", *, upsert: bool, order_by_timestamp: bool) -> _UpsertArguments:
-    if upsert and kind != "delta":
-        raise click.UsageError("--upsert needs --format delta, because the export cannot update the other formats")
-    if order_by_timestamp and not upsert:
-        raise click.UsageError("--order-by-timestamp needs --upsert")
-    return {"upsert": upsert, "order_by_timestamp": order_by_timestamp}

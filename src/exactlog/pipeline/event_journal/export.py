@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.client.blocking_loop import BlockingLoop
 from exactlog.core.journal.event_journal_format import encode_row_metadata
@@ -34,13 +35,14 @@ from exactlog.pipeline.event_journal.store_scan import (
 )
 from exactlog.pipeline.export.column_names import DATE
 from exactlog.pipeline.export.columns import ExportColumns
-from exactlog.pipeline.export.delta import delta_target
 from exactlog.pipeline.export.files import FileLayout, WrittenFile, discard_files, write_files
-from exactlog.pipeline.export.parquet import parquet_target
+from exactlog.pipeline.export.formats import new_target
 from exactlog.pipeline.export.plan import ExportedUpTo, LogReplacedError
-from exactlog.pipeline.export.target import ExportTarget
+from exactlog.pipeline.export.state import ExportState
+from exactlog.pipeline.export.target import ExportTarget, TargetOptions
 from exactlog.pipeline.jobs.runner import Progress, run_in_waves, wait_for
 from exactlog.pipeline.schema import arrow_schema
+from exactlog.pipeline.spark.tasks import SparkTasks
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -108,7 +110,7 @@ class _Part(Struct, frozen=True):
 
     topic: str
     offsets: dict[int, tuple[int, int]]
-    before: dict[int, int | None]
+    before: ExportState
 
     @property
     def target_id(self) -> str:
@@ -156,7 +158,7 @@ def export_journals(
     if kind not in {"delta", "parquet"}:
         raise InvalidOptionError(f"kind must be delta or parquet, not {kind!r}")
     url = reachable_url(store, master=spark.sparkContext.master)
-    destination = delta_target(target) if kind == "delta" else parquet_target(target)
+    destination = new_target(kind, target, TargetOptions(SparkTasks(spark)))
     key_ranges = key_ranges_for(spark, share_count)
     pointers = wait_for(_pointers(url, topics))
     columns = _columns(is_by_date=partition_by_date)
@@ -218,11 +220,8 @@ class _Run:
         if done < len(self._key_ranges):
             discard_files(self._target.layout().root, files)
             return False
-        self._target.commit(
-            files,
-            {(part.target_id, partition): ExportedUpTo(end) for partition, (_, end) in part.offsets.items()},
-            before={(part.target_id, partition): part.before[partition] for partition in part.offsets},
-        )
+        reached = {(part.target_id, partition): ExportedUpTo(end) for partition, (_, end) in part.offsets.items()}
+        self._target.commit(files, ExportState(reached), before=part.before)
         self._files += files
         self._done.append(part)
         return True
@@ -258,9 +257,10 @@ async def _pointers(url: str, topics: Sequence[str]) -> dict[str, dict[int, int]
 
 def _part(target: ExportTarget, topic: str, ends: Mapping[int, int]) -> _Part:
     """Find the unexported offsets of a topic. Raise `LogReplacedError` if the store is behind the export."""
-    part = _Part(topic, {}, {})
+    part = _Part(topic, {}, ExportState())
+    part = replace(part, before=target.state([(part.target_id, partition) for partition in ends]))
     for partition, end in sorted(ends.items()):
-        done = target.exported(part.target_id, partition)
+        done = part.before.positions.get((part.target_id, partition))
         start = 0 if done is None else done.offset
         if start > end:
             raise LogReplacedError(
@@ -270,7 +270,6 @@ def _part(target: ExportTarget, topic: str, ends: Mapping[int, int]) -> _Part:
             )
         if start < end:
             part.offsets[partition] = (start, end)
-            part.before[partition] = None if done is None else done.offset
     return part
 
 

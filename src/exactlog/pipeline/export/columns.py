@@ -43,6 +43,7 @@ class ExportColumns(Struct, frozen=True, dict=True):
         key_registry: the same for the keys.
         open_lookup: returns the registry, if the export uses one.
         has_binary_floats: see `convert_rows`.
+        unchanged: the columns that a transform passes on as they are, or None without a transform.
     """
 
     read_schema: "pa.Schema"
@@ -56,10 +57,20 @@ class ExportColumns(Struct, frozen=True, dict=True):
     key_registry: RegistryPlan | None = None
     open_lookup: "Callable[[], SchemaLookup] | None" = None
     has_binary_floats: bool = False
+    unchanged: frozenset[str] | None = None
+
+    @property
+    def is_transformed(self) -> bool:
+        return self.unchanged is not None
+
+    def has(self, *names: str) -> bool:
+        """Return whether the table has these columns of the log, or `DATE`, with their own values."""
+        present = self.written_type.names if self.unchanged is None else self.unchanged
+        return all(self.name_of(name) in present for name in names)
 
     @property
     def partition_by(self) -> list[str]:
-        return [self.name_of(DATE)] if self.name_of(DATE) in self.written_type.fieldNames() else []
+        return [self.name_of(DATE)] if self.has(DATE) else []
 
     @cached_property
     def arrow_schema(self) -> "pa.Schema":
@@ -205,13 +216,18 @@ def parse_value_type(spark: "SparkSession", schema: str) -> "StructType":
             f"the value schema contains {CORRUPT}, which the export adds as a separate column",
             hint="Leave it out of the schema.",
         )
-    unfit = next((kind for kind in _types_in(value_type) if kind.startswith(_UNSUPPORTED)), None)
+    unfit = unsupported_type(value_type)
     if unfit is not None:
         raise ValueSchemaError(
             f"the value schema has a field of type {unfit}, which Delta and Parquet tables do not support",
             hint="Read it as STRING.",
         )
     return value_type
+
+
+def unsupported_type(data_type: "DataType") -> str | None:
+    """Return the first type within a type that a table cannot hold, if there is one."""
+    return next((kind for kind in _types_in(data_type) if kind.startswith(_UNSUPPORTED)), None)
 
 
 def _types_in(data_type: "DataType") -> Iterator[str]:

@@ -1,25 +1,21 @@
 """Exports a log to a Delta Lake table exactly once."""
 
-import re
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Unpack
+from typing import TYPE_CHECKING, Unpack
 
 from exactlog.pipeline.connection import Connection
-from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.arguments import export_settings
 from exactlog.pipeline.export.delta_log import DeltaError as DeltaError  # noqa: PLC0414  its released import path
-from exactlog.pipeline.export.driver import INTERVAL_S_DEFAULT, ExportReport, Progress, run_export
+from exactlog.pipeline.export.driver import ExportReport, Progress, run_export
+from exactlog.pipeline.export.formats import INTERVAL_S_DEFAULT
 from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT
-from exactlog.pipeline.export.target import ExportTarget, target_location
+from exactlog.pipeline.export.settings import Transform
 from exactlog.pipeline.read.kafka_connector import Connector
-from exactlog.pipeline.spark.spark_requirements import require_lakehouse
 from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
-
-_MISREAD: Final = re.compile(r"\\|%[0-9A-Fa-f]{2}")
 
 
 def export_delta(
@@ -32,6 +28,7 @@ def export_delta(
     connector: Connector = "exactlog",
     schema: str | None = None,
     flatten: bool = False,
+    transform: Transform | None = None,
     partition_by: Sequence[str] = (),
     partition_by_date: bool = True,
     version_as_of: int | None = None,
@@ -63,6 +60,9 @@ def export_delta(
         schema: the type of the values, as DDL, `infer` or `registry`. `value` becomes a struct, and `_corrupt_record`
             holds the values that do not parse. New fields are added to the table. None keeps values as bytes.
         flatten: whether the fields of the values are top-level columns. `schema` then defaults to `infer`.
+        transform: a function from DataFrame to DataFrame, or a SQL query on the table `records`. It gets the rows that
+            the table would otherwise get, and must work row by row. It is called once for each commit, and to find its
+            columns. The table is partitioned by date only if the result keeps that column.
         partition_by: the top-level columns that partition the table, instead of the date.
         partition_by_date: whether to partition the table by `date`, the UTC day of the timestamp.
         version_as_of: export up to this version of each partition. Requires `path`.
@@ -103,6 +103,7 @@ def export_delta(
         connector=connector,
         schema=schema,
         flatten=flatten,
+        transform=transform,
         partition_by=partition_by,
         partition_by_date=partition_by_date,
         version_as_of=version_as_of,
@@ -117,26 +118,4 @@ def export_delta(
         order_by_timestamp=order_by_timestamp,
         **value_format,
     )
-    table = delta_target(target, upsert=upsert, partition_by=partition_by, accepted_losses=settings.accepted_losses)
-    return run_export(spark, table, settings, progress=progress, is_stopping=is_stopping)
-
-
-def delta_target(
-    target: str | Path, *, upsert: bool = False, partition_by: Sequence[str] = (), accepted_losses: Collection[str] = ()
-) -> ExportTarget:
-    """Return a Delta table as an export target, without opening it.
-
-    Raises:
-        SparkMissingError: the Delta library is not installed.
-        InvalidOptionError, TargetError: the address cannot be a target.
-    """
-    require_lakehouse()
-    from exactlog.pipeline.export.delta_target import DeltaTarget  # noqa: PLC0415  needs delta-rs
-
-    location = target_location(target)
-    if _MISREAD.search(location.path):
-        raise InvalidOptionError(
-            f"the Delta library misreads the target {location}, because it has a backslash or an escape such as %20",
-            hint="Use a path without them.",
-        )
-    return DeltaTarget(location, is_upsert=upsert, partition_by=partition_by, accepted_losses=accepted_losses)
+    return run_export(spark, target, settings, progress=progress, is_stopping=is_stopping)

@@ -11,9 +11,9 @@ from functools import partial
 from typing import Final
 
 import numpy as np
+import pyarrow as pa
 
-from exactlog.pipeline.export.delta_log import StoredFile
-from exactlog.pipeline.export.files import FileLayout, WrittenFile
+from exactlog.pipeline.export.files import FileLayout, StoredFile
 from exactlog.pipeline.export.key_search import open_parquet
 
 MODULUS: Final = 2**63
@@ -21,20 +21,21 @@ _MULTIPLIER: Final = 0x9E3779B97F4A7C15
 _THREADS: Final = 8
 
 
-def checksum(files: Sequence[StoredFile | WrittenFile], layout: FileLayout, *, is_upsert: bool) -> int:
-    """Compute the checksum of the rows in some files. Raises `StorageError`."""
-    if not is_upsert:
-        return sum(file.row_count or 0 for file in files)
+def hash_of_offsets(offsets: "pa.Array | pa.ChunkedArray") -> int:
+    """Return what rows with these offsets add to the checksum of an upsert table."""
+    products = (offsets.fill_null(0).to_numpy().astype(np.uint64) + np.uint64(1)) * np.uint64(_MULTIPLIER)
+    return int((products ^ (products >> np.uint64(32))).sum())
+
+
+def hash_of_files(files: Sequence[StoredFile], *, layout: FileLayout) -> int:
+    """Read the offsets in some files, and return their hash. Raises `StorageError`."""
     with ThreadPoolExecutor(_THREADS) as pool:
-        return sum(pool.map(partial(_sum_of_hashes, layout=layout), files)) % MODULUS
+        return sum(pool.map(partial(_hash_of_file, layout=layout), files))
 
 
-def _sum_of_hashes(file: StoredFile | WrittenFile, *, layout: FileLayout) -> int:
+def _hash_of_file(file: StoredFile, *, layout: FileLayout) -> int:
     name = layout.names.offset
     with open_parquet(layout.root.child(file.path)) as parquet:
         if name in file.partition_values:
-            offsets = np.full(parquet.metadata.num_rows, int(file.partition_values[name] or 0))
-        else:
-            offsets = parquet.read([name])[name].fill_null(0).to_numpy()
-    products = (offsets.astype(np.uint64) + np.uint64(1)) * np.uint64(_MULTIPLIER)
-    return int((products ^ (products >> np.uint64(32))).sum())
+            return hash_of_offsets(pa.repeat(int(file.partition_values[name] or 0), parquet.metadata.num_rows))
+        return hash_of_offsets(parquet.read([name])[name])

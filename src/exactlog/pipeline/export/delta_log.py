@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.export.delta_commit_file import create_commit_file, is_respelled
-from exactlog.pipeline.export.files import WrittenFile, sync_files, sync_path
+from exactlog.pipeline.export.files import StoredFile, WrittenFile, sync_files, sync_path
 from exactlog.pipeline.export.target import TargetError, make_directory, unknown_outcome
 from exactlog.pipeline.locations import Location, StorageError
 
@@ -35,24 +35,6 @@ class DeltaError(ExactlogError):
     """The Delta library reported an error. The message includes the library's own."""
 
     code = "delta-failed"
-
-
-class StoredFile(Struct, frozen=True):
-    """A data file of a snapshot.
-
-    Attributes:
-        path: relative to the table, without URL escapes.
-        logged_path: the path as the log spells it.
-        row_count: None if the file has no statistics.
-        partition_values: the text of each partition column. None stands for NULL.
-    """
-
-    path: str
-    logged_path: str
-    size_bytes: int
-    row_count: int | None
-    modified_ms: int
-    partition_values: dict[str, str | None]
 
 
 class Change(Struct, frozen=True, kw_only=True):

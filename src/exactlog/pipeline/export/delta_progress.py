@@ -5,7 +5,7 @@ Each export commit holds these Delta transaction identifiers for each partition 
     exactlog-export-offset/<topic id>/<partition>   the offset at which the next run resumes
     exactlog-export/<topic id>/<partition>          the log's delta version up to which the export is complete
     exactlog-export-base/<topic id>/<partition>     the version of the Delta table that the commit was based on
-    exactlog-export-epoch/<topic id>/<partition>    the position's leader epoch; see `_packed_epoch`
+    exactlog-export-epoch/<topic id>/<partition>    the position's leader epoch; see `_EpochField`
     exactlog-export-compacted/..., -stable/...      its other fields, unless both are 0
 
 RESTORE reverts a table's files but not its transaction identifiers. So the identifiers count only if they were written
@@ -18,7 +18,7 @@ repeats the progress of all partitions of its run, and each commit holds a check
 import logging
 from collections.abc import Iterable, Mapping
 from itertools import takewhile
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from exactlog.pipeline.export.delta_log import LOG, commit_info, open_table
 from exactlog.pipeline.export.losses import how_to_accept
@@ -52,20 +52,37 @@ def progress_transactions(reached: Mapping[tuple[str, int], ExportedUpTo], *, ba
     for (topic_id, partition), progress in reached.items():
         values = {OFFSET_ID: progress.offset, VERSION_ID: progress.version, BASE_ID: base}
         if partition >= 0:  # The entry for a topic's name has no position.
-            values[_EPOCH_ID] = packed = _packed_epoch(progress)
-            if packed & 1:
+            has_ends = bool(progress.compacted_end or progress.stable_end)
+            values[_EPOCH_ID] = _EpochField(progress.epoch, progress.offset, has_ends).encode()
+            if has_ends:
                 values |= {_COMPACTED_ID: progress.compacted_end, _STABLE_ID: progress.stable_end}
         transactions |= {f"{name}/{topic_id}/{partition}": value for name, value in values.items() if value is not None}
     return transactions
 
 
-def _packed_epoch(progress: ExportedUpTo) -> int:
-    """Pack the epoch plus one, the offset's low 31 bits, and whether the other fields are stored, into one number.
+class _EpochField(NamedTuple):
+    """Three facts in one identifier, because each identifier costs a read of the table's log.
 
-    Each identifier costs a read of the table's log. The offset reveals that an older release has exported since.
+    Attributes:
+        offset: the offset to which the epoch belongs. Only its low 31 bits are stored.
+        has_ends: whether the position's other fields are stored.
     """
-    has_ends = bool(progress.compacted_end or progress.stable_end)
-    return (0 if progress.epoch is None else progress.epoch + 1) << 32 | progress.offset % 2**31 << 1 | has_ends
+
+    epoch: int | None
+    offset: int
+    has_ends: bool
+
+    @classmethod
+    def decode(cls, packed: int) -> Self:
+        epoch = (packed >> 32) - 1
+        return cls(None if epoch < 0 else epoch, (packed >> 1) % 2**31, bool(packed & 1))
+
+    def encode(self) -> int:
+        epoch = -1 if self.epoch is None else self.epoch
+        return (epoch + 1) << 32 | (self.offset % 2**31) << 1 | self.has_ends
+
+    def belongs_to(self, offset: int) -> bool:
+        return (self.offset - offset) % 2**31 == 0
 
 
 class DeltaProgress:
@@ -98,11 +115,12 @@ class DeltaProgress:
             return None
         if partition < 0:
             return ExportedUpTo(offset)
-        version, packed = (self.identifier(table, f"{name}/{key}") for name in (VERSION_ID, _EPOCH_ID))
-        if packed is None or (packed >> 1) % 2**31 != offset % 2**31:
+        version = self.identifier(table, f"{VERSION_ID}/{key}")
+        field = _EpochField.decode(self.identifier(table, f"{_EPOCH_ID}/{key}") or 0)
+        if not field.belongs_to(offset):  # An older release has exported since.
             return ExportedUpTo(offset, version)
-        ends = [self.identifier(table, f"{name}/{key}") or 0 for name in (_COMPACTED_ID, _STABLE_ID) if packed & 1]
-        return ExportedUpTo(offset, version, (packed >> 32) - 1 if packed >> 32 else None, *ends)
+        ends = [self.identifier(table, f"{name}/{key}") or 0 for name in (_COMPACTED_ID, _STABLE_ID) if field.has_ends]
+        return ExportedUpTo(offset, version, field.epoch, *ends)
 
     def restored_progress(
         self, table: "DeltaTable", keys: Iterable[tuple[str, int]]

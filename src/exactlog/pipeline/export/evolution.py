@@ -49,14 +49,19 @@ def value_type_of(table: StructType) -> StructType | None:
     return found if isinstance(found, StructType) else None
 
 
-def differing_columns(stored: StructType, wanted: StructType, *, can_widen: bool = False) -> list[str]:
-    """List the columns whose change is more than new fields and, if the target can be rewritten, wider numbers."""
+def differing_columns(
+    stored: StructType, wanted: StructType, *, can_widen: bool = False, is_free: bool = False
+) -> list[str]:
+    """List the columns whose change is more than new fields and, if the target can be rewritten, wider numbers.
+
+    `is_free` allows any new column, because the user chose the columns.
+    """
     may_add = is_flat(stored.names) and is_flat(wanted.names)
     return sorted(
         name
         for name in {*stored.names, *wanted.names}
         if name not in wanted.names
-        or (name not in stored.names and (not may_add or name in FLAT_NAMES))
+        or (name not in stored.names and not is_free and (not may_add or name in FLAT_NAMES))
         or (name in stored.names and not covers(wanted[name].dataType, stored[name].dataType, can_widen=can_widen))
     )
 

@@ -32,6 +32,10 @@ ROW_GROUP_BYTES: Final = 32 * 1024 * 1024
 OPEN_FILES_MAX: Final = 64
 """The number of partitions that a task keeps open. Beyond it, a partition can get several files."""
 
+_SAMPLED_KEYS: Final = 32
+_SAMPLED_KEY_BYTES_MAX: Final = 4096
+_STAGED_GROUP_ROWS: Final = 8192
+
 FOLDER_BYTES_MAX: Final = 255
 _HIVE_ESCAPED: Final = re.compile(r"""[\x00-\x1f"#%'*/:=?\\\x7f{\[\]^]""")
 _NOT_PLAIN: Final = re.compile(r"[^A-Za-z0-9_.-]")
@@ -48,7 +52,12 @@ class FilesMissingError(ExactlogError):
 
 
 class LogNames(Struct, frozen=True):
-    """The names of the log's columns in a table. `date` is None if the table has no such column."""
+    """The names of the log's columns in a table.
+
+    Attributes:
+        date: None unless the table has that column and the timestamp.
+        has_positions: whether the table has the topic, partition and offset, which a transform may drop.
+    """
 
     key: str = "key"
     topic: str = "topic"
@@ -56,6 +65,7 @@ class LogNames(Struct, frozen=True):
     offset: str = "offset"
     timestamp: str = "timestamp"
     date: str | None = None
+    has_positions: bool = True
 
 
 class FileLayout(Struct, frozen=True):
@@ -63,7 +73,8 @@ class FileLayout(Struct, frozen=True):
 
     Attributes:
         style: `delta` and `hive` files lack the partition columns, and `hive` readers parse them from the directory
-            names. `iceberg` files have all columns. `staging` files have all columns and mix the partitions.
+            names. `iceberg` files have all columns. `staging` files have all columns, mix the partitions, and
+            consist of runs that are sorted by key.
         partition_by: the table's partition columns.
         schema: the exact schema of the files, if it matters. Iceberg's has the field ids.
     """
@@ -75,18 +86,37 @@ class FileLayout(Struct, frozen=True):
     schema: "pa.Schema | None" = None
 
 
+class StoredFile(Struct, frozen=True):
+    """A data file of a snapshot.
+
+    Attributes:
+        path: relative to the table, without URL escapes.
+        logged_path: the path as the log spells it.
+        row_count: None if the file has no statistics.
+        partition_values: the text of each partition column. None stands for NULL.
+    """
+
+    path: str
+    logged_path: str
+    size_bytes: int
+    row_count: int | None
+    modified_ms: int
+    partition_values: dict[str, str | None]
+
+
 class WrittenFile(Struct, frozen=True):
-    """A file that a task or the driver wrote.
+    """A file that a task wrote.
 
     Attributes:
         path: relative to the layout's root.
         partition_values: the text of each partition column in all its rows. None stands for NULL.
         stats: column statistics as Delta Lake's JSON. It stays text so that decimals keep their digits.
         row_counts: the number of rows from each partition of the log, keyed by `topic/number`.
-        last_row: the topic, partition and offset of its last row.
+        last_row: the topic, partition and offset of its last row. This and `row_counts` need `has_positions`.
         corrupt_count: the number of rows with a `_corrupt_record`.
         corrupt_example: a corrupt value of its task, and why it does not fit.
         events: the change events of its task that an upsert cannot apply by key.
+        key_sample: some keys of a staging file, each with the size in memory of the rows that it stands for.
     """
 
     path: str
@@ -96,10 +126,11 @@ class WrittenFile(Struct, frozen=True):
     partition_values: dict[str, str | None]
     stats: str
     row_counts: dict[str, int]
-    last_row: tuple[str, int, int]
+    last_row: tuple[str, int, int] | None
     corrupt_count: int = 0
     corrupt_example: str | None = None
     events: tuple[TableEvent, ...] = ()
+    key_sample: tuple[tuple[bytes, int], ...] = ()
 
 
 def write_files(rows: "Iterable[pa.RecordBatch | pa.Table]", layout: FileLayout) -> list[WrittenFile]:
@@ -109,8 +140,7 @@ def write_files(rows: "Iterable[pa.RecordBatch | pa.Table]", layout: FileLayout)
         FilesMissingError: the local root does not exist on this machine.
         StorageError: a file cannot be written.
     """
-    if layout.root.is_local and not Path(layout.root.path).is_dir():
-        raise unshared_error(f"the directory {layout.root} does not exist on the machine of a task")
+    require_root(layout.root)
     attempt = _Attempt(layout)
     try:
         for chunk in gathered(rows, bytes_max=ROW_GROUP_BYTES):
@@ -121,6 +151,12 @@ def write_files(rows: "Iterable[pa.RecordBatch | pa.Table]", layout: FileLayout)
     except BaseException:
         attempt.discard()
         raise
+
+
+def require_root(root: Location) -> None:
+    """Raise `FilesMissingError` if a local root does not exist on this machine."""
+    if root.is_local and not Path(root.path).is_dir():
+        raise unshared_error(f"the directory {root} does not exist on the machine of a task")
 
 
 def require_visible(root: Location, files: Sequence[WrittenFile]) -> None:
@@ -179,6 +215,12 @@ def split_by_partition(rows: "pa.Table", columns: Sequence[str]) -> "Iterator[tu
     texts = zip(*(groups[number].cast(pa.string()).to_pylist() for number in numbers), strict=True)
     for values, members in zip(texts, groups["row_list"], strict=True):
         yield values, (rows if groups.num_rows == 1 else rows.take(members.values))
+
+
+def count_by_partition(rows: "pa.Table", names: LogNames) -> dict[str, int]:
+    """Count the rows from each partition of the log, by `topic/number`."""
+    counts = rows.group_by([names.topic, names.partition]).aggregate([([], "count_all")]).to_pylist()
+    return {f"{row[names.topic]}/{row[names.partition]}": row["count_all"] for row in counts}
 
 
 def hive_folder(column: str, value: str | None) -> str:
@@ -265,7 +307,7 @@ class _Attempt:
 
 
 class _OpenFile:
-    """A Parquet file that gets one row group for each write."""
+    """A Parquet file that is being written."""
 
     def __init__(self, layout: FileLayout, path: str, partition: dict[str, str | None]) -> None:
         from exactlog.pipeline.export.statistics import ColumnStatistics  # noqa: PLC0415  needs Arrow
@@ -278,7 +320,9 @@ class _OpenFile:
         self._writer: Any = None
         self._statistics = ColumnStatistics()
         self._row_counts: Counter[str] = Counter()
-        self._last_row = ("", 0, 0)
+        self._row_count = 0
+        self._last_row: tuple[str, int, int] | None = None
+        self._key_sample: list[tuple[bytes, int]] = []
         self._corrupt_count = 0
 
     def write(self, rows: "pa.Table") -> None:
@@ -286,6 +330,11 @@ class _OpenFile:
 
         self._count(rows)
         style, schema = self._layout.style, self._layout.schema
+        group_rows = rows.num_rows
+        if style == "staging":  # A task of the merge then reads only the row groups of its key range.
+            rows = rows.sort_by([(self._layout.names.key, "ascending")])
+            group_rows = _STAGED_GROUP_ROWS
+            self._sample(rows)
         if style in {"delta", "hive"}:
             rows = rows.drop_columns(list(self._partition))
             self._statistics.add(rows)
@@ -295,7 +344,7 @@ class _OpenFile:
             self._writer = pq.ParquetWriter(
                 self._stream, schema or rows.schema, compression="snappy", store_decimal_as_integer=style == "iceberg"
             )
-        self._writer.write_table(rows, row_group_size=rows.num_rows)
+        self._writer.write_table(rows, row_group_size=group_rows)
 
     def close(self) -> WrittenFile:
         self._writer.close()
@@ -304,13 +353,14 @@ class _OpenFile:
         return WrittenFile(
             path=self._path,
             size_bytes=size,
-            row_count=self._row_counts.total(),
+            row_count=self._row_count,
             modified_ms=time.time_ns() // 1_000_000,
             partition_values=self._partition,
             stats=self._statistics.as_delta_stats(),
             row_counts=dict(self._row_counts),
             last_row=self._last_row,
             corrupt_count=self._corrupt_count,
+            key_sample=tuple(self._key_sample),
         )
 
     def abandon(self) -> None:
@@ -318,11 +368,18 @@ class _OpenFile:
             self._writer.close()
         self._stream.close()
 
+    def _sample(self, rows: "pa.Table") -> None:
+        keys = rows[self._layout.names.key].drop_null()
+        step = 1 + len(keys) // _SAMPLED_KEYS
+        size = step * rows.nbytes // rows.num_rows
+        self._key_sample += [(keys[row].as_py()[:_SAMPLED_KEY_BYTES_MAX], size) for row in range(0, len(keys), step)]
+
     def _count(self, rows: "pa.Table") -> None:
         names = self._layout.names
-        counts = rows.group_by([names.topic, names.partition]).aggregate([([], "count_all")]).to_pylist()
-        self._row_counts.update({f"{row[names.topic]}/{row[names.partition]}": row["count_all"] for row in counts})
-        topic, partition, offset = (rows[name][-1].as_py() for name in (names.topic, names.partition, names.offset))
-        self._last_row = (topic, partition, offset)
+        self._row_count += rows.num_rows
+        if names.has_positions:
+            self._row_counts.update(count_by_partition(rows, names))
+            topic, partition, offset = (rows[name][-1].as_py() for name in (names.topic, names.partition, names.offset))
+            self._last_row = (topic, partition, offset)
         if CORRUPT in rows.column_names:
             self._corrupt_count += rows.num_rows - rows[CORRUPT].null_count

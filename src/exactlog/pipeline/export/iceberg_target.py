@@ -7,7 +7,7 @@ One commit adds the files and the export's progress (see `iceberg_progress`).
 import json
 import logging
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from functools import partial
@@ -27,11 +27,13 @@ from pyiceberg.exceptions import (
     UnauthorizedError,
 )
 from pyiceberg.expressions import AlwaysTrue
+from pyiceberg.io import FileIO
 from pyiceberg.io import pyarrow as arrow_io
 from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
 from pyiceberg.partitioning import PartitionSpec
 from pyiceberg.schema import Schema
 from pyiceberg.table import FileScanTask, Table, Transaction
+from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.table.update import AddSchemaUpdate, AssertCurrentSchemaId, AssertTableUUID, SetCurrentSchemaUpdate
 from pyiceberg.typedef import Record
 from pyspark.sql.types import StructType
@@ -47,19 +49,26 @@ from exactlog.pipeline.export.files import (
     discard_files,
     require_visible,
     sync_path,
-    write_files,
 )
-from exactlog.pipeline.export.iceberg_catalog import IcebergError, TableAddress, library_errors, open_catalog
+from exactlog.pipeline.export.iceberg_catalog import (
+    IcebergError,
+    library_errors,
+    open_catalog,
+    table_address,
+)
 from exactlog.pipeline.export.iceberg_io import location_of
 from exactlog.pipeline.export.iceberg_progress import IcebergProgress, read_progress
 from exactlog.pipeline.export.iceberg_schema import describe_spec, iceberg_schema, partition_spec
 from exactlog.pipeline.export.key_search import open_parquet
 from exactlog.pipeline.export.partitioning import log_names, partition_columns
 from exactlog.pipeline.export.plan import ExportedUpTo
+from exactlog.pipeline.export.rewrite import Rewrite, Rewrites
+from exactlog.pipeline.export.state import ExportState, Key, is_unchanged, read_state
 from exactlog.pipeline.export.target import (
     ExportConflictError,
     SchemaDiffersError,
     TargetError,
+    TargetOptions,
     commit_attempts,
     conflict_at,
     make_directory,
@@ -94,9 +103,9 @@ class IcebergTarget:
 
     can_widen = True
 
-    def __init__(self, address: TableAddress, *, partition_by: Sequence[str] = ()) -> None:
-        self._address = address
-        self._partition_by = partition_by
+    def __init__(self, target: str | Path, options: TargetOptions) -> None:
+        self._address = table_address(target, options.catalog)
+        self._options = options
         self._catalog: Catalog | None = None
         self._loaded: Table | None = None
         self._layout: FileLayout | None = None
@@ -110,7 +119,7 @@ class IcebergTarget:
         return self._stored_type()
 
     def open(self, columns: ExportColumns) -> None:
-        names, partition_by = log_names(columns), partition_columns(columns, self._partition_by)
+        names, partition_by = log_names(columns), partition_columns(columns, self._options.partition_by)
         schema = iceberg_schema(columns.written_type)
         spec = partition_spec(schema, partition_by, names)
         if self.stored_type() is None:
@@ -129,20 +138,17 @@ class IcebergTarget:
         self._schema_id = self._table.schema().schema_id
         self._write_version_hint()
 
-    def exported(self, topic_id: str, partition: int) -> ExportedUpTo | None:
+    def state(self, keys: Collection[Key], topics: Collection[str] = ()) -> ExportState:
+        return read_state(self._entry, keys, topics)
+
+    def _entry(self, topic_id: str, partition: int) -> ExportedUpTo | None:
         return self._progress.exported(topic_id, partition)
 
     def layout(self) -> FileLayout:
         assert self._layout is not None, "the target is open"
         return replace(self._layout, root=self._location().child("data"))  # A catalog may renew its keys.
 
-    def commit(
-        self,
-        files: Sequence[WrittenFile],
-        reached: Mapping[tuple[str, int], ExportedUpTo],
-        *,
-        before: Mapping[tuple[str, int], int | None],
-    ) -> None:
+    def commit(self, files: Sequence[WrittenFile], reached: ExportState, *, before: ExportState) -> None:
         uuid, spec = self._table.metadata.table_uuid, self._table.spec()
 
         def append(transaction: Transaction) -> None:
@@ -152,11 +158,10 @@ class IcebergTarget:
                 self._schema_id,
                 spec,
             )
-            known = {key: None if (done := self.exported(*key)) is None else done.offset for key in before}
-            if not is_same or known != dict(before):
+            if not is_same or not is_unchanged(self._entry, before, reached):
                 raise conflict_at(self._address)
             require_visible(self.layout().root, files)
-            progress = self._progress.advanced(reached, files[-1].last_row if files else None).as_property()
+            progress = self._progress.advanced(reached.entries(), files[-1].last_row if files else None).as_property()
             with transaction.update_snapshot(progress).merge_append() as snapshot:
                 for data_file in self._data_files(files, transaction):
                     snapshot.append_data_file(data_file)
@@ -324,7 +329,7 @@ class IcebergTarget:
                 f"another program has changed the columns of {self._address}",
                 hint="Undo the change, or export into a new table.",
             )
-        require_only_new_fields(self._address, stored, wanted, can_widen=True)
+        require_only_new_fields(self._address, stored, columns, can_widen=True)
         widened = {
             name for name in stored.names if needs_rewrite(StructType([stored[name]]), StructType([wanted[name]]))
         }
@@ -339,31 +344,25 @@ class IcebergTarget:
         transaction._stage(updates, (unchanged,))  # noqa: SLF001  no public call replaces a type
         transaction.set_properties({_COLUMNS: wanted.json()})
         if widened:
-            _log.warning("a column of %s gets a wider type, so the driver rewrites the table", self._address)
+            _log.warning("a column of %s gets a wider type, so the export rewrites the table", self._address)
             self._rewrite(columns, transaction)
 
     def _rewrite(self, columns: ExportColumns, transaction: Transaction) -> None:
         layout = replace(self.layout(), schema=arrow_io.schema_to_pyarrow(transaction.table_metadata.schema()))
         progress = replace(self._progress, rewrites=self._progress.rewrites + 1).as_property()
         tasks = list(self._table.scan().plan_files())
-        written: list[WrittenFile] = []
+        rewrites = Rewrites(self._options, layout, columns)
         try:
-            for task in tasks:
-                written += write_files(self._rows(task, columns), layout)
+            rewrites.run(partial(_copy_file, metadata=self._table.metadata, io=self._table.io), tasks)
         except BaseException:
-            discard_files(layout.root, written)
+            rewrites.discard()
             raise
         with transaction.update_snapshot(progress).overwrite() as snapshot:
             for task in tasks:
                 snapshot.delete_data_file(task.file)
-            for data_file in self._data_files(written, transaction):
+            for data_file in self._data_files(rewrites.added, transaction):
                 snapshot.append_data_file(data_file)
         transaction.set_properties(progress)
-
-    def _rows(self, task: FileScanTask, columns: ExportColumns) -> Iterator[pa.Table]:
-        scan = arrow_io.ArrowScan(self._table.metadata, self._table.io, self._table.schema(), AlwaysTrue())
-        convert = partial(convert_rows, schema=columns.arrow_schema, has_binary_floats=columns.has_binary_floats)
-        return (convert(pa.table(batch)) for batch in scan.to_record_batches([task]))
 
     def _data_files(self, files: Sequence[WrittenFile], transaction: Transaction) -> list[DataFile]:
         """Describe files for a manifest. `add_files` would guess their partitions from truncated statistics."""
@@ -409,6 +408,14 @@ class IcebergTarget:
                 stream.write(text)
             if hint.is_local:
                 Path(written.path).replace(hint.path)
+
+
+def _copy_file(task: FileScanTask, rewrite: Rewrite, *, metadata: TableMetadata, io: FileIO) -> None:
+    """Write a file again with the wanted columns, and without the rows that delete files remove."""
+    columns = rewrite.columns
+    scan = arrow_io.ArrowScan(metadata, io, metadata.schema(), AlwaysTrue())
+    convert = partial(convert_rows, schema=columns.arrow_schema, has_binary_floats=columns.has_binary_floats)
+    rewrite.write(convert(pa.table(batch)) for batch in scan.to_record_batches([task]))
 
 
 def _partition_value(text: str | None, kind: pa.DataType) -> object:

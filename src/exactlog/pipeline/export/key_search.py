@@ -5,13 +5,14 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.pipeline.locations import Location
 
@@ -19,57 +20,122 @@ ROW: Final = "_exactlog_row"
 _THREADS: Final = 8
 
 
+Bounds: TypeAlias = tuple[bytes, bytes] | None
+
+
+class KeyRange(Struct, frozen=True):
+    """The keys from `start` up to but excluding `end`. None means no end."""
+
+    start: bytes = b""
+    end: bytes | None = None
+
+    def overlaps(self, bounds: Bounds) -> bool:
+        return bounds is None or (bounds[1] >= self.start and self._is_before_end(bounds[0]))
+
+    def contains(self, bounds: Bounds) -> bool:
+        if bounds is None:
+            return self == KeyRange()
+        return bounds[0] >= self.start and self._is_before_end(bounds[1])
+
+    def _is_before_end(self, key: bytes) -> bool:
+        return self.end is None or key < self.end
+
+
 class _RowGroup(Struct, frozen=True):
     """A row group. `bounds` are its least and greatest key, or None if its file does not state them."""
 
     first_row: int
-    bounds: tuple[bytes, bytes] | None
+    bounds: Bounds
+    has_nulls: bool
 
 
-class KeySearch:
-    """Searches the files under one root. It caches their key ranges, because a file never changes."""
+class KeySearch(Struct, frozen=True):
+    """Searches some files under one root. The driver reads their footers, and sends each task its part.
 
-    def __init__(self, root: Location, column: str) -> None:
-        self._root = root
-        self._column = column
-        self._groups: dict[str, list[_RowGroup]] = {}
+    Attributes:
+        column: the name of the keys.
+        groups: the row groups of each file.
+    """
 
-    def find(self, paths: Sequence[str], keys: pa.Array, columns: Sequence[str]) -> dict[str, pa.Table]:
+    root: Location
+    column: str
+    groups: dict[str, list[_RowGroup]] = {}
+
+    def of_files(self, paths: Sequence[str]) -> "KeySearch":
+        """Return a search of these files. It reads only the footers that this one lacks, because files never change."""
+        new = [path for path in paths if path not in self.groups]
+        with ThreadPoolExecutor(_THREADS) as pool:
+            known = self.groups | dict(zip(new, pool.map(self._row_groups, new), strict=True))
+        return replace(self, groups={path: known[path] for path in paths})
+
+    def within(self, keys: KeyRange) -> "KeySearch":
+        """Return a search of the files that may have keys of a range."""
+        kept = {
+            path: groups for path, groups in self.groups.items() if any(keys.overlaps(each.bounds) for each in groups)
+        }
+        return replace(self, groups=kept)
+
+    def is_inside(self, path: str, keys: KeyRange) -> bool:
+        """Return whether all keys of a file are known to be in a range."""
+        return all(keys.contains(group.bounds) for group in self.groups[path])
+
+    def read(self, keys: KeyRange) -> Iterator[pa.Table]:
+        """Yield all rows whose keys are in a range."""
+        is_wanted = pc.field(self.column) >= keys.start
+        if keys.end is not None:
+            is_wanted &= pc.field(self.column) < keys.end
+        for path, groups in self.groups.items():
+            with open_parquet(self.root.child(path)) as file:
+                for number, group in enumerate(groups):
+                    if keys.overlaps(group.bounds):
+                        yield file.read_row_group(number).filter(is_wanted)
+
+    def read_keyless(self, path: str) -> Iterator[pa.Table]:
+        """Yield the rows of a file that have no key."""
+        for number, group in enumerate(self.groups[path]):
+            if group.has_nulls:
+                with open_parquet(self.root.child(path)) as file:
+                    yield file.read_row_group(number).filter(pc.field(self.column).is_null())
+
+    def find(self, keys: pa.Array, columns: Sequence[str]) -> dict[str, pa.Table]:
         """Return the matching rows of each file that has any, with their positions in the column `ROW`.
 
         Args:
-            paths: all current files.
             keys: distinct keys in ascending order.
             columns: the columns to read, as far as a file has them.
         """
-        self._groups = {path: self._groups[path] for path in paths if path in self._groups}
         with ThreadPoolExecutor(_THREADS) as pool:
-            found = pool.map(partial(self._find_in, keys=keys, columns=columns), paths)
-            return {path: rows for path, rows in zip(paths, found, strict=True) if rows is not None}
+            found = pool.map(partial(self._find_in, keys=keys, columns=columns), self.groups)
+            return {path: rows for path, rows in zip(self.groups, found, strict=True) if rows is not None}
 
     def _find_in(self, path: str, *, keys: pa.Array, columns: Sequence[str]) -> pa.Table | None:
-        if path in self._groups and not any(len(_within(keys, group)) for group in self._groups[path]):
+        if not any(len(_within(keys, group)) for group in self.groups[path]):
             return None
         found = []
-        with open_parquet(self._root.child(path)) as file:
-            self._groups[path] = list(self._row_groups(file.metadata))
-            for number, group in enumerate(self._groups[path]):
+        with open_parquet(self.root.child(path)) as file:
+            stored = file.schema_arrow.names
+            for number, group in enumerate(self.groups[path]):
                 if len(wanted := _within(keys, group)):
-                    rows = file.read_row_group(number, [name for name in columns if name in file.schema_arrow.names])
-                    positions = pc.indices_nonzero(pc.is_in(rows[self._column].cast(pa.binary()), wanted))
+                    rows = file.read_row_group(number, [name for name in columns if name in stored])
+                    positions = pc.indices_nonzero(pc.is_in(rows[self.column].cast(pa.binary()), wanted))
                     if len(positions):
                         in_file = positions.to_numpy().astype(np.int64) + group.first_row
                         found.append(_without_views(rows).take(positions).append_column(ROW, pa.array(in_file)))
         return pa.concat_tables(found) if found else None
 
-    def _row_groups(self, metadata: pq.FileMetaData) -> Iterator[_RowGroup]:
-        index = [metadata.schema.column(number).path for number in range(metadata.num_columns)].index(self._column)
+    def _row_groups(self, path: str) -> list[_RowGroup]:
+        with open_parquet(self.root.child(path)) as file:
+            metadata = file.metadata
+        index = [metadata.schema.column(number).path for number in range(metadata.num_columns)].index(self.column)
+        groups = []
         first_row = 0
         for group in map(metadata.row_group, range(metadata.num_row_groups)):
             statistics = group.column(index).statistics
             is_bounded = statistics is not None and statistics.has_min_max
-            yield _RowGroup(first_row, (statistics.min, statistics.max) if is_bounded else None)
+            has_nulls = statistics is None or statistics.null_count != 0
+            groups.append(_RowGroup(first_row, (statistics.min, statistics.max) if is_bounded else None, has_nulls))
             first_row += group.num_rows
+        return groups
 
 
 @contextmanager

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Final
 
 from exactlog.core.config.definition import nearest_name
 from exactlog.pipeline.errors import InvalidOptionError
+from exactlog.pipeline.export.column_names import DATE
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.files import FOLDER_BYTES_MAX, NULL_FOLDER, FileLayout, LogNames, hive_folder
 from exactlog.pipeline.typed.value_schema import CORRUPT
@@ -16,8 +17,11 @@ _TYPES: Final = ("string", "tinyint", "smallint", "int", "bigint", "boolean", "d
 
 
 def log_names(columns: ExportColumns) -> LogNames:
-    key, topic, partition, offset, timestamp, date = map(columns.name_of, LogNames.__struct_fields__)
-    return LogNames(key, topic, partition, offset, timestamp, date if date in columns.written_type.names else None)
+    key, topic, partition, offset, timestamp = map(
+        columns.name_of, ("key", "topic", "partition", "offset", "timestamp")
+    )
+    date = columns.name_of(DATE) if columns.has(DATE, "timestamp") else None
+    return LogNames(key, topic, partition, offset, timestamp, date, columns.has("topic", "partition", "offset"))
 
 
 def column_list(partition_by: Sequence[str]) -> tuple[str, ...]:
@@ -49,7 +53,10 @@ def partition_columns(columns: ExportColumns, wanted: Sequence[str]) -> tuple[st
                 f"cannot partition by {name}, which has the type {types[name]}",
                 hint="Choose a string, integer, boolean or date column with few distinct values.",
             )
-    return tuple(wanted or columns.partition_by)
+    chosen = tuple(wanted or columns.partition_by)
+    if len(chosen) == len(types):
+        raise InvalidOptionError("cannot partition a table by all its columns", hint="Select another column too.")
+    return chosen
 
 
 def mark_unfit_values(
@@ -77,6 +84,17 @@ def mark_unfit_values(
     return rows
 
 
+def require_fit_values(rows: "pa.RecordBatch", layout: FileLayout) -> None:
+    """Raise `InvalidOptionError` if readers would not get a partition value of a transform's result back."""
+    for name in () if layout.style == "iceberg" else layout.partition_by:
+        for value in rows[name].unique().to_pylist():
+            if isinstance(value, str) and not _fits(name, value, layout):
+                raise InvalidOptionError(
+                    f"the transform gives the partition column {name} the empty or too long value {value[:100]!r}",
+                    hint=f"Replace such values in the transform, for example with nullif({name}, '').",
+                )
+
+
 def _fits(column: str, text: str, layout: FileLayout) -> bool:
     if text in {"", NULL_FOLDER}:
         return False
@@ -89,6 +107,8 @@ def _with_column(rows: "pa.RecordBatch", name: str, cells: "pa.Array") -> "pa.Re
 
 
 def _hint_for_unknown(name: str, columns: ExportColumns) -> str:
+    if columns.is_transformed:
+        return "Name a column of the transform's result."
     if columns.value_type is None or name.removeprefix("value.") in columns.value_type.names:
         return "To partition by a field of the values, give a schema and pass --flatten or flatten=True."
     nearest = nearest_name(name, columns.written_type.names)

@@ -1,8 +1,8 @@
 """An export's positions in the log: where each partition resumes, and what each commit must record.
 
 A target stores progress by topic id. To notice that a name now belongs to another topic, each commit also stores
-the id under the name, as the progress of the key `("name:TOPIC", -1)`. The first such commit also records where the
-topic's partitions began, so from then on a partition without progress is one that began at offset 0.
+the id under the name. The first such commit also records where the topic's partitions began, so from then on
+a partition without progress is one that began at offset 0.
 """
 
 import logging
@@ -21,50 +21,48 @@ from exactlog.core.log.positions import (
 )
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.export.plan import ExportedUpTo, LogPart, find_change, rejection, remaining_part
+from exactlog.pipeline.export.state import ExportState, Key
 from exactlog.pipeline.export.value_options import require_earlier_options
 from exactlog.pipeline.read.lost_records import LostRange
 from exactlog.pipeline.read.source import Extent
 
 _log = logging.getLogger("exactlog.pipeline")
 
-Key = tuple[str, int]
-"""A topic id and a partition number."""
-
-_NAME_PARTITION: Final = -1
+_WHOLE_TOPIC: Final = -1
 
 
 class ExportPositions:
     """The positions of one run.
 
     Args:
-        exported: returns the target's progress for a topic id and partition.
+        read_state: returns the target's state for some partitions and topics.
         is_newest: whether the current log is read, rather than a past version.
         accepted_losses: the codes of the errors after which the export continues.
         option_bits: the value options of the run (see `value_options`), or None if it keeps values as bytes.
 
     Attributes:
-        stored: the offset of each key as this run last saw it in the target, or None.
+        stored: the target's state, as this run last saw it.
         pending: the progress that the next commit must record even if it adds no rows of those partitions.
         lost: the accepted losses.
     """
 
     def __init__(
         self,
-        exported: Callable[[str, int], ExportedUpTo | None],
+        read_state: Callable[[Collection[Key], Collection[str]], ExportState],
         *,
         is_newest: bool,
         accepted_losses: Collection[str],
         option_bits: int | None = None,
     ) -> None:
-        self.stored: dict[Key, int | None] = {}
-        self.pending: dict[Key, ExportedUpTo] = {}
+        self.stored = ExportState()
+        self.pending = ExportState()
         self.lost: dict[tuple[str, int, int, str], LostRange] = {}
-        self._exported = exported
+        self._read_state = read_state
         self._is_newest = is_newest
         self._accepted_losses = accepted_losses
         self._option_bits = option_bits
         self._began: dict[Key, ExportedUpTo] = {}  # Where this run began the partitions that have no progress.
-        self._names: dict[str, tuple[Key, ExportedUpTo]] = {}
+        self._topic_ids: dict[str, int] = {}
         self._planned: dict[TopicPartition, tuple[Key, ReadPosition, PartitionHistory, int]] = {}
 
     def plan(
@@ -74,33 +72,39 @@ class ExportPositions:
         topic_ids: Mapping[str, str],
     ) -> list[LogPart]:
         """Return the ranges that remain to be exported. Raises `SchemaDiffersError`, or as `remaining_part`."""
-        self.pending, self._planned = {}, {}
-        names = sorted({topic_partition.topic for topic_partition in extents} & topic_ids.keys())
-        for topic in {topic_partition.topic for topic_partition in extents}:
-            self._check_options(topic)
-        known = {name for name in names if self._is_known(name, topic_ids[name])}
-        parts = []
-        for name, extent in extents.items():
-            key = (topic_ids.get(name.topic, name.topic), name.partition)
-            parts.append(self._plan_partition(name, key, extent, histories[name], is_known=name.topic in known))
+        keys = {name: (topic_ids.get(name.topic, name.topic), name.partition) for name in extents}
+        topics = sorted({name.topic for name in extents})
+        self.stored = self._read_state(keys.values(), topics)
+        self.pending = ExportState()
+        self._planned = {}
+        self._topic_ids = {topic: UUID(topic_ids[topic]).int % 2**63 for topic in topics if topic in topic_ids}
+        if self._option_bits is not None:
+            for topic, bits in self.stored.value_options.items():
+                require_earlier_options(topic, stored=bits, bits=self._option_bits)
+        known = set(filter(self._is_known, self._topic_ids))
+        parts = [
+            self._plan_partition(name, keys[name], extent, histories[name], is_known=name.topic in known)
+            for name, extent in extents.items()
+        ]
         return [part for part in parts if part is not None]
 
-    def after(self, reached: Mapping[TopicPartition, ExportedUpTo]) -> dict[Key, ExportedUpTo]:
-        """Complete the offsets and versions that a wave has reached."""
-        progress = {}
-        for topic_partition, upto in reached.items():
-            key, position, history, stable_end = self._planned[topic_partition]
-            progress[key] = ExportedUpTo.of(history.advance(position, upto.offset, stable_end=stable_end), upto.version)
-            if topic_partition.topic in self._names:  # Repeated, so that it never depends on an expired version.
-                progress.update([self._names[topic_partition.topic]])
+    def after(self, reached: Mapping[TopicPartition, ExportedUpTo]) -> ExportState:
+        """Return the state to commit with a wave that has reached these offsets and versions."""
+        state = ExportState()
+        for name, upto in reached.items():
+            key, position, history, stable_end = self._planned[name]
+            position = history.advance(position, upto.offset, stable_end=stable_end)
+            state.positions[key] = ExportedUpTo.of(position, upto.version)
+            if name.topic in self._topic_ids:  # Repeated, so that it never depends on an expired version.
+                state.topic_ids[name.topic] = self._topic_ids[name.topic]
             if self._option_bits is not None:
-                progress[_options_key(topic_partition.topic)] = ExportedUpTo(self._option_bits)
-        return progress
+                state.value_options[name.topic] = self._option_bits
+        return self.pending | state
 
-    def committed(self, progress: Mapping[Key, ExportedUpTo]) -> None:
-        """Note a commit, which included `pending`."""
-        self.stored |= {key: upto.offset for key, upto in progress.items()}
-        self.pending = {}
+    def committed(self, state: ExportState) -> None:
+        """Note that a result of `after` was committed."""
+        self.stored |= state
+        self.pending = ExportState()
 
     def check_tombstones(
         self,
@@ -112,7 +116,8 @@ class ExportPositions:
             return
         for topic_partition, history in histories(topic_partitions).items():
             key, position, _, _ = self._planned[topic_partition]
-            change = check_tombstones(replace(position, offset=self.stored[key] or position.offset), history)
+            committed = self.stored.positions.get(key, position)
+            change = check_tombstones(replace(position, offset=committed.offset or position.offset), history)
             if change is not None:
                 raise rejection(f"{_named(topic_partition)} was being exported", change)
 
@@ -123,20 +128,10 @@ class ExportPositions:
             self.lost[key] = lost
             _log.warning("data loss: %s", description)
 
-    def _read(self, key: Key) -> ExportedUpTo | None:
-        done = self._exported(*key)
-        self.stored[key] = None if done is None else done.offset
-        return done
-
-    def _check_options(self, topic: str) -> None:
-        if self._option_bits is not None and (stored := self._read(_options_key(topic))) is not None:
-            require_earlier_options(topic, stored=stored.offset, bits=self._option_bits)
-
-    def _is_known(self, topic: str, topic_id: str) -> bool:
+    def _is_known(self, topic: str) -> bool:
         """Return whether the target has recorded this topic, and otherwise have the next commit record it."""
-        key, number = (f"name:{topic}", _NAME_PARTITION), UUID(topic_id).int % 2**63
-        recorded, self._names[topic] = self._read(key), (key, ExportedUpTo(number))
-        if recorded is not None and recorded.offset == number:
+        recorded = self.stored.topic_ids.get(topic)
+        if recorded == self._topic_ids[topic]:
             return True
         if recorded is not None:
             reason = "it has been deleted and recreated, or belongs to another log"
@@ -144,19 +139,19 @@ class ExportPositions:
                 raise rejection(
                     f"topic {topic} was exported before", LogChange(ChangeKind.RECREATED, reason, ReadPosition(0))
                 )
-            self.accept(LostRange(topic, _NAME_PARTITION, 0, 0, ChangeKind.RECREATED.value), f"topic {topic}: {reason}")
-        self.pending[key] = ExportedUpTo(number)
+            self.accept(LostRange(topic, _WHOLE_TOPIC, 0, 0, ChangeKind.RECREATED.value), f"topic {topic}: {reason}")
+        self.pending.topic_ids[topic] = self._topic_ids[topic]
         return False
 
     def _plan_partition(
         self, topic_partition: TopicPartition, key: Key, extent: Extent, history: PartitionHistory, *, is_known: bool
     ) -> LogPart | None:
-        done = self._read(key)
+        done = self.stored.positions.get(key)
         if done is None:
             first = history.begin(0 if is_known else extent.start_offset)
             done = self._began.setdefault(key, ExportedUpTo.of(first))
             if done.offset > 0:
-                self.pending[key] = done
+                self.pending.positions[key] = done
         part = remaining_part(
             topic_partition,
             key[0],
@@ -169,7 +164,8 @@ class ExportPositions:
         position = done.position
         if (change := find_change(extent, done, history, is_newest=self._is_newest)) is not None:
             self._report(topic_partition, done, change, history)
-            position, self.pending[key] = change.resume, ExportedUpTo.of(change.resume, extent.version)
+            position = change.resume
+            self.pending.positions[key] = ExportedUpTo.of(change.resume, extent.version)
         self._planned[topic_partition] = key, position, history, extent.end_offset
         return part
 
@@ -183,10 +179,6 @@ class ExportPositions:
             start, end = end, done.position.end
         lost = LostRange(*topic_partition, start, end, change.kind.value)
         self.accept(lost, f"{_named(topic_partition)}: {change.reason}")
-
-
-def _options_key(topic: str) -> Key:
-    return f"options:{topic}", _NAME_PARTITION
 
 
 def _named(topic_partition: TopicPartition) -> str:

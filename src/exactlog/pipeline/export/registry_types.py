@@ -60,6 +60,13 @@ def extend_types(
                 )
 
 
+def with_planned_fields(value: StructType, plan: RegistryPlan | None) -> StructType:
+    """Add the fields that only the plan has."""
+    if plan is None or plan.value is None:
+        return value
+    return StructType(_fields(extended(value, _spark_type(arrow_type(plan.value)), can_widen=False)))
+
+
 def _spark_type(data_type: pa.DataType) -> DataType:
     return from_arrow_type(data_type, prefer_timestamp_ntz=True)
 

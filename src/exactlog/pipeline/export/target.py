@@ -2,17 +2,21 @@
 
 import random
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
+
+from msgspec import Struct
 
 from exactlog.core.deltalog.log_path import parse_partition_directory_name
 from exactlog.core.log.commit_spans import SpanLookup
 from exactlog.core.model.errors import ExactlogError, OutcomeUnknownError
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.files import FileLayout, WrittenFile
-from exactlog.pipeline.export.plan import ExportedUpTo
+from exactlog.pipeline.export.state import ExportState, Key
 from exactlog.pipeline.locations import Location, parse_location
+from exactlog.pipeline.read.read_options import BYTES_PER_PARTITION_DEFAULT
+from exactlog.pipeline.spark.tasks import Tasks
 from exactlog.storage.catalog.catalog import CATALOG_NAME
 
 if TYPE_CHECKING:
@@ -53,12 +57,27 @@ class KeyOrderUnknownError(ExactlogError):
     code = "key-order-unknown"
 
 
+class TargetOptions(Struct, frozen=True):
+    """What a target needs apart from its address. `export_delta` and `export_iceberg` document the options.
+
+    Attributes:
+        tasks: runs all work that reads or writes rows.
+    """
+
+    tasks: Tasks
+    partition_by: Sequence[str] = ()
+    upsert: bool = False
+    catalog: str | None = None
+    accepted_losses: Collection[str] = ()
+    bytes_per_task: int = BYTES_PER_PARTITION_DEFAULT
+
+
 @runtime_checkable
 class UpsertTarget(Protocol):
     """The additional methods of an `ExportTarget` that keeps the latest row of each key."""
 
     def order_by_commit(self, spans: SpanLookup) -> None:
-        """Order the records of a key in several partitions as the broker did, not by timestamp. Call it before `open`.
+        """Order the records of a key in several partitions as the broker did, not by timestamp.
 
         `commit` then raises `KeyOrderUnknownError` if the result depends on an order that is not known.
         """
@@ -80,25 +99,19 @@ class ExportTarget(Protocol):
             SchemaDiffersError: the columns differ from the stored ones by more than new fields.
         """
 
-    def exported(self, topic_id: str, partition: int) -> ExportedUpTo | None:
-        """Return how far a partition has been exported, or None if it never was."""
+    def state(self, keys: Collection[Key], topics: Collection[str] = ()) -> ExportState:
+        """Return what the open target records about some partitions and topics."""
 
     def layout(self) -> FileLayout:
         """Return where and how tasks write the files of the next commit."""
 
-    def commit(
-        self,
-        files: Sequence[WrittenFile],
-        reached: Mapping[tuple[str, int], ExportedUpTo],
-        *,
-        before: Mapping[tuple[str, int], int | None],
-    ) -> None:
-        """Add files to the target and record the progress of each (topic id, partition), atomically.
+    def commit(self, files: Sequence[WrittenFile], reached: ExportState, *, before: ExportState) -> None:
+        """Add files to the target and update its state, atomically.
 
         Args:
             files: the files that the tasks wrote.
-            reached: the progress including these files.
-            before: the offsets from which the files were planned. None means that nothing had been exported.
+            reached: the part of the state that changes.
+            before: the state from which the files were planned.
 
         Raises:
             ExportConflictError: another run committed first. The target is unchanged.
@@ -143,11 +156,11 @@ def commit_attempts(target: object) -> Iterator[int]:
     )
 
 
-def require_only_new_fields(target: object, stored: "StructType", wanted: "StructType", *, can_widen: bool) -> None:
+def require_only_new_fields(target: object, stored: "StructType", wanted: ExportColumns, *, can_widen: bool) -> None:
     """Raise `SchemaDiffersError` unless the columns are the stored ones, possibly with new or wider fields."""
     from exactlog.pipeline.export.evolution import differing_columns  # noqa: PLC0415  needs pyspark
 
-    if differing := differing_columns(stored, wanted, can_widen=can_widen):
+    if differing := differing_columns(stored, wanted.written_type, can_widen=can_widen, is_free=wanted.is_transformed):
         changes = "add fields and widen numbers" if can_widen else "add fields"
         raise SchemaDiffersError(
             f"the target {target} differs from the exported columns in {', '.join(differing)}",

@@ -1,8 +1,9 @@
 """The tasks' side of an export: reads slices of the log, builds the table's rows, and reports the files written."""
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, TypeAlias
 
 import msgspec
 
@@ -19,27 +20,22 @@ from exactlog.pipeline.worker_warnings import warn_from_worker
 if TYPE_CHECKING:
     import pyarrow as pa
 
-WRITTEN: Final = "written string"
-"""The schema of a task's result, as Spark DDL. Each row is a `WrittenFile` in JSON."""
+Reader: TypeAlias = Callable[["Iterable[pa.RecordBatch]"], "Iterator[pa.RecordBatch]"]
+"""Turns the input of a task into rows of the log."""
 
 
-def write_slices(
-    indexes: "Iterable[pa.RecordBatch]", *, read: Callable[..., Any], write: Callable[..., Any]
-) -> "Iterator[pa.RecordBatch]":
-    """Read and write in one `mapInArrow` function, so that no row leaves the worker.
+class RecordCounts(msgspec.Struct):
+    """What a task read. `WrittenFile` describes the attributes."""
 
-    Args:
-        indexes: the task numbers.
-        read: `read_slices` with its keyword arguments bound.
-        write: `write_rows` with its keyword arguments bound.
-    """
-    yield from write(read(indexes))
+    row_counts: Counter[str] = msgspec.field(default_factory=Counter)
+    corrupt_count: int = 0
+    corrupt_example: str | None = None
 
 
 def read_slices(
     indexes: "Iterable[pa.RecordBatch]", *, tasks: Sequence[Sequence[Slice]], options: ReadOptions, schema: "pa.Schema"
 ) -> "Iterator[pa.RecordBatch]":
-    """Yield the rows of the tasks with the given numbers. This is a `mapInArrow` function."""
+    """Yield the rows of the tasks with the given numbers."""
     from exactlog.pipeline.read.source_factory import open_source  # noqa: PLC0415  imported only in workers that read
 
     with preserve_hints():
@@ -48,18 +44,14 @@ def read_slices(
                 yield from read_rows(source, tasks[index], schema)
 
 
-def write_rows(
-    rows: "Iterable[pa.RecordBatch]", *, layout: FileLayout, columns: ExportColumns
-) -> "Iterator[pa.RecordBatch]":
-    """Write rows of the log to files and yield their descriptions. This is a `mapInArrow` function."""
-    import pyarrow as pa  # noqa: PLC0415  optional dependency
-
+def write_rows(rows: "Iterable[pa.RecordBatch]", *, layout: FileLayout, columns: ExportColumns) -> list[WrittenFile]:
+    """Write rows of the log to files."""
     example: str | None = None
     events = TableEvents(columns)
 
     def built(batch: "pa.RecordBatch") -> "pa.RecordBatch":
         nonlocal example
-        typed = columns.build(_in_utc(batch))
+        typed = columns.build(in_utc(batch))
         if layout.style == "staging" and columns.value_format.unwrap is not None:  # An upsert of change events.
             typed = events.take(batch, typed)
         example = example or columns.corrupt_example(typed)
@@ -68,17 +60,13 @@ def write_rows(
             example = f"{unfit} (its partition value is empty or too long)"
         return marked
 
-    with preserve_hints():
-        files = write_files(map(built, rows), layout)
+    files = write_files(map(built, rows), layout)
     if warning := columns.key_warning():
         warn_from_worker(warning)
-    if files:
-        noted = [msgspec.structs.replace(file, corrupt_example=example, events=events.found()) for file in files]
-        texts = [msgspec.json.encode(file).decode() for file in noted]
-        yield pa.RecordBatch.from_pydict({"written": texts})
+    return [msgspec.structs.replace(file, corrupt_example=example, events=events.found()) for file in files]
 
 
-def _in_utc(rows: "pa.RecordBatch") -> "pa.RecordBatch":
+def in_utc(rows: "pa.RecordBatch") -> "pa.RecordBatch":
     """Convert timestamps to UTC. Spark passes them in the session's time zone."""
     import pyarrow as pa  # noqa: PLC0415  optional dependency
 
@@ -87,7 +75,3 @@ def _in_utc(rows: "pa.RecordBatch") -> "pa.RecordBatch":
     if rows.schema.field(index).type == utc:
         return rows
     return rows.set_column(index, pa.field("timestamp", utc), rows.column(index).cast(utc))
-
-
-def decode_written(text: str) -> WrittenFile:
-    return msgspec.json.decode(text, type=WrittenFile)

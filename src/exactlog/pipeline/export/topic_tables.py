@@ -10,28 +10,25 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias, Unpack
+from typing import TYPE_CHECKING, Final, Unpack
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.core.model.errors import ExactlogError, NotFoundError, UnavailableError
-from exactlog.core.model.flags import check_flags
 from exactlog.core.model.lag import HasOffsetLag
 from exactlog.pipeline.errors import InvalidOptionError, SparkGoneError, explain
 from exactlog.pipeline.export.arguments import ExportArguments, export_settings
-from exactlog.pipeline.export.delta import delta_target
 from exactlog.pipeline.export.driver import (
     Export,
-    ExportSettings,
     Progress,
     open_export,
     pause,
+    target_of,
 )
-from exactlog.pipeline.export.iceberg import ICEBERG_INTERVAL_S_DEFAULT, iceberg_target
 from exactlog.pipeline.export.iceberg_catalog import table_name
-from exactlog.pipeline.export.parquet import parquet_target
-from exactlog.pipeline.export.target import ExportTarget, target_location
+from exactlog.pipeline.export.settings import ExportSettings
+from exactlog.pipeline.export.target import target_location
 from exactlog.pipeline.export.topic_names import topic_names
 from exactlog.pipeline.read.lost_records import LostRange
 
@@ -40,7 +37,6 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("exactlog.pipeline")
 
-TableKind: TypeAlias = Literal["delta", "iceberg", "parquet"]
 
 _RETRY_S_MIN: Final = 1.0
 _RETRY_S_MAX: Final = 300.0
@@ -80,7 +76,7 @@ def export_topics(
     *,
     pattern: str,
     target: str | Path,
-    kind: TableKind = "delta",
+    kind: str = "delta",
     catalog: str | None = None,
     upsert: bool = False,
     order_by_timestamp: bool = False,
@@ -104,12 +100,10 @@ def export_topics(
         NotFoundError: no topic matches, and the run does not follow the log.
         ExactlogError: the topics cannot be listed, or Spark has exited.
     """
-    check_flags(upsert=upsert, order_by_timestamp=order_by_timestamp)
-    if kind == "iceberg":
-        arguments.setdefault("interval_s", ICEBERG_INTERVAL_S_DEFAULT)
-    settings = export_settings(upsert=upsert, order_by_timestamp=order_by_timestamp, **arguments)
-    lake = _Lake(target, kind, catalog, upsert, arguments.get("partition_by", ()), settings.accepted_losses)
-    lake.target_of("topic")  # This checks the arguments, and opens nothing.
+    settings = export_settings(
+        kind=kind, catalog=catalog, upsert=upsert, order_by_timestamp=order_by_timestamp, **arguments
+    )
+    target_of(spark, _address_of("topic", target, catalog), settings)  # This checks the arguments, and opens nothing.
     matcher = _compiled(pattern)
     names = topic_names(settings.options)
     if not any(map(matcher.fullmatch, names)):
@@ -120,7 +114,7 @@ def export_topics(
         while not is_stopped:
             for topic in filter(matcher.fullmatch, names):
                 if topic not in jobs:
-                    jobs[topic] = _TopicJob(spark, topic, lake, settings, progress)
+                    jobs[topic] = _TopicJob(spark, topic, _address_of(topic, target, catalog), settings, progress)
                     cleanup.callback(jobs[topic].close)
                 is_stopped = is_stopped or is_stopping() or not jobs[topic].run_pass(is_stopping)
             if not settings.follow:
@@ -139,39 +133,11 @@ def export_topics(
     )
 
 
-class _Lake(Struct, frozen=True):
-    """The location and kind of the tables. Only the job's arguments decide them, never a setting of a topic."""
-
-    root: str | Path
-    kind: TableKind
-    catalog: str | None
-    is_upsert: bool
-    partition_by: Sequence[str]
-    accepted_losses: frozenset[str]
-
-    def address_of(self, topic: str) -> str:
-        if self.catalog is not None and isinstance(self.root, str) and "/" not in self.root:
-            return f"{self.root}.{table_name(topic)}"
-        return target_location(self.root).child(topic).url
-
-    def target_of(self, topic: str) -> ExportTarget:
-        if self.is_upsert and self.kind != "delta":
-            raise InvalidOptionError("only a Delta table can be exported with upsert")
-        if self.catalog is not None and self.kind != "iceberg":
-            raise InvalidOptionError("only an Iceberg table has a catalog")
-        match self.kind:
-            case "delta":
-                return delta_target(
-                    self.address_of(topic),
-                    upsert=self.is_upsert,
-                    partition_by=self.partition_by,
-                    accepted_losses=self.accepted_losses,
-                )
-            case "iceberg":
-                return iceberg_target(self.address_of(topic), catalog=self.catalog, partition_by=self.partition_by)
-            case "parquet":
-                return parquet_target(self.address_of(topic), partition_by=self.partition_by)
-        raise InvalidOptionError(f"kind must be delta, iceberg or parquet, not {self.kind!r}")
+def _address_of(topic: str, root: str | Path, catalog: str | None) -> str:
+    """Return the address of a topic's table. Only the job's arguments decide it, never a setting of the topic."""
+    if catalog is not None and isinstance(root, str) and "/" not in root:
+        return f"{root}.{table_name(topic)}"
+    return target_location(root).child(topic).url
 
 
 class _TopicJob:
@@ -182,11 +148,10 @@ class _TopicJob:
     """
 
     def __init__(
-        self, spark: "SparkSession", topic: str, lake: _Lake, settings: ExportSettings, progress: Progress
+        self, spark: "SparkSession", topic: str, address: str, settings: ExportSettings, progress: Progress
     ) -> None:
-        self.outcome = TopicTable(topic, lake.address_of(topic))
+        self.outcome = TopicTable(topic, address)
         self._spark = spark
-        self._lake = lake
         self._settings = replace(settings, options=replace(settings.options, topics=(topic,)))
         self._progress = progress
         self._resources = ExitStack()
@@ -201,7 +166,7 @@ class _TopicJob:
         topic = self.outcome.topic
         try:
             if self._export is None:
-                target = self._lake.target_of(topic)
+                target = self.outcome.target
                 self._export = self._resources.enter_context(
                     open_export(self._spark, target, self._settings, lambda line: self._progress(f"{topic}: {line}"))
                 )

@@ -1,150 +1,139 @@
-"""Applies new records to a Delta table that holds the latest row of each key.
+"""Plans the merge of new records into a table that holds the latest row of each key. It needs no particular format.
 
 The table's files are small and sorted by key, and a merge rewrites only those in which a row changes. `upsert_order`
 defines the latest record. A record without a key replaces nothing, so it is always added.
+
+1. The export's tasks stage the records, and return a sample of their keys.
+2. The driver divides the keys into ranges. A task applies each range, and rewrites the files that lie inside it.
+3. A file that spans ranges must be rewritten only once. So those tasks only report its stale rows, and further tasks
+   remove them.
+
+The driver reads the footers of files, and never a row.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from functools import partial
-from typing import Final
-
-import numpy as np
-import pyarrow as pa
-import pyarrow.compute as pc
+import math
+import time
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Sequence
+from itertools import accumulate
+from typing import TYPE_CHECKING, Final
 
 from exactlog.core.log.commit_spans import SpanLookup
-from exactlog.pipeline.export.delta_files import Rewrite, rows_per_file
-from exactlog.pipeline.export.delta_log import StoredFile
-from exactlog.pipeline.export.files import FileLayout
-from exactlog.pipeline.export.key_search import ROW, KeySearch
+from exactlog.pipeline.export.files import FileLayout, StoredFile, WrittenFile
+from exactlog.pipeline.export.key_search import KeyRange, KeySearch
+from exactlog.pipeline.export.merge_task import Merge, Merged, MergePart, RowSet
+from exactlog.pipeline.export.rewrite import Rewrites, count_rows, rows_per_file
+from exactlog.pipeline.export.table_events import truncated_offsets
 from exactlog.pipeline.export.upsert_marks import Marks
-from exactlog.pipeline.export.upsert_order import KEY, RANKS, latest_records, ranks_of
-from exactlog.pipeline.typed.value_schema import CORRUPT
 
-_THREADS: Final = 4
-_RANKED: Final = ("topic", "key", "partition", "offset", "timestamp", "timestamp_type")
+if TYPE_CHECKING:
+    from exactlog.pipeline.export.key_versions import KeyVersion, KeyVersions
+
+_STAGING: Final = "_exactlog/staging"
+_ABANDONED_S: Final = 24 * 3600
+"""The age at which a staged file or a mark cannot belong to a commit in progress."""
+_ROWS_PER_RANGE_MIN: Final = 20_000
+"""Writing fewer rows takes less time than step 3, which a merge of one range does not need."""
 
 
 class Upserts:
     """Prepares the merges into one table.
 
     Attributes:
-        marks: the table's marks.
-
-    Args:
-        spans: see `latest_records`.
+        staging: where the export's tasks write the new records.
     """
 
-    def __init__(self, layout: FileLayout, spans: SpanLookup | None = None) -> None:
-        self.marks = Marks(layout.root)
-        self._names = layout.names
-        self._search = KeySearch(layout.root, layout.names.key)
-        self._spans = spans
+    def __init__(self, layout: FileLayout, *, accepts_mixed_keys: bool) -> None:
+        self.staging = FileLayout(layout.root.child(_STAGING), "staging", layout.partition_by, layout.names)
+        self._marks = Marks(layout.root)
+        self._stored_search = KeySearch(layout.root, layout.names.key)
+        self._marks_search = KeySearch(self._marks.folder, "key")
+        self._accepts_mixed_keys = accepts_mixed_keys
+        self._key_versions: KeyVersions | None = None
 
     def merge(
-        self, new: pa.Table, files: Sequence[StoredFile], marks_id: int, rewrite: Rewrite, truncated: Mapping[str, int]
+        self,
+        staged: Sequence[WrittenFile],
+        files: Sequence[StoredFile],
+        marks_id: int,
+        rewrites: Rewrites,
+        spans: SpanLookup | None,
     ) -> tuple[list[StoredFile], int]:
         """Write the files and marks that apply new records. Return the replaced files and the id of the new marks.
 
         Args:
-            new: the records, with the table's columns.
+            staged: the files of the new records.
             files: the table's files.
             marks_id: the table's marks.
-            rewrite: receives the new files.
-            truncated: for each topic whose source table was truncated, the offset of that event among the records.
+            rewrites: runs the tasks, and receives the new files.
+            spans: see `latest_records`.
         """
-        names = self._names
-        for topic, offset in truncated.items():
-            new = new.filter((pc.field(names.topic) != topic) | (pc.field(names.offset) > offset))
-        marks_id = self.marks.without(marks_id, truncated)
-        is_keyless = new[names.key].is_null()
-        keyless, keyed = new.filter(is_keyless), new.filter(pc.invert(is_keyless))
-        keys = pc.unique(keyed[names.key]).cast(pa.binary()).sort()
-        stored = _without_topics(self._stored_ranks(files, keys, rewrite), "topic", truncated)
-        known = pa.concat_tables([stored.select(RANKS.names), *self.marks.find(marks_id, keys)])
-        latest = latest_records(_ranks(keyed, rewrite, is_deleted=_is_deleted(keyed, rewrite)), known, self._spans)
-        winners = keyed.take(latest.rows).combine_chunks()
-        is_deleted = _is_deleted(winners, rewrite)
-        is_pending = ~is_deleted
+        truncated = truncated_offsets([event for file in staged for event in file.events])
+        marks_id = self._marks.without(marks_id, truncated, rewrites.tasks)
+        parts = self._parts(_key_ranges(staged, files, rewrites), staged, files, marks_id)
+        merge = Merge(self._marks, spans, truncated, count_rows(files), len(parts))
+        results = rewrites.run(merge.apply, parts)
+        self._check_key_versions(results, files, rewrites)
 
-        numbered = latest.ranks.select(KEY).append_column("winner", pa.array(np.arange(winners.num_rows)))
-        replaced = stored.join(numbered, KEY, join_type="inner")
-        replaced = replaced.group_by("file", use_threads=False).aggregate([(ROW, "list"), ("winner", "list")])
-        nothing = np.empty(0, np.int64)
-        changes = {number: (nothing, nothing) for number in range(len(files)) if truncated}
-        for number, rows, members in zip(
-            replaced["file"], replaced[f"{ROW}_list"], replaced["winner_list"], strict=True
-        ):
-            # A row stays in its file unless its partition changes, because that keeps the files' key ranges narrow.
-            file, staying = files[number.as_py()], np.unique(members.values.to_numpy())
-            staying = staying[is_pending[staying] & _is_in_partition(winners, staying, file, rewrite)]
-            is_pending[staying] = False
-            changes[number.as_py()] = rows.values.to_numpy(), staying
+        stale: dict[str, RowSet] = defaultdict(int)
+        for result in results:
+            for path, rows in result.stale.items():
+                stale[path] |= rows
+        replaced = {path for result in results for path in result.replaced}
+        removed = [file for file in files if truncated or file.path in stale or file.path in replaced]
+        rewrites.run(merge.remove_rows, [(file, stale[file.path]) for file in removed if file.path not in replaced])
+        marks = [file for result in results for file in result.marks]
+        return removed, self._marks.add(marks_id, marks, rewrites.tasks)
 
-        write = partial(rewrite.write_clustered, rows_per_file=rows_per_file(files, int(is_pending.sum())))
-        contents = [
-            (
-                _without_topics(rows, names.topic, truncated)
-                for rows in _changed(rewrite.read(files[number]), gone, winners, kept)
-            )
-            for number, (gone, kept) in changes.items()
-        ]
-        with ThreadPoolExecutor(_THREADS) as pool:
-            list(pool.map(write, contents))
-        write([winners.filter(is_pending), keyless.filter(~_is_deleted(keyless, rewrite))])
-        hidden = latest.ranks.filter(pc.or_(latest.is_outranked, pa.array(is_deleted)))
-        return [files[number] for number in changes], self.marks.add(marks_id, hidden)
+    def vacuum(self, marks_id: int, *, retention_s: int) -> None:
+        """Delete the marks that no retained version needs, and the staged files of killed runs."""
+        now = time.time()
+        self._marks.vacuum(marks_id, before_s=now - max(_ABANDONED_S, retention_s))
+        for file in self.staging.root.list_files():
+            if file.mtime_ns < (now - _ABANDONED_S) * 1e9:
+                self.staging.root.child(file.base_name).delete()
 
-    def _stored_ranks(self, files: Sequence[StoredFile], keys: pa.Array, rewrite: Rewrite) -> pa.Table:
-        """Return the ranks of the table's rows with these keys, and the file number and position of each."""
-        columns = (*map(rewrite.columns.name_of, _RANKED), CORRUPT)
-        found = self._search.find([file.path for file in files], keys, columns)
-        parts = [pa.schema([*RANKS, ("file", pa.int64()), (ROW, pa.int64())]).empty_table()]
-        for number, file in enumerate(files):
-            if (rows := found.get(file.path)) is not None:
-                ranks = _ranks(
-                    rewrite.with_partition_values(rows, file), rewrite, is_deleted=np.zeros(len(rows), np.bool_)
-                )
-                parts.append(ranks.append_column("file", pa.repeat(number, len(rows))).append_column(ROW, rows[ROW]))
-        return pa.concat_tables(parts)
+    def _parts(
+        self, ranges: Sequence[KeyRange], staged: Sequence[WrittenFile], files: Sequence[StoredFile], marks_id: int
+    ) -> list[MergePart]:
+        by_path = {file.path: file for file in files}
+        staged_paths = [file.path for file in staged]
+        new = KeySearch(self.staging.root, self.staging.names.key).of_files(staged_paths)
+        self._stored_search = self._stored_search.of_files(list(by_path))
+        self._marks_search = self._marks_search.of_files(self._marks.names(marks_id))
+        parts = []
+        for number, keys in enumerate(ranges):
+            stored = self._stored_search.within(keys)
+            own = [by_path[path] for path in stored.groups]
+            keyless = new.of_files(staged_paths[number :: len(ranges)])
+            parts.append(MergePart(keys, new.within(keys), stored, self._marks_search.within(keys), own, keyless))
+        return parts
+
+    def _check_key_versions(self, results: Sequence[Merged], files: Sequence[StoredFile], rewrites: Rewrites) -> None:
+        if (open_lookup := rewrites.columns.open_lookup) is None:
+            return
+        from exactlog.pipeline.export.key_versions import KeyVersions  # noqa: PLC0415  only a registry needs it
+
+        new: dict[str, set[KeyVersion]] = defaultdict(set)
+        for result in results:
+            for topic, versions in result.key_versions.items():
+                new[topic] |= versions
+        self._key_versions = self._key_versions or KeyVersions(open_lookup, accepts_loss=self._accepts_mixed_keys)
+        self._key_versions.check(new, files, rewrites)
 
 
-def _ranks(rows: pa.Table, rewrite: Rewrite, *, is_deleted: "np.typing.NDArray[np.bool_]") -> pa.Table:
-    """Rank rows. A delete event is good even if its old row is corrupt, because only its key matters."""
-    is_readable = np.asarray(rows[CORRUPT].is_null(), np.bool_) if CORRUPT in rows.column_names else True
-    records = pa.table({name: rows[rewrite.columns.name_of(name)] for name in _RANKED})
-    is_good = pa.array(is_deleted | is_readable, pa.bool_())
-    return ranks_of(records, is_good=is_good, is_deleted=pa.array(is_deleted, pa.bool_()))
-
-
-def _without_topics(rows: pa.Table, column: str, topics: Mapping[str, int]) -> pa.Table:
-    return rows.filter(~pc.field(column).isin(list(topics))) if topics else rows
-
-
-def _is_deleted(rows: pa.Table, rewrite: Rewrite) -> "np.typing.NDArray[np.bool_]":
-    return np.asarray(rewrite.columns.is_deleted(rows), dtype=np.bool_)
-
-
-def _is_in_partition(
-    rows: pa.Table, numbers: "np.typing.NDArray[np.int64]", file: StoredFile, rewrite: Rewrite
-) -> "np.typing.NDArray[np.bool_]":
-    matches = np.ones(len(numbers), dtype=np.bool_)
-    for name, text in file.partition_values.items():
-        value = pa.repeat(rewrite.partition_value(name, text), 1)
-        matches &= np.asarray(pc.is_in(rows[name].take(numbers), value), dtype=np.bool_)  # It also matches NULL.
-    return matches
-
-
-def _changed(
-    rows: Iterator[pa.Table],
-    positions: "np.typing.NDArray[np.int64]",
-    winners: pa.Table,
-    staying: "np.typing.NDArray[np.int64]",
-) -> Iterator[pa.Table]:
-    """Yield a file's rows without those at the positions, and then the winners that stay in the file."""
-    start = 0
-    for part in rows:
-        yield part.filter(~np.isin(np.arange(start, start + part.num_rows), positions))
-        start += part.num_rows
-    yield winners.take(staying)
+def _key_ranges(staged: Sequence[WrittenFile], files: Sequence[StoredFile], rewrites: Rewrites) -> list[KeyRange]:
+    """Divide all keys into ranges whose new records fit a task's memory, and which keep the cores busy."""
+    sample = sorted(each for file in staged for each in file.key_sample)
+    if not sample:
+        return [KeyRange()]
+    ends = list(accumulate(size for _, size in sample))
+    new_rows = count_rows(staged)
+    table_rows = count_rows(files)
+    written_rows = new_rows + min(table_rows, new_rows * rows_per_file(table_rows))
+    for_speed = min(rewrites.tasks.cores, written_rows // _ROWS_PER_RANGE_MIN)
+    for_memory = math.ceil(ends[-1] / rewrites.bytes_per_task)
+    count = min(max(for_speed, for_memory), len(sample))
+    cuts = sorted({sample[bisect_right(ends, ends[-1] * number // count)][0] for number in range(1, count)})
+    return [KeyRange(start, end) for start, end in zip([b"", *cuts], [*cuts, None], strict=True)]

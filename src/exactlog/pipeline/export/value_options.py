@@ -1,6 +1,6 @@
 """Notices a run that omits a value option of the earlier runs, which would write other cells for the same values.
 
-A target stores the options of each topic as bits, in the progress of the key `("options:TOPIC", -1)`. Users may add or
+A target stores the options of each topic as bits, in `ExportState.value_options`. Users may add or
 correct an option, as the advice about corrupt values suggests. Only `unwrap` changes what a row is.
 """
 

@@ -27,7 +27,6 @@ from exactlog.errors import (
     TargetRestoredError,
 )
 from exactlog.pipeline.export.columns import export_columns
-from exactlog.pipeline.export.iceberg import iceberg_target
 from exactlog.storage.fs.sync import sync_descriptor
 from tests.peers.gate import skip_without_peer
 from tests.peers.iceberg_reader import rows_read_by_java
@@ -174,7 +173,7 @@ def test_namespace_that_another_run_creates_at_the_same_moment_is_used(table, st
 def test_new_table_without_a_location_is_rejected_by_a_sqlite_file(tmp_path):
     with pytest.raises(InvalidOptionError, match="warehouse"):
         Exporter(
-            iceberg_target("lake.orders", catalog=f"sqlite:///{tmp_path}/catalog.db"),
+            Iceberg("lake.orders").target(catalog=f"sqlite:///{tmp_path}/catalog.db"),
             export_columns(WIDER, is_by_date=True),
         )
 
@@ -258,7 +257,7 @@ def test_table_without_its_catalog_or_at_another_place_is_rejected(table, start,
 
     for address in (table.address, tmp_path / "orders"):
         with pytest.raises(TargetError):
-            Exporter(iceberg_target(address), export_columns(FIELDS, is_by_date=True))
+            Exporter(Iceberg(address).target(), export_columns(FIELDS, is_by_date=True))
 
 
 def test_named_catalog_chooses_the_location(tmp_path, monkeypatch):
@@ -267,7 +266,7 @@ def test_named_catalog_chooses_the_location(tmp_path, monkeypatch):
         monkeypatch.setenv(f"PYICEBERG_CATALOG__MINE__{name.upper()}", value)
     columns = export_columns(FIELDS, is_by_date=False, is_flat=True)
 
-    with closing(iceberg_target("shop.orders", catalog="mine", partition_by=["n"])) as target:
+    with closing(Iceberg("shop.orders").target(catalog="mine", partition_by=["n"])) as target:
         Exporter(target, columns).commit(*records(7, 8))
 
     with closing(SqlCatalog("mine", **settings)) as catalog:
@@ -275,15 +274,15 @@ def test_named_catalog_chooses_the_location(tmp_path, monkeypatch):
         assert found.scan(EqualTo("n", 8)).to_arrow()["_offset"].to_pylist() == [1]
         assert found.location().startswith(settings["warehouse"])
     with pytest.raises(InvalidOptionError, match="typo"):
-        iceberg_target("shop.orders", catalog="typo").stored_type()
+        Iceberg("shop.orders").target(catalog="typo").stored_type()
     with pytest.raises(InvalidOptionError):
-        iceberg_target("orders", catalog="mine")
+        Iceberg("orders").target(catalog="mine")
 
 
 @pytest.mark.slow
 def test_rest_catalog_takes_commits_and_wider_types_and_rejects_a_stale_export(tmp_path):
     with running_rest_catalog(tmp_path) as url, ExitStack() as stack:
-        targets = [stack.enter_context(closing(iceberg_target("shop.orders", catalog=url))) for _ in range(2)]
+        targets = [stack.enter_context(closing(Iceberg("shop.orders").target(catalog=url))) for _ in range(2)]
         first, second = (Exporter(target, export_columns(FIELDS, is_by_date=True)) for target in targets)
         first.commit(*records(0, 1))
         with pytest.raises(ExportConflictError):

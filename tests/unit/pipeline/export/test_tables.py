@@ -26,7 +26,7 @@ from exactlog.pipeline.export.files import write_files
 from exactlog.pipeline.export.plan import ExportedUpTo
 from tests.peers.gate import skip_without_peer
 from tests.peers.toolchain import PeerMissingError
-from tests.support.export_targets import TABLES, Delta, Exporter, Iceberg, Parquet, Record
+from tests.support.export_targets import TABLES, Delta, Exporter, Iceberg, Parquet, Record, commit
 
 SHOPS = ["plain", "a/b c%41=é#?", "a_b_c_41____", "..", None]
 
@@ -147,7 +147,7 @@ def test_file_that_the_driver_cannot_see_is_not_committed(kind):
         for change in ({"path": "elsewhere.parquet"}, {"size_bytes": 1}):
             (file,) = export.write([record(1)])
             with pytest.raises(FilesMissingError):
-                target.commit([replace(file, **change)], {("id", 0): ExportedUpTo(2)}, before={("id", 0): 1})
+                commit(target, [replace(file, **change)], {("id", 0): ExportedUpTo(2)}, before={("id", 0): 1})
 
         assert (export.offset(), cells(kind, "n")) == (1, [(0,)])
 
@@ -236,7 +236,7 @@ def test_following_delta_export_compacts_and_vacuums_its_table(kind, is_upsert):
     (in_flight,) = export.write([record(10)])
 
     export.target.maintain()
-    export.target.commit([in_flight], {("id", 0): ExportedUpTo(11)}, before={("id", 0): 10})
+    commit(export.target, [in_flight], {("id", 0): ExportedUpTo(11)}, before={("id", 0): 10})
 
     assert cells(kind, "n") == [(n,) for n in range(11)]
     assert len(kind.data_files()) == len(kind.table().file_uris()) == 2

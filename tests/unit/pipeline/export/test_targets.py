@@ -21,19 +21,19 @@ from hypothesis import strategies as st
 from pyspark.sql.types import BinaryType, DateType, IntegerType, LongType, StringType, StructType, TimestampType
 
 from exactlog.core.model.errors import DamageError, DirectoryLockedError
-from exactlog.pipeline.export import delta as delta_export
-from exactlog.pipeline.export import parquet as parquet_export
+from exactlog.pipeline.export import parquet_target as parquet_export
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.delta_progress import DeltaProgress
 from exactlog.pipeline.export.driver import ExportConflictError, SchemaDiffersError, TargetError
 from exactlog.pipeline.export.files import write_files
-from exactlog.pipeline.export.iceberg import iceberg_target
+from exactlog.pipeline.export.formats import FORMATS, new_target
 from exactlog.pipeline.export.plan import ExportedUpTo
-from exactlog.pipeline.export.target import TargetRestoredError, target_location
+from exactlog.pipeline.export.target import TargetOptions, TargetRestoredError, target_location
 from exactlog.pipeline.locations import parse_location
 from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.storage.fs.sync import sync_descriptor
 from tests.support import export_targets
+from tests.support.export_targets import commit, exported
 
 PLAIN = (
     StructType()
@@ -70,14 +70,6 @@ def write(target, first, count):
 
 def upto(offset, version=1):
     return {("id", 0): ExportedUpTo(offset, version)}
-
-
-def commit(target, files, reached, *, before=...):
-    """Commit the files. `before` defaults to the progress that the target currently reports."""
-    if before is ...:
-        known = {key: target.exported(*key) for key in reached}
-        before = {key: None if done is None else done.offset for key, done in known.items()}
-    target.commit(files, reached, before=before)
 
 
 class Targets:
@@ -119,7 +111,7 @@ def path(request, tmp_path):
 def test_new_target_has_no_rows_and_no_progress(targets, path):
     target = targets.target(path)
 
-    assert target.exported("id", 0) is None
+    assert exported(target, "id", 0) is None
     assert targets.offsets(path) == []
     target.close()
 
@@ -130,9 +122,9 @@ def test_rows_and_progress_persist_for_the_next_run(targets, path):
     target.close()
 
     again = targets.target(path)
-    assert again.exported("id", 0) == ExportedUpTo(3, 7)
-    assert again.exported("id", 1) is None
-    assert again.exported("other", 0) is None
+    assert exported(again, "id", 0) == ExportedUpTo(3, 7)
+    assert exported(again, "id", 1) is None
+    assert exported(again, "other", 0) is None
     commit(again, write(again, 3, 2), upto(5, 9))
     again.close()
     assert targets.offsets(path) == [0, 1, 2, 3, 4]
@@ -143,7 +135,7 @@ def test_commit_without_a_version_keeps_the_previous_one(targets, path):
     commit(target, write(target, 0, 1), upto(1, 7))
     commit(target, write(target, 1, 1), upto(2, None))
 
-    assert target.exported("id", 0) == ExportedUpTo(2, 7)
+    assert exported(target, "id", 0) == ExportedUpTo(2, 7)
     target.close()
 
 
@@ -154,7 +146,7 @@ def test_commit_without_rows_records_its_progress(targets, path):
     target.close()
 
     again = targets.target(path)
-    assert again.exported("id", 0) == ExportedUpTo(4, 2)
+    assert exported(again, "id", 0) == ExportedUpTo(4, 2)
     assert targets.offsets(path) == []
     again.close()
 
@@ -167,7 +159,7 @@ def test_uncommitted_files_are_invisible(targets, path):
     assert targets.offsets(path) == [0, 1]
     target.close()
     again = targets.target(path)
-    assert again.exported("id", 0) == ExportedUpTo(2, 1)
+    assert exported(again, "id", 0) == ExportedUpTo(2, 1)
     assert targets.offsets(path) == [0, 1]
     again.close()
 
@@ -263,7 +255,7 @@ def test_exports_of_different_topics_may_share_a_table(targets, path):
     commit(second, write(second, 10, 2), {("other", 0): ExportedUpTo(2)})
 
     assert targets.offsets(path) == [0, 1, 2, 10, 11]
-    assert targets.target(path).exported("id", 0) == ExportedUpTo(3, 1)
+    assert exported(targets.target(path), "id", 0) == ExportedUpTo(3, 1)
 
 
 def test_concurrent_parquet_export_is_rejected(path):
@@ -352,7 +344,7 @@ def test_run_killed_at_any_step_is_atomic_and_the_next_completes_it(kind, target
 
         before = targets.offsets(path)
         target = targets.target(path)  # the next run
-        reached = target.exported("id", 0)
+        reached = exported(target, "id", 0)
         assert reached in {ExportedUpTo(2, 1), ExportedUpTo(5, 1)}
         assert targets.offsets(path) == list(range(reached.offset))
         assert before in ([0, 1], list(range(reached.offset)))  # a reader saw only whole commits
@@ -375,7 +367,7 @@ def test_each_row_is_exported_once_despite_failures(tmp_path_factory, steps):
         path = tmp_path_factory.mktemp("target") / "t"
         target = kind.target(path)
         for count, fate in steps:
-            reached = target.exported("id", 0)
+            reached = exported(target, "id", 0)
             start = 0 if reached is None else reached.offset
             files = write(target, start, count)
             if fate != "lost":
@@ -383,7 +375,7 @@ def test_each_row_is_exported_once_despite_failures(tmp_path_factory, steps):
             if fate == "restart":
                 target.close()
                 target = kind.target(path)
-        reached = target.exported("id", 0)
+        reached = exported(target, "id", 0)
         target.close()
         assert kind.offsets(path) == list(range(0 if reached is None else reached.offset))
 
@@ -401,7 +393,7 @@ def test_committed_batch_without_its_rename_is_completed(path, monkeypatch):
 
     again = Parquet().target(path)
 
-    assert again.exported("id", 0) == ExportedUpTo(3, 1)
+    assert exported(again, "id", 0) == ExportedUpTo(3, 1)
     assert Parquet().offsets(path) == [0, 1, 2]
     again.close()
     assert sorted(each.name for each in (path / "_exactlog").iterdir()) == ["0.json", "lock"]
@@ -443,14 +435,14 @@ def test_target_inside_a_log_is_rejected(tmp_path):
 
 @pytest.mark.parametrize("address", ["", "dbfs:/x", "hdfs://host/x"])
 def test_unsupported_address_is_rejected(address):
-    for make in (delta_export.delta_target, parquet_export.parquet_target, iceberg_target):
+    for name in FORMATS:
         with pytest.raises(InvalidOptionError):
-            make(address)
+            new_target(name, address, TargetOptions(None))
 
 
 def test_parquet_target_must_be_local():
     with pytest.raises(InvalidOptionError):
-        parquet_export.parquet_target("s3://bucket/x")
+        new_target("parquet", "s3://bucket/x", TargetOptions(None))
 
 
 def test_foreign_delta_log_is_rejected(path):
@@ -487,7 +479,7 @@ def test_reported_commit_is_synced(path, monkeypatch):
 def export_up_to(path, end):
     """Run one export of the offsets below `end`, and return the table's version."""
     target = Delta().target(path)
-    done = target.exported("id", 0)
+    done = exported(target, "id", 0)
     start = 0 if done is None else done.offset
     if start < end:
         commit(target, write(target, start, end - start), upto(end))
@@ -548,14 +540,14 @@ def test_optimize_and_handled_restore_that_have_left_the_log_fail_no_export(path
     export_up_to(path, 6)
     DeltaTable(path).restore(1)
     target = Delta().target(path)
-    assert target.exported("idle", 0) == ExportedUpTo(7)
+    assert exported(target, "idle", 0) == ExportedUpTo(7)
     commit(target, write(target, 3, 3), upto(6))
     DeltaTable(path).optimize.compact()
     export_targets.Delta(path).expire_commits()
 
     export_up_to(path, 9)
 
-    assert (Delta().offsets(path), Delta().target(path).exported("idle", 0)) == (list(range(9)), ExportedUpTo(7))
+    assert (Delta().offsets(path), exported(Delta().target(path), "idle", 0)) == (list(range(9)), ExportedUpTo(7))
 
 
 def test_partition_that_no_run_has_resumed_since_an_expired_restore_is_rejected(path):

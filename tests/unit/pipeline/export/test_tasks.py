@@ -13,7 +13,7 @@ from pyspark.sql.types import StructType
 from exactlog.pipeline.export import files as export_files
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.files import NULL_FOLDER, FileLayout, LogNames
-from exactlog.pipeline.export.tasks import decode_written, write_rows
+from exactlog.pipeline.export.tasks import write_rows
 from exactlog.pipeline.locations import parse_location
 
 UTC = dt.UTC
@@ -39,14 +39,10 @@ def row(offset, *, day=1, partition=0, version=1):
     return ("orders", partition, offset, timestamp, version, b"v%d" % offset)
 
 
-def results(batches, root, *, is_by_date=True):
+def written(batches, root, *, is_by_date=True):
     layout = FileLayout(parse_location(root), "delta", ("date",), LogNames(date="date"))
     columns = ExportColumns(SCHEMA, StructType(), StructType(), None)
     return write_rows(batches, layout=layout if is_by_date else FileLayout(layout.root), columns=columns)
-
-
-def written(batches, root, **options):
-    return [decode_written(text) for batch in results(batches, root, **options) for text in batch[0].to_pylist()]
 
 
 def day_of(file):
@@ -127,12 +123,6 @@ def test_failed_attempt_leaves_no_files(tmp_path, monkeypatch):
         written(failing(), tmp_path)
 
     assert [path for path in tmp_path.rglob("*") if path.is_file()] == []
-
-
-def test_reported_file_is_kept_when_the_attempt_is_abandoned(tmp_path):
-    told = results(iter([rows(row(1))]), tmp_path)
-    next(told)
-    assert len(list(tmp_path.rglob("*.parquet"))) == 1  # the driver now owns the file
 
 
 @given(

@@ -94,6 +94,7 @@ def test_upsert_equals_a_dict_for_any_partitioning_commit_sizes_and_kills(seed, 
     columns, options = chance.choice(
         [(NESTED, {}), (FLAT, {}), (FLAT, {"partition_by": ["shop", FLAT.name_of("partition")]})]
     )
+    options |= {"bytes_per_task": [700, 10**6, 2000][seed % 3], "attempts": 1 + (seed % 5 == 0)}
     export = exporter(tmp_path, columns, **options)
 
     while (offsets := [export.offset(number) for number in range(len(partitions))]) != list(map(len, partitions)):
@@ -227,6 +228,22 @@ def test_expired_restore_that_keeps_the_row_count_is_rejected_but_an_optimize_is
 
     with pytest.raises(TargetRestoredError):
         exporter(tmp_path)
+
+
+def test_file_that_several_key_ranges_change_is_rewritten_once_and_keeps_the_checksum_right(tmp_path):
+    keys = [b"", *(b"%03d" % number for number in range(99)), b"9" * 5000]
+    exporter(tmp_path).commit(*(good(key, 1) for key in keys))
+
+    export = exporter(tmp_path, bytes_per_task=3000, attempts=2)
+    export.commit(*(good(key, 2) for key in keys[::2]), Record(keys[1], None), good(None, 3))
+    Delta(tmp_path).expire_commits()
+    Delta(tmp_path).expire_commits()
+
+    assert exporter(tmp_path).offset() == 154
+    assert len(DeltaTable(tmp_path).file_uris()) > 3
+    assert table_of(tmp_path) == Counter(
+        [*((key, 2) for key in keys[::2]), *((key, 1) for key in keys[3::2]), (None, 3)]
+    )
 
 
 def test_upsert_rejects_a_table_that_lost_its_marks(tmp_path):

@@ -2,7 +2,6 @@
 
 import random
 import time
-from contextlib import closing
 
 import pytest
 from confluent_kafka import Producer
@@ -11,7 +10,7 @@ from exactlog.core.log.commit_spans import UNKNOWN_SPAN, CommitSpan
 from exactlog.core.model.ids import TopicPartition
 from exactlog.errors import InvalidOptionError, KeyOrderUnknownError
 from exactlog.pipeline.export.arguments import export_settings
-from exactlog.pipeline.read.source_factory import open_source
+from exactlog.pipeline.export.commit_order import CommitOrder
 from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.testing import Broker
 from tests.support.export_targets import Delta, Exporter, Record
@@ -125,11 +124,10 @@ def test_commit_spans_of_a_broker_outweigh_a_clock_that_is_ahead(tmp_path, route
         send((1, good(b"other", 2, 9_000)))
         send(*((1, Record(key, None, 1_000)) for key in keys))
         where = {"bootstrap": broker.bootstrap_servers, "path": tmp_path / "data"}[route]
-        with closing(open_source(export_settings(**{route: where}).options, ["key"])) as source:
-            source.extents()
-            export = ordered(tmp_path / "lake", source.commit_spans)
-            export.commit(*log[1], partition=1)
-            export.commit(*log[0], partition=0)
-            assert source.commit_spans(TopicPartition("t", 0), [len(keys)]) == [UNKNOWN_SPAN]
+        spans = CommitOrder(export_settings(**{route: where}).options, {"t": 2})
+        export = ordered(tmp_path / "lake", spans)
+        export.commit(*log[1], partition=1)
+        export.commit(*log[0], partition=0)
+        assert spans(TopicPartition("t", 0), [len(keys)]) == [UNKNOWN_SPAN]
 
     assert table_of(tmp_path / "lake") == {(b"other", 2): 1}

@@ -1,0 +1,86 @@
+"""The validated settings of an export."""
+
+import math
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from msgspec import Struct
+
+from exactlog.pipeline.errors import InvalidOptionError
+from exactlog.pipeline.export.formats import INTERVAL_S_DEFAULT
+from exactlog.pipeline.export.plan import (
+    BYTES_PER_WAVE_DEFAULT,
+)
+from exactlog.pipeline.read.kafka_connector import Connector, require_broker
+from exactlog.pipeline.read.read_options import ReadOptions
+
+if TYPE_CHECKING:
+    from pyspark.sql import DataFrame
+
+
+Transform: TypeAlias = str | Callable[["DataFrame"], "DataFrame"]
+"""A SQL query on the table `records`, or a function."""
+
+STREAMING_HINT: Final = (
+    "Compute it in a streaming query, write the result to a topic with exactlog.pipeline.exactly_once_sink, and export "
+    "that topic."
+)
+
+
+class ExportSettings(Struct, frozen=True, kw_only=True):
+    """The source and form of an export. Creating it raises `InvalidOptionError` if the attributes conflict.
+
+    Attributes:
+        kind: the name of the format.
+        catalog, partition_by, transform: as for `export_delta` and `export_iceberg`.
+        options: the read options.
+        connector: the source that reads the log.
+        schema: the type of the values, as Spark DDL, `infer` or `registry`. None keeps values as bytes.
+        is_flat: whether the fields of the values are top-level columns.
+        is_upsert: whether the target keeps only the latest row of each key.
+        is_ordered_by_timestamp: whether timestamps order the records of a key that is in several partitions.
+        is_by_date: whether files are partitioned by the day of the timestamp.
+        bytes_per_wave_max: the amount of the log in one commit.
+        accepted_losses: the codes of the errors after which the export continues.
+        follow: whether to keep exporting new records until a stop request.
+        interval_s: the pause between the passes of a following export.
+    """
+
+    kind: str
+    catalog: str | None
+    partition_by: tuple[str, ...]
+    transform: Transform | None
+    options: ReadOptions
+    connector: Connector = "exactlog"
+    schema: str | None = None
+    is_flat: bool = False
+    is_upsert: bool = False
+    is_ordered_by_timestamp: bool = False
+    is_by_date: bool = True
+    bytes_per_wave_max: int = BYTES_PER_WAVE_DEFAULT
+    accepted_losses: frozenset[str] = frozenset()
+    follow: bool = False
+    interval_s: float = INTERVAL_S_DEFAULT
+
+    def __post_init__(self) -> None:
+        require_broker(self.options, self.connector)
+        if self.bytes_per_wave_max < 1:
+            raise InvalidOptionError(
+                f"the bytes per commit must be a positive integer, not {self.bytes_per_wave_max!r}"
+            )
+        if self.is_ordered_by_timestamp and not self.is_upsert:
+            raise InvalidOptionError("order_by_timestamp applies only to an upsert", hint="Add upsert=True.")
+        if self.transform is not None and self.is_upsert:
+            raise InvalidOptionError(
+                "an upsert cannot have a transform, because a record that it drops would leave a stale row",
+                hint=STREAMING_HINT,
+            )
+        if self.follow and not self.is_newest:
+            raise InvalidOptionError("an export up to a past version or time cannot follow the log", hint="Remove one.")
+        if not 0 <= self.interval_s < math.inf:
+            raise InvalidOptionError(f"the interval must be a number of seconds, not {self.interval_s!r}")
+
+    @property
+    def is_newest(self) -> bool:
+        """Return whether the current log is read, rather than a past version."""
+        return self.options.version_as_of is None and self.options.timestamp_as_of_ms is None

@@ -1,0 +1,143 @@
+"""Exports with a function or a query between the log and the table."""
+
+import json
+from functools import partial
+
+import pytest
+from pyspark.sql import functions as sf
+
+from exactlog.cli.main import main
+from exactlog.errors import ExactlogError, InvalidOptionError, SchemaDiffersError
+from exactlog.log import open_partition
+from exactlog.pipeline import export_delta
+from tests.support.export_targets import KINDS, Delta
+
+pytestmark = pytest.mark.peer
+
+SCHEMA = "id INT, shop STRING, total INT"
+
+
+def append(log, *values):
+    with open_partition(log) as table:
+        table.append([json.dumps(value).encode() for value in values])
+
+
+def cells(kind, *names):
+    return [tuple(row.values()) for row in kind.rows().sort_by("id").select(names).to_pylist()]
+
+
+@pytest.fixture
+def log(tmp_path):
+    path = tmp_path / "topic=orders-part=0"
+    append(path, {"id": 1, "shop": "a", "total": 50}, {"id": 2, "shop": "b", "total": 150, "card": "4111"})
+    return path
+
+
+@pytest.fixture
+def export(spark, log, tmp_path):
+    return partial(export_delta, spark, path=log, target=tmp_path / "lake", schema=SCHEMA, flatten=True)
+
+
+@pytest.mark.parametrize("name", KINDS)
+def test_changed_query_affects_only_new_records_and_keeps_the_inferred_types(spark, log, tmp_path, name):
+    kind = KINDS[name](tmp_path / "lake")
+    run = partial(kind.run, spark, path=log, target=kind.address, flatten=True)
+    query = "SELECT id, right(card, 2) AS card, total FROM records WHERE total > 100;"
+    assert run(transform=query).rows == 1
+    assert kind.rows().column_names[:3] == ["id", "card", "total"]
+    append(log, {"id": 3, "total": "lots"})
+    report = run(transform=query)
+    assert (report.rows, report.corrupt, report.batches) == (0, 1, 1)
+    append(log, {"id": 4, "total": 1, "note": "new"})
+
+    assert run(transform="SELECT id, note, int(total) AS total FROM records").rows == 1
+
+    assert cells(kind, "id", "card", "total") == [(2, "11", 150), (4, None, 1)]
+    if name != "parquet":  # Its reader takes the columns of the first file.
+        assert cells(kind, "note") == [(None,), ("new",)]
+    with pytest.raises(SchemaDiffersError, match="total"):
+        run(transform="SELECT id, string(total) AS total FROM records")
+
+
+@pytest.mark.parametrize("name", ["delta", "iceberg"])
+def test_function_joins_an_aggregated_lookup_into_a_table_that_had_no_transform(spark, log, tmp_path, name):
+    kind = KINDS[name](tmp_path / "lake")
+    run = partial(kind.run, spark, path=log, target=kind.address, schema=SCHEMA, flatten=True)
+    shops = spark.sql("SELECT shop, count(*) AS staff FROM VALUES ('a'), ('a') AS t(shop) GROUP BY shop")
+    run()
+    append(log, {"id": 3, "shop": "a", "total": 1}, {"id": 4, "shop": "z", "total": 2})
+
+    report = run(transform=lambda rows: rows.join(shops, "shop", "left").withColumn("total", rows.total / 2))
+
+    assert cells(kind, "total", "staff", "_offset") == [(50, None, 0), (150, None, 1), (0.5, 2, 2), (1, None, 3)]
+    assert [part.rows for part in report.partitions] == [2]
+
+
+@pytest.mark.parametrize(
+    ("query", "partitions", "count"),
+    [
+        ("SELECT * FROM records WHERE offset = 1 -- the last", ["date"], 1),
+        ("SELECT offset, timestamp, date + 1 AS date FROM records", [], 2),
+        ("WITH r AS (SELECT offset FROM records) TABLE r UNION ALL SELECT explode(array(1, 2)) FROM r", [], 6),
+        ("SELECT offset FROM records WHERE offset IN (SELECT max(id) FROM range(2))", [], 1),
+    ],
+)
+def test_command_partitions_by_date_only_if_the_query_keeps_it(
+    spark, log, tmp_path, capfd, *, query, partitions, count
+):
+    assert main(["pipeline", "export", "--path", str(log), "--target", str(tmp_path / "t"), "--sql", query]) == 0
+
+    table = Delta(tmp_path / "t")
+    assert (table.table().metadata().partition_columns, table.rows().num_rows) == (partitions, count)
+    assert json.loads(capfd.readouterr().out)["partitions"][0]["rows"] == 2
+
+
+@pytest.mark.parametrize(
+    "transform",
+    [
+        "SELECT shop, sum(total) FROM records GROUP BY shop",
+        "SELECT id, rank() OVER (ORDER BY total) FROM records",
+        "SELECT DISTINCT shop FROM records",
+        "SELECT * FROM records LIMIT 1",
+        "SELECT id FROM records WHERE total IN (SELECT id FROM records)",
+        "SELECT a.id FROM records a JOIN records b USING (shop)",
+        "SELECT id FROM records RIGHT JOIN range(3) USING (id)",
+        "SELECT id FROM records UNION ALL SELECT 1",
+        lambda rows: rows.dropDuplicates(["id"]),
+        lambda rows: rows.withColumn("count", sf.lit(rows.count())),
+    ],
+)
+def test_step_across_records_is_rejected_and_the_sink_is_named(export, tmp_path, transform):
+    with pytest.raises(InvalidOptionError, match="row by row") as raised:
+        export(transform=transform)
+
+    assert "exactly_once_sink" in raised.value.hint
+    assert not (tmp_path / "lake").exists()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "named"),
+    [
+        ({"transform": "SELECT totl FROM records"}, "totl"),
+        ({"transform": "DROP TABLE records"}, "DROP TABLE"),
+        ({"transform": "SELECT 1"}, "records"),
+        ({"transform": "SELECT id, ID FROM records"}, "two columns"),
+        ({"transform": "SELECT id, NULL AS nothing FROM records"}, "nothing"),
+        ({"transform": lambda rows: rows.columns}, "DataFrame"),
+        ({"transform": "TABLE records", "upsert": True}, "upsert"),
+    ],
+)
+def test_invalid_transform_is_named_and_creates_no_table(export, tmp_path, arguments, named):
+    with pytest.raises(InvalidOptionError, match=named):
+        export(**arguments)
+
+    assert not (tmp_path / "lake").exists()
+
+
+@pytest.mark.parametrize(("shop", "named"), [("string(int(shop))", "cannot be cast"), ("''", "partition column")])
+def test_query_that_fails_on_a_row_commits_nothing(export, tmp_path, shop, named):
+    with pytest.raises(ExactlogError, match=named):
+        export(transform=f"SELECT id, {shop} AS shop FROM records", partition_by=["shop"])
+
+    export(transform="SELECT id, shop FROM records", partition_by=["shop"])
+    assert cells(Delta(tmp_path / "lake"), "id", "shop") == [(1, "a"), (2, "b")]
