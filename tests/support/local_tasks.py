@@ -2,6 +2,8 @@
 
 import pickle
 
+from pyspark import cloudpickle
+
 
 class LocalTasks:
     """A `Tasks` without a JVM. As in Spark, a task gets copies, and may run more than once."""
@@ -17,4 +19,4 @@ class LocalTasks:
 
 
 def _copied(value):
-    return pickle.loads(pickle.dumps(value))
+    return pickle.loads(cloudpickle.dumps(value))

@@ -115,7 +115,7 @@ class SparkInProcess:
 
     def range(self, start, end, _step, _tasks):
         def map_in_arrow(function, _schema):
-            batches = function([pa.record_batch({"id": range(start, end)})])
+            batches = (batch for index in range(start, end) for batch in function([pa.record_batch({"id": [index]})]))
             return SimpleNamespace(collect=lambda: [row for batch in batches for row in batch.to_pylist()])
 
         return SimpleNamespace(mapInArrow=map_in_arrow)

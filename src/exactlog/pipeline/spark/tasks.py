@@ -1,9 +1,11 @@
 """Runs a Python function on each of some work items, as the tasks of one Spark job."""
 
 import gc
+import os
 import pickle
+import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from exactlog.core.model.errors import ExactlogError, FencedError
@@ -20,9 +22,11 @@ Result = TypeVar("Result")
 
 
 class Tasks(Protocol):
-    """Runs work in tasks. `cores` of them run concurrently."""
+    """Runs work in tasks."""
 
-    cores: int
+    @property
+    def cores(self) -> int:
+        """The number of tasks that run concurrently."""
 
     def run(self, work: Callable[[Item], Result], items: Sequence[Item]) -> Iterator[Result]:
         """Yield the results of the items that succeeded, in order. Then raise the first error, if there was one.
@@ -37,7 +41,10 @@ class SparkTasks:
 
     def __init__(self, spark: "SparkSession") -> None:
         self._spark = spark
-        self.cores = parallelism(spark)
+
+    @cached_property
+    def cores(self) -> int:
+        return parallelism(self._spark)
 
     def run(self, work: Callable[[Item], Result], items: Sequence[Item]) -> Iterator[Result]:
         if not items:
@@ -57,7 +64,7 @@ def collect_results(rows: "DataFrame", work: "Callable[[Iterator[pa.RecordBatch]
         results = rows.mapInArrow(partial(_run_task, work=work), "result binary").collect()
     except Exception as error:
         raise explain(error) from error
-    return [pickle.loads(result) for (result,) in results]  # noqa: S301  our own tasks' results
+    return [pickle.loads(row["result"]) for row in results]  # noqa: S301  our own tasks' results
 
 
 def is_worth_retrying(error: ExactlogError) -> bool:
@@ -65,12 +72,17 @@ def is_worth_retrying(error: ExactlogError) -> bool:
     return error.retryable or isinstance(error, StorageError | FencedError)
 
 
-@cache
 def freeze_modules() -> None:
     """Exempt a worker's present objects from the full garbage collection that Spark runs after each of its tasks.
 
     Most of them belong to imported modules, and scanning those takes longer than a small task.
     """
+    if os.environ.get("SPARK_REUSE_WORKER"):
+        _freeze_once(len(sys.modules))
+
+
+@cache
+def _freeze_once(_module_count: int) -> None:
     gc.collect()
     gc.freeze()
 
