@@ -20,6 +20,7 @@ from bench import (
     security,
     soak,
     spark,
+    spark_writes,
     stalls,
     updates,
     wal,
@@ -46,7 +47,7 @@ SECTIONS: Final = (
     Section("Pauses", stalls.ROWS),
     Section("Pauses", soak.ROWS),
     Section("Cluster", cluster.ROWS),
-    Section("Spark", spark.ROWS),  # last, because its JVM lives until this process ends
+    Section("Spark", (*spark.ROWS, *spark_writes.ROWS)),  # last, because its JVM lives until this process ends
 )
 ROWS: Final = tuple(row for section in SECTIONS for row in section.rows)
 HEADLINES: Final = ("startup", "memory-idle", "txn-many-2-default", "produce-default", "produce-synced")

@@ -54,12 +54,12 @@ Export = Callable[[Session, str, Path], None]
 
 
 @cache
-def _spark(session: Session) -> SparkSession:
+def shared_spark(session: Session) -> SparkSession:
     master = f"local[{os.cpu_count()}]"
     return session.enter_context(pipeline.session(master, app_name="bench", config=CONFIG, jars=spark_jars()))
 
 
-def _broker(session: Session) -> ServedBroker:
+def spark_broker(session: Session) -> ServedBroker:
     return shared_broker(session, *UNSYNCED, *WITH_REGISTRY)
 
 
@@ -107,7 +107,7 @@ def _protobuf_encoder(client: RegistryClient, subject: str, fields: Sequence[str
 @cache
 def _topic(session: Session, encoding: str, copies: int) -> str:
     """Return the topic with this many copies of the flights, as JSON, Avro or Protobuf."""
-    broker, flights = _broker(session), _flights(session)
+    broker, flights = spark_broker(session), _flights(session)
     topic = create_topic(broker.address, f"{encoding}-{copies}", partitions=os.cpu_count() or 1)
     values = [flight.value for flight in flights]
     if encoder := {"Avro": _avro_encoder, "Protobuf": _protobuf_encoder}.get(encoding):
@@ -120,8 +120,8 @@ def _topic(session: Session, encoding: str, copies: int) -> str:
 
 
 def _load(session: Session, source: str, topic: str, **options: str) -> DataFrame:
-    usual = {"kafka.bootstrap.servers": _broker(session).address, "kafka.isolation.level": "read_committed"}
-    return _spark(session).read.format(source).options(**usual, **options, subscribe=topic).load()
+    usual = {"kafka.bootstrap.servers": spark_broker(session).address, "kafka.isolation.level": "read_committed"}
+    return shared_spark(session).read.format(source).options(**usual, **options, subscribe=topic).load()
 
 
 def _typed(session: Session, topic: str) -> DataFrame:
@@ -129,7 +129,7 @@ def _typed(session: Session, topic: str) -> DataFrame:
 
 
 def _registered(session: Session, topic: str) -> DataFrame:
-    url = {"schema.registry.url": _broker(session).ready["http_url"]}
+    url = {"schema.registry.url": spark_broker(session).ready["http_url"]}
     return _load(session, "exactlog", topic, valueSchema="registry", **url)
 
 
@@ -155,20 +155,20 @@ def _reading(read: Read, encoding: str) -> Side:
         seconds = time.perf_counter() - began
         return _checked_rate(session, READ_COPIES, seconds, count, dict(zip(names, found, strict=True)))
 
-    return partial(_warmed_up, run)
+    return partial(warmed_up, run)
 
 
-def _warmed_up(run: Callable[[Session, float], Figures], session: Session) -> Run:
-    _spark(session)
+def warmed_up(run: Callable[[Session, float], Figures], session: Session) -> Run:
+    shared_spark(session)
     if not session.options.is_quick:
         run(session, 0)
     return partial(run, session)
 
 
 def _export(session: Session, topic: str, target: Path) -> None:
-    address, schema = _broker(session).address, _schema(session)
+    address, schema = spark_broker(session).address, _schema(session)
     pipeline.export_delta(
-        _spark(session), bootstrap=address, topics=[topic], target=target, schema=schema, flatten=True
+        shared_spark(session), bootstrap=address, topics=[topic], target=target, schema=schema, flatten=True
     )
 
 
@@ -185,7 +185,7 @@ def _exported(export: Export, copies: int, session: Session, _seconds: float = 0
 
 
 def _exporting(export: Export, copies: int) -> Side:
-    return partial(_warmed_up, partial(_exported, export, copies))
+    return partial(warmed_up, partial(_exported, export, copies))
 
 
 def _task_peaks(session: Session) -> Run:

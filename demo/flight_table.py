@@ -68,6 +68,15 @@ def read_flights(archive: Path, *, count: int | None = None) -> list[Flight]:
         return list(islice(_flights(csv.reader(io.TextIOWrapper(table, encoding="utf-8", newline=""))), count))
 
 
+def write_csv_files(archive: Path, folder: Path, *, count: int | None = None, file_count: int = 12) -> None:
+    """Deal the table's first `count` rows (all by default) out to CSV files."""
+    with tarfile.open(archive) as package, zipfile.ZipFile(_member(package, TABLE)) as zipped:
+        header, *lines = zipped.read("flights.csv").splitlines(keepends=True)
+    folder.mkdir(parents=True, exist_ok=True)
+    for number in range(file_count):
+        (folder / f"flights-{number:02d}.csv").write_bytes(b"".join([header, *lines[number:count:file_count]]))
+
+
 def _member(package: tarfile.TarFile, name: str) -> io.BytesIO:
     member = package.extractfile(name)
     assert member is not None, f"{name} is a file"

@@ -16,6 +16,8 @@ from tests.support.waiting import wait_until
 
 START_SECONDS = 60
 WORKER_COUNT = 2
+_WORKER_HOSTS = ("127.0.0.1", "localhost")
+"""Spark starts a speculative attempt only on a host with another name."""
 _MASTER = "org.apache.spark.deploy.master.Master"
 _WORKER = "org.apache.spark.deploy.worker.Worker"
 
@@ -45,7 +47,7 @@ class SparkCluster:
             self._start("master", [_MASTER, "--host", "127.0.0.1", "--port", "0", "--webui-port", "0"])
             self.url = self._wait("master", re.compile(r"spark://127\.0\.0\.1:\d+"))
             for number in range(WORKER_COUNT):
-                place = ["--host", "127.0.0.1", "--port", "0", "--webui-port", "0"]
+                place = ["--host", _WORKER_HOSTS[number], "--port", "0", "--webui-port", "0"]
                 means = ["--cores", "1", "--memory", "768m", "--work-dir", str(self._directory / f"work-{number}")]
                 self._start(f"worker-{number}", [_WORKER, *place, *means, self.url])
             for number in range(WORKER_COUNT):
@@ -63,6 +65,9 @@ class SparkCluster:
     def executors_of(self, number: int) -> set[str]:
         """Return the ids of the executors that a worker has run."""
         return {path.name for path in (self._directory / f"work-{number}").glob("app-*/*")}
+
+    def worker_pid(self, number: int) -> int:
+        return self._processes[f"worker-{number}"].pid
 
     def kill_worker(self, number: int) -> None:
         """Kill a worker and all its executors with SIGKILL."""

@@ -104,6 +104,11 @@ def files_of_workers_bounded(size):
                 resource.prlimit(pid, resource.RLIMIT_FSIZE, bound)
 
 
+def kill_executors_of(pid):
+    """Send SIGKILL to the executors of a cluster's worker, and return whether there were any."""
+    return _kill([below for below in _descendants_of(pid) if b"ExecutorBackend" in _command_of(below)])
+
+
 def workers_of(pid):
     """Return the ids of the Python workers and their daemons below a process."""
     return [below for below in _descendants_of(pid) if WORKER.search(_command_of(below))]

@@ -26,7 +26,7 @@ from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import InvalidOptionError, explain
 from exactlog.pipeline.spark.tasks import collect_results
 from exactlog.pipeline.typed.value_conventions import REGISTRY_OPTION
-from exactlog.pipeline.write.batch_input import fingerprint, input_of_query, input_of_rows
+from exactlog.pipeline.write.batch_input import fingerprint, input_in_checkpoint, input_of_rows
 from exactlog.pipeline.write.batch_record import (
     BatchId,
     Recorded,
@@ -35,7 +35,7 @@ from exactlog.pipeline.write.batch_record import (
     is_recorded,
     parse_records,
 )
-from exactlog.pipeline.write.checkpoint_files import checkpoint_of_query
+from exactlog.pipeline.write.checkpoint_files import CheckpointFiles, checkpoint_of_query
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.record_input import check_input_schema, with_registered_schema
 from exactlog.pipeline.write.sink_transaction import (
@@ -59,7 +59,7 @@ from exactlog.pipeline.write.write_options import (
 
 if TYPE_CHECKING:
     import pyarrow as pa
-    from pyspark.sql import DataFrame, SparkSession
+    from pyspark.sql import DataFrame
 
 _log = logging.getLogger(__name__)
 
@@ -220,8 +220,8 @@ class _Writer(Struct, frozen=True):
         check_attempt(attempt_number=0, is_speculative=speculation.lower() == "true")
         counts, records = _look_up(options)
         try:
-            batch = _identify(df, version, is_micro_batch=is_micro_batch)
-            target = _target_of(spark, options, batch)
+            batch, checkpoint = _identify(df, version, is_micro_batch=is_micro_batch)
+            target = None if checkpoint is None else TargetPositions(checkpoint, options)
             if target is not None:
                 target.check()
             if _skip_if_written(df, options, batch, records):
@@ -254,25 +254,23 @@ def _is_connect_worker(module: Mapping[str, object]) -> bool:
     return getattr(module.get("__spec__"), "name", "").endswith(".foreach_batch_worker")
 
 
-def _identify(df: "DataFrame", version: int, *, is_micro_batch: bool) -> BatchId:
+def _identify(df: "DataFrame", version: int, *, is_micro_batch: bool) -> tuple[BatchId, CheckpointFiles | None]:
+    """Return the batch's identity, and the checkpoint of the query that writes it if there is one within reach."""
     spark = df.sparkSession
     if is_connect(spark):
         if not is_micro_batch:
-            return BatchId(version, None)
+            return BatchId(version, None), None
         # Spark Connect does not say which query is calling, nor where its checkpoint is.
         active, rows = spark.streams.active, input_of_rows(df)
         query = str(active[0].id) if len(active) == 1 else None
-        return BatchId(version, query, is_micro_batch, fingerprint(rows))
+        return BatchId(version, query, is_micro_batch, fingerprint(rows)), None
     query = spark.sparkContext.getLocalProperty(QUERY_PROPERTY)
     is_micro_batch = spark.sparkContext.getLocalProperty(BATCH_PROPERTY) == str(version)
-    description = input_of_query(spark, query, version) if query and is_micro_batch else None
-    return BatchId(version, query, is_micro_batch, fingerprint(description))
-
-
-def _target_of(spark: "SparkSession", options: WriteOptions, batch: BatchId) -> TargetPositions | None:
-    """Return the positions in the checkpoint of the query that writes a batch, if there is one within reach."""
-    files = None if batch.query is None or is_connect(spark) else checkpoint_of_query(spark, batch.query)
-    return None if files is None else TargetPositions(files, options)
+    checkpoint = checkpoint_of_query(spark, query) if query else None
+    description = None
+    if checkpoint is not None and is_micro_batch:
+        description = input_in_checkpoint(checkpoint.read, version)
+    return BatchId(version, query, is_micro_batch, fingerprint(description)), checkpoint
 
 
 def _write_in_transaction(shuffled: "DataFrame", options: WriteOptions, batch: BatchId) -> None:

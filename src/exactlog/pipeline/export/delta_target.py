@@ -77,7 +77,7 @@ class DeltaTarget:
         location = target_location(target)
         if _MISREAD.search(location.path):
             raise InvalidOptionError(
-                f"the Delta library misreads the target {location}, because it has a backslash or an escape such as %20",
+                f"the Delta library misreads the target {location}, which has a backslash or an escape such as %20",
                 hint="Use a path without them.",
             )
         self._location = location

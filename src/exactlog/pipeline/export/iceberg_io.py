@@ -27,13 +27,15 @@ _PROPERTIES = {
 class ExportFileIO(PyArrowFileIO):
     """A `py-io-impl`. A catalog must never point to a metadata file that a power failure can lose."""
 
-    def __init__(self, properties: Mapping[str, Any]) -> None:
+    def __init__(self, properties: Mapping[str, Any], s3: S3Settings | None = None) -> None:
+        """A task passes the driver's `s3`, because a worker may have no settings of its own."""
         super().__init__(dict(properties))
+        self._given_s3 = s3
         self.fs_by_scheme = self._filesystem
 
     @cached_property
     def _s3(self) -> S3Settings:
-        return _with_properties(s3_settings(), self.properties)
+        return self._given_s3 or _with_properties(s3_settings(), self.properties)
 
     def _filesystem(self, scheme: str, netloc: str | None = None) -> FileSystem:
         if not scheme.startswith("s3"):

@@ -7,7 +7,7 @@ One commit adds the files and the export's progress (see `iceberg_progress`).
 import json
 import logging
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from functools import partial
@@ -27,7 +27,6 @@ from pyiceberg.exceptions import (
     UnauthorizedError,
 )
 from pyiceberg.expressions import AlwaysTrue
-from pyiceberg.io import FileIO
 from pyiceberg.io import pyarrow as arrow_io
 from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
 from pyiceberg.partitioning import PartitionSpec
@@ -56,7 +55,7 @@ from exactlog.pipeline.export.iceberg_catalog import (
     open_catalog,
     table_address,
 )
-from exactlog.pipeline.export.iceberg_io import location_of
+from exactlog.pipeline.export.iceberg_io import ExportFileIO, location_of
 from exactlog.pipeline.export.iceberg_progress import IcebergProgress, read_progress
 from exactlog.pipeline.export.iceberg_schema import describe_spec, iceberg_schema, partition_spec
 from exactlog.pipeline.export.key_search import open_parquet
@@ -353,7 +352,9 @@ class IcebergTarget:
         tasks = list(self._table.scan().plan_files())
         rewrites = Rewrites(self._options, layout, columns)
         try:
-            rewrites.run(partial(_copy_file, metadata=self._table.metadata, io=self._table.io), tasks)
+            rewrites.run(
+                partial(_copy_file, metadata=self._table.metadata, properties=self._table.io.properties), tasks
+            )
         except BaseException:
             rewrites.discard()
             raise
@@ -410,9 +411,10 @@ class IcebergTarget:
                 Path(written.path).replace(hint.path)
 
 
-def _copy_file(task: FileScanTask, rewrite: Rewrite, *, metadata: TableMetadata, io: FileIO) -> None:
+def _copy_file(task: FileScanTask, rewrite: Rewrite, *, metadata: TableMetadata, properties: Mapping[str, str]) -> None:
     """Write a file again with the wanted columns, and without the rows that delete files remove."""
     columns = rewrite.columns
+    io = ExportFileIO(properties, rewrite.layout.root.s3)
     scan = arrow_io.ArrowScan(metadata, io, metadata.schema(), AlwaysTrue())
     convert = partial(convert_rows, schema=columns.arrow_schema, has_binary_floats=columns.has_binary_floats)
     rewrite.write(convert(pa.table(batch)) for batch in scan.to_record_batches([task]))

@@ -91,7 +91,7 @@ def require_fit_values(rows: "pa.RecordBatch", layout: FileLayout) -> None:
             if isinstance(value, str) and not _fits(name, value, layout):
                 raise InvalidOptionError(
                     f"the transform gives the partition column {name} the empty or too long value {value[:100]!r}",
-                    hint=f"Replace such values in the transform, for example with nullif({name}, '').",
+                    hint=f"Change it in the transform, for example with nullif({name}, '').",
                 )
 
 

@@ -60,8 +60,10 @@ class SparkTasks:
 
 def collect_results(rows: "DataFrame", work: "Callable[[Iterator[pa.RecordBatch]], Result]") -> list[Result]:
     """Call `work` with the rows of each task, and return the results in order. Errors become `ExactlogError`s."""
+    from pyspark.sql.types import StructType  # noqa: PLC0415  optional dependency
+
     try:
-        results = rows.mapInArrow(partial(_run_task, work=work), "result binary").collect()
+        results = rows.mapInArrow(partial(_run_task, work=work), StructType().add("result", "binary")).collect()
     except Exception as error:
         raise explain(error) from error
     return [pickle.loads(row["result"]) for row in results]  # noqa: S301  our own tasks' results

@@ -10,10 +10,10 @@ import json
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from exactlog.pipeline.write.checkpoint_files import checkpoint_of_query, local_checkpoint
+from exactlog.pipeline.write.checkpoint_files import local_checkpoint
 
 if TYPE_CHECKING:
-    from pyspark.sql import DataFrame, SparkSession
+    from pyspark.sql import DataFrame
 
 _HEADER_LINES: Final = 2  # The format version, then the batch's timestamp and settings.
 
@@ -43,12 +43,6 @@ def input_in_checkpoint(read: Callable[[str], str | None], batch_id: int) -> str
 def input_in_directory(location: str | None, batch_id: int) -> str | None:
     """Describe the input of a micro-batch without a JVM. Return None unless the checkpoint is a local directory."""
     files = local_checkpoint(location)
-    return None if files is None else input_in_checkpoint(files.read, batch_id)
-
-
-def input_of_query(spark: "SparkSession", query_id: str, batch_id: int) -> str | None:
-    """Describe the input of a micro-batch of a running query, on any file system that Spark supports."""
-    files = checkpoint_of_query(spark, query_id)
     return None if files is None else input_in_checkpoint(files.read, batch_id)
 
 

@@ -34,7 +34,9 @@ def checkpoint_of_query(spark: "SparkSession", query_id: str) -> CheckpointFiles
     """Return the files of a query on any file system that Spark supports, or None if the query is not running."""
     jvm: Any = spark._jvm  # noqa: SLF001  no public API returns the checkpoint location of a query
     session = spark._jsparkSession  # noqa: SLF001
-    query = session.sharedState().activeStreamingQueries().get(jvm.java.util.UUID.fromString(query_id))
+    # With a whole name, Py4J does not search all jars for a class named like each package.
+    uuid = getattr(jvm, "java.util.UUID").fromString(query_id)
+    query = session.sharedState().activeStreamingQueries().get(uuid)
     if query is None:
         return None
     return checkpoint_at(spark, str(query.resolvedCheckpointRoot()))
@@ -43,9 +45,10 @@ def checkpoint_of_query(spark: "SparkSession", query_id: str) -> CheckpointFiles
 def checkpoint_at(spark: "SparkSession", url: str) -> CheckpointFiles:
     """Return the files of a checkpoint whose location is a URL."""
     jvm: Any = spark._jvm  # noqa: SLF001  no public API exposes Spark's checkpoint file manager
-    root = jvm.org.apache.hadoop.fs.Path(url)
-    if root.toUri().getScheme() == "file":
-        return _LocalFiles(Path(root.toUri().getPath()))
+    root = getattr(jvm, "org.apache.hadoop.fs.Path")(url)
+    uri = root.toUri()
+    if uri.getScheme() == "file":
+        return _LocalFiles(Path(uri.getPath()))
     configuration = spark._jsparkSession.sessionState().newHadoopConf()  # noqa: SLF001
     return _SparkFiles(getattr(jvm, f"{checkpoint_package()}.CheckpointFileManager").create(root, configuration), root)
 

@@ -23,7 +23,7 @@ from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.spark.tasks import freeze_modules
 from exactlog.pipeline.write.partitioner import partitions_of_keys
 from exactlog.pipeline.write.record_input import record_columns
-from exactlog.pipeline.write.write_options import WriteOptions, is_ignored
+from exactlog.pipeline.write.write_options import WriteOptions
 
 _OWNER: Final = "__exactlog_owner"
 _ORDER: Final = "__exactlog_order_"
@@ -54,8 +54,7 @@ class Routing:
         if self._options.is_typed:
             schema = StructType().add("key", "binary").add("value", "binary")
         else:
-            written = [field for field in df.schema if not is_ignored(field.name, self._options)]
-            schema = StructType([field for field in written if field.name != "partition"])
+            schema = StructType([field for field in df.schema if field.name != "partition"])
         schema.add("partition", "integer").add(_OWNER, "integer")
         for name in self._sort_columns:
             schema.add(rows.schema[name])

@@ -21,6 +21,7 @@ from hypothesis import strategies as st
 from pyspark.sql.types import BinaryType, DateType, IntegerType, LongType, StringType, StructType, TimestampType
 
 from exactlog.core.model.errors import DamageError, DirectoryLockedError
+from exactlog.errors import DeltaError
 from exactlog.pipeline.export import parquet_target as parquet_export
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.delta_progress import DeltaProgress
@@ -513,7 +514,7 @@ def test_restore_during_an_export_fails_that_export_and_the_next_one_resumes(pat
     running = Delta().target(path)
     DeltaTable(path).restore(version)
 
-    with pytest.raises(delta_export.DeltaError):
+    with pytest.raises(DeltaError):
         commit(running, write(running, 6, 3), upto(9))
     export_up_to(path, 12)
 

@@ -1,0 +1,259 @@
+"""Upserts, loads and the exactly-once sink on Spark, compared with Delta's MERGE, one core and Spark's Kafka sink.
+
+An upsert creates a table from distinct keys in random order, and then applies updates of a fifth of them.
+"""
+
+import re
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import redirect_stdout
+from functools import cache, partial
+from pathlib import Path
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from deltalake import DeltaTable
+from pyspark.sql import DataFrame
+
+from bench.loads import create_topic
+from bench.rows import VALUE, Figures, MeasurementError, Row, Run, Session, Side, seconds_of
+from bench.spark import shared_spark, spark_broker, warmed_up
+from bench.systems import new_folder
+from demo.flight_table import fetch_archive, write_csv_files
+from exactlog import pipeline
+from exactlog.cli.main import main
+from exactlog.pipeline.load.loaded_files import load_records
+from tests.peers import PROJECT
+
+_SCHEMA: Final = "n BIGINT, note STRING"
+_UPDATED_EVERY: Final = 5
+_MICRO_BATCH_ROWS: Final = 100
+_OWN_DRIVER: Final = """
+import sys
+from exactlog.pipeline import export_delta, session
+address, topic, target, schema = sys.argv[1:]
+export_delta(session(), bootstrap=address, topics=[topic], target=target, schema=schema, flatten=True, upsert=True)
+print(open("/proc/self/status").read())
+"""
+
+Upsert = Callable[[Session, str, Path], object]
+
+
+def _address(session: Session) -> str:
+    return spark_broker(session).address
+
+
+def _new_topic(session: Session) -> str:
+    return create_topic(_address(session), partitions=4)
+
+
+def _require_records(session: Session, topic: str, count: int) -> None:
+    found = sum(map(len, pipeline.read_arrow(bootstrap=_address(session), topics=[topic])))
+    if found != count:
+        raise MeasurementError(f"the topic has {found:,} records instead of {count:,}")
+
+
+def _key_count(session: Session) -> int:
+    return session.records(500_000, quick=5_000)
+
+
+def _write_keys(session: Session, topic: str, numbers: range, *, n: int) -> None:
+    keys = pa.array(np.random.default_rng(n).permutation(numbers)).cast(pa.string())
+    values = pc.binary_join_element_wise(f'{{"n":{n},"note":"{"x" * 60}', keys, '"}', "")
+    batches = pa.table({"key": keys, "value": values}).to_batches(10_000)
+    load_records(batches, connection=pipeline.Connection(_address(session)), topic=topic, name=str(n), contents="")
+
+
+def _require_table(target: Path, *, rows: int, updated: int) -> None:
+    found = DeltaTable(target).to_pyarrow_table(columns=["n"])["n"]
+    if (len(found), pc.sum(found).as_py()) != (rows, updated):
+        raise MeasurementError(f"the table has {len(found):,} rows, of which {pc.sum(found)} are updated")
+
+
+def _export_upsert(session: Session, topic: str, target: Path) -> None:
+    pipeline.export_delta(
+        shared_spark(session),
+        bootstrap=_address(session),
+        topics=[topic],
+        target=target,
+        schema=_SCHEMA,
+        flatten=True,
+        upsert=True,
+    )
+
+
+def _delta_merge(session: Session, topic: str, target: Path) -> None:
+    def merge(records: DataFrame, batch_id: int) -> None:
+        rank = "row_number() OVER (PARTITION BY key ORDER BY offset DESC) AS rank"
+        ranked = records.selectExpr("*", f"from_json(string(value), '{_SCHEMA}') AS fields", rank)
+        latest = ranked.where("rank = 1").select("fields.*", "key", "topic", "partition", "offset", "timestamp")
+        if not batch_id:
+            latest.write.format("delta").save(str(target))
+            return
+        latest.createOrReplaceTempView("latest")
+        latest.sparkSession.sql(
+            f"MERGE INTO delta.`{target}` AS stored USING latest ON stored.key = latest.key "
+            "WHEN MATCHED THEN UPDATE SET * WHEN NOT MATCHED THEN INSERT *"
+        )
+
+    options = {"kafka.bootstrap.servers": _address(session), "kafka.isolation.level": "read_committed"}
+    source = shared_spark(session).readStream.format("kafka").options(**options, startingOffsets="earliest")
+    query = source.load(subscribe=topic).writeStream.foreachBatch(merge).trigger(availableNow=True)
+    query.start(checkpointLocation=str(target.with_name("checkpoint"))).awaitTermination()
+
+
+def _upserting(upsert: Upsert, *, divisor: int = 1) -> Side:
+    def run(session: Session, _seconds: float) -> Figures:
+        keys = range(_key_count(session) // divisor)
+        updated = keys[::_UPDATED_EVERY]
+        topic = _new_topic(session)
+        target = new_folder() / "table"
+        seconds = 0.0
+        for n, numbers in enumerate((keys, updated)):
+            _write_keys(session, topic, numbers, n=n)
+            seconds += seconds_of(partial(upsert, session, topic, target))
+        _require_table(target, rows=len(keys), updated=len(updated))
+        return {VALUE: (len(keys) + len(updated)) / seconds, "seconds": seconds}
+
+    return partial(warmed_up, run)
+
+
+def _driver_peak(divisor: int, session: Session) -> Run:
+    """Measure the Python process of a new driver. Its JVM is left out, because it is also the local executor."""
+
+    def run(_seconds: float) -> Figures:
+        keys = range(_key_count(session) // divisor)
+        topic = _new_topic(session)
+        target = new_folder() / "table"
+        _write_keys(session, topic, keys, n=0)
+        command = [sys.executable, "-c", _OWN_DRIVER, _address(session), topic, str(target), _SCHEMA]
+        (kib,) = re.findall(r"VmHWM:\s*(\d+)", subprocess.check_output(command, text=True))
+        _require_table(target, rows=len(keys), updated=0)
+        return {VALUE: int(kib) * 1024 / 1e6}
+
+    return run
+
+
+@cache
+def _flight_files(count: int) -> Path:
+    folder = new_folder()
+    write_csv_files(fetch_archive(PROJECT / ".cache" / "nycflights13"), folder, count=count, file_count=16)
+    return folder
+
+
+def _loaded(session: Session, _seconds: float, *, is_parallel: bool) -> Figures:
+    count = session.size(336_776, quick=2_000)
+    topic = _new_topic(session)
+    command = ["-q", "-b", _address(session), "pipeline", "load", str(_flight_files(count)), topic, "--null", "NA"]
+    if is_parallel:
+        command += ["--master", shared_spark(session).sparkContext.master]
+    with (new_folder() / "report.json").open("w") as report, redirect_stdout(report):
+        seconds = seconds_of(partial(main, [*command, "--infer-numbers"]))
+    _require_records(session, topic, count)
+    return {VALUE: count / seconds}
+
+
+def _records(numbers: DataFrame) -> DataFrame:
+    return numbers.selectExpr("string(id) AS key", "repeat(md5(string(id)), 3) AS value")
+
+
+def _written(session: Session, _seconds: float, *, is_ours: bool) -> Figures:
+    count = session.records(1_000_000, quick=10_000)
+    topic = _new_topic(session)
+    rows = _records(shared_spark(session).range(count))
+    began = time.perf_counter()
+    if is_ours:
+        pipeline.write_exactly_once(rows, bootstrap=_address(session), topic=topic, txn_app_id=topic, txn_version=0)
+    else:
+        rows.write.format("kafka").option("kafka.bootstrap.servers", _address(session)).save(topic=topic)
+    seconds = time.perf_counter() - began
+    _require_records(session, topic, count)
+    return {VALUE: count / seconds}
+
+
+def _micro_batches(session: Session, _seconds: float, *, is_ours: bool) -> Figures:
+    count = session.size(20, quick=2)
+    topic = _new_topic(session)
+    folder = new_folder()
+    for number in range(count):
+        (folder / f"{number}.csv").write_text("\n".join(map(str, range(_MICRO_BATCH_ROWS))))
+    source = shared_spark(session).readStream.option("maxFilesPerTrigger", 1).csv(str(folder), "id INT")
+    writer = _records(source).writeStream.trigger(availableNow=True)
+    if is_ours:
+        writer.foreachBatch(pipeline.exactly_once_sink(bootstrap=_address(session), topic=topic, txn_app_id=topic))
+    else:
+        writer.format("kafka").option("kafka.bootstrap.servers", _address(session)).option("topic", topic)
+    query = writer.start(checkpointLocation=str(new_folder()))
+    query.awaitTermination()
+    _require_records(session, topic, count * _MICRO_BATCH_ROWS)
+    return {VALUE: statistics.median(each.durationMs["triggerExecution"] for each in query.recentProgress)}
+
+
+def _side(run: Callable[..., Figures], **arguments: bool) -> Side:
+    return partial(warmed_up, partial(run, **arguments))
+
+
+_UPSERT: Final = _upserting(_export_upsert)
+_TENTH: Final = "A tenth of the rows"
+_KAFKA_SINK: Final = "Spark's Kafka sink, at least once"
+
+ROWS: Final = (
+    Row(
+        "spark-upsert-memory",
+        "Peak memory of an upsert's Python driver",
+        "MB",
+        partial(_driver_peak, 1),
+        partial(_driver_peak, 10),
+        _TENTH,
+        rounds_max=1,
+    ),
+    Row(
+        "spark-upsert-rate",
+        "Upsert into Delta",
+        "rows/s",
+        _UPSERT,
+        _upserting(_delta_merge),
+        "`foreachBatch` with Delta's MERGE",
+        rounds_max=2,
+    ),
+    Row(
+        "spark-upsert-time",
+        "Time of an upsert",
+        "s",
+        _UPSERT,
+        _upserting(_export_upsert, divisor=10),
+        _TENTH,
+        ("seconds", "seconds"),
+        rounds_max=2,
+    ),
+    Row(
+        "spark-load",
+        "Load of 16 CSV files on all cores",
+        "rows/s",
+        _side(_loaded, is_parallel=True),
+        _side(_loaded, is_parallel=False),
+        "One core, without Spark",
+        rounds_max=2,
+    ),
+    Row(
+        "spark-sink-rate",
+        "Exactly-once batch write",
+        "rows/s",
+        _side(_written, is_ours=True),
+        _side(_written, is_ours=False),
+        _KAFKA_SINK,
+    ),
+    Row(
+        "spark-sink-micro",
+        "Exactly-once micro-batch of 100 rows",
+        "ms",
+        _side(_micro_batches, is_ours=True),
+        _side(_micro_batches, is_ours=False),
+        _KAFKA_SINK,
+    ),
+)
