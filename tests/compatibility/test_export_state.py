@@ -5,9 +5,11 @@ from contextlib import closing, nullcontext
 from pathlib import Path
 
 import pytest
+from pyspark.sql.types import StructType
 
 from exactlog.core.log.commit_spans import CommitSpan
 from exactlog.errors import KeyOrderUnknownError
+from exactlog.pipeline.export.transform import Transformation
 from tests.compatibility.write_export_fixture import COLUMNS, HERE, TARGETS
 from tests.support.export_targets import Exporter, Record
 
@@ -40,3 +42,10 @@ def test_stored_delete_is_ordered_by_commit_only_if_its_mark_has_an_offset(tmp_p
         Exporter(target, COLUMNS).commit(Record(b"b", b'{"n": 2, "shop": "y"}', 30), partition=1)
 
     assert kind.rows()["n"].to_pylist() == [1]
+
+
+def test_stored_input_of_a_transform_is_read():
+    text = '{"fields":[{"metadata":{},"name":"n","nullable":true,"type":"long"}],"type":"struct"}'
+    table = StructType().add("half", "double", metadata={"exactlog.input.v1": text})
+
+    assert Transformation.earlier_input(table) == StructType().add("n", "long")

@@ -23,3 +23,4 @@ def test_documented_examples_run(tmp_path):
     assert done.returncode == 0, done.stderr
     assert sorted(Delta(tmp_path / "lake/latest").rows()["total"].to_pylist()) == [7, 15]
     assert Delta(tmp_path / "lake/topics/orders").rows().num_rows == 3
+    assert Delta(tmp_path / "lake/big").rows().to_pylist() == [{"shop": "north", "total": 12}]
