@@ -151,7 +151,7 @@ def _loaded(session: Session, _seconds: float, *, is_parallel: bool) -> Figures:
     topic = _new_topic(session)
     command = ["-q", "-b", _address(session), "pipeline", "load", str(_flight_files(count)), topic, "--null", "NA"]
     if is_parallel:
-        command += ["--master", shared_spark(session).sparkContext.master]
+        command += ["--master", str(shared_spark(session).sparkContext.master)]
     with (new_folder() / "report.json").open("w") as report, redirect_stdout(report):
         seconds = seconds_of(partial(main, [*command, "--infer-numbers"]))
     _require_records(session, topic, count)

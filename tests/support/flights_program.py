@@ -9,7 +9,7 @@ from pathlib import Path
 from exactlog.pipeline import exactly_once, export_delta, session
 from exactlog.pipeline.export import upsert
 from exactlog.pipeline.export.delta_log import DeltaLog
-from exactlog.pipeline.spark.tasks import SparkTasks
+from exactlog.pipeline.tasks import SparkTasks
 from examples import flights_pipeline
 from tests.support.waiting import wait_until
 

@@ -24,7 +24,7 @@ from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.capabilities import is_connect, parallelism
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import InvalidOptionError, explain
-from exactlog.pipeline.spark.tasks import collect_results
+from exactlog.pipeline.tasks import collect_results
 from exactlog.pipeline.typed.value_conventions import REGISTRY_OPTION
 from exactlog.pipeline.write.batch_input import fingerprint, input_in_checkpoint, input_of_rows
 from exactlog.pipeline.write.batch_record import (

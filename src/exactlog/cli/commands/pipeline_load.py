@@ -94,7 +94,7 @@ def load(
     from exactlog.pipeline.load.file_reader import avro_target  # noqa: PLC0415  these need Arrow
     from exactlog.pipeline.load.job import load_in_tasks  # noqa: PLC0415
     from exactlog.pipeline.load.plan import SUFFIXES, LoadOptions, plan_load, summarize  # noqa: PLC0415
-    from exactlog.pipeline.spark.tasks import SparkTasks  # noqa: PLC0415
+    from exactlog.pipeline.tasks import SparkTasks  # noqa: PLC0415
     from exactlog.pipeline.typed.value_conventions import ValueFormat  # noqa: PLC0415
 
     if Path(topic.lower().removesuffix(".gz")).suffix in SUFFIXES and Path(topic).is_file():

@@ -42,7 +42,7 @@ from exactlog.pipeline.export.state import ExportState
 from exactlog.pipeline.export.target import ExportTarget, TargetOptions
 from exactlog.pipeline.jobs.runner import Progress, run_in_waves, wait_for
 from exactlog.pipeline.schema import arrow_schema
-from exactlog.pipeline.spark.tasks import SparkTasks
+from exactlog.pipeline.tasks import SparkTasks
 
 if TYPE_CHECKING:
     import pyarrow as pa

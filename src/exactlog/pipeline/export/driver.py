@@ -47,7 +47,7 @@ from exactlog.pipeline.read.lost_records import LostRange
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
-from exactlog.pipeline.spark.tasks import SparkTasks, collect_results
+from exactlog.pipeline.tasks import SparkTasks, collect_results
 from exactlog.pipeline.typed.value_schema import (
     corrupt_message,
 )

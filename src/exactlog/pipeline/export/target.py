@@ -16,7 +16,7 @@ from exactlog.pipeline.export.files import FileLayout, WrittenFile
 from exactlog.pipeline.export.state import ExportState, Key
 from exactlog.pipeline.locations import Location, parse_location
 from exactlog.pipeline.read.read_options import BYTES_PER_PARTITION_DEFAULT
-from exactlog.pipeline.spark.tasks import Tasks
+from exactlog.pipeline.tasks import Tasks
 from exactlog.storage.catalog.catalog import CATALOG_NAME
 
 if TYPE_CHECKING:

@@ -27,7 +27,7 @@ from exactlog.pipeline.export.settings import Transform
 from exactlog.pipeline.export.target import ExportTarget, SchemaDiffersError
 from exactlog.pipeline.export.tasks import Reader, RecordCounts, in_utc
 from exactlog.pipeline.schema import arrow_schema
-from exactlog.pipeline.spark.tasks import collect_results
+from exactlog.pipeline.tasks import collect_results
 from exactlog.pipeline.worker_warnings import warn_from_worker
 
 _ORIGIN: Final = "exactlog.column"

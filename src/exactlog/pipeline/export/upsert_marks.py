@@ -28,7 +28,7 @@ from exactlog.pipeline.export.key_search import open_parquet
 from exactlog.pipeline.export.target import make_directory
 from exactlog.pipeline.export.upsert_order import as_ranks, highest_ranks
 from exactlog.pipeline.locations import Location
-from exactlog.pipeline.spark.tasks import Tasks
+from exactlog.pipeline.tasks import Tasks
 
 _FOLDER: Final = "_exactlog/marks"
 _FORMAT_VERSION: Final = 2

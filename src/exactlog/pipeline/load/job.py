@@ -22,7 +22,7 @@ from exactlog.pipeline.load.file_reader import avro_target
 from exactlog.pipeline.load.loaded_files import LoadReport
 from exactlog.pipeline.load.plan import FileLoad, FileOutcome, LoadOptions, plan_load, summarize
 from exactlog.pipeline.locations import StorageError
-from exactlog.pipeline.spark.tasks import SparkTasks, Tasks, is_worth_retrying
+from exactlog.pipeline.tasks import SparkTasks, Tasks, is_worth_retrying
 from exactlog.pipeline.typed.value_conventions import ValueFormat, ValueFormatArguments
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.sink_transaction import CONTACT_SETTINGS

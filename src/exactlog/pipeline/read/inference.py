@@ -13,7 +13,7 @@ from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Slice, Source
 from exactlog.pipeline.read.source_factory import open_source
-from exactlog.pipeline.spark.tasks import SparkTasks
+from exactlog.pipeline.tasks import SparkTasks
 from exactlog.pipeline.typed.records import advise_fields, infer_fields
 from exactlog.pipeline.typed.shapes import Fields, merge
 

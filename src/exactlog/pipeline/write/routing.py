@@ -20,7 +20,7 @@ from pyspark.sql import functions as sf
 from pyspark.sql.types import StructType
 
 from exactlog.pipeline.errors import preserve_hints
-from exactlog.pipeline.spark.tasks import freeze_modules
+from exactlog.pipeline.tasks import freeze_modules
 from exactlog.pipeline.write.partitioner import partitions_of_keys
 from exactlog.pipeline.write.record_input import record_columns
 from exactlog.pipeline.write.write_options import WriteOptions

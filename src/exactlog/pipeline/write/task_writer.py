@@ -18,7 +18,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.sequences import add_to_sequence
-from exactlog.pipeline.spark.tasks import freeze_modules
+from exactlog.pipeline.tasks import freeze_modules
 from exactlog.pipeline.write.batch_record import BatchId, is_recorded
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.encode import InvalidRowError, RecordRows, build_batch_of_rows, concatenate

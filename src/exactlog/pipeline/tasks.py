@@ -51,7 +51,7 @@ class SparkTasks:
             return
         pickled = [pickle.dumps(item) for item in items]  # Each task receives all items, and unpacks only its own.
         indexes = self._spark.range(0, len(items), 1, len(items))
-        results = collect_results(indexes, partial(_run_item, work=work, items=pickled))
+        results: list[Any] = collect_results(indexes, partial(_run_item, work=work, items=pickled))
         yield from (result for result in results if not isinstance(result, PackedError))
         for result in results:
             if isinstance(result, PackedError):
