@@ -11,6 +11,7 @@ from exactlog.lazy_exports import lazy_exports
 if TYPE_CHECKING:
     from exactlog.core.model.errors import ConfigError, DecodeError, NotFoundError, UnavailableError
     from exactlog.journal.stores.errors import NewerSchemaError, StoreUrlError
+    from exactlog.pipeline.arrow_reader import read_arrow
     from exactlog.pipeline.connection import Connection
     from exactlog.pipeline.data_source import ExactlogDataSource
     from exactlog.pipeline.errors import InvalidOptionError, explain
@@ -46,7 +47,6 @@ if TYPE_CHECKING:
     from exactlog.pipeline.jobs.verify_log import verify_log
     from exactlog.pipeline.load.job import load_files
     from exactlog.pipeline.locations import StorageError
-    from exactlog.pipeline.read.arrow_reader import read_arrow
     from exactlog.pipeline.read.stream_offsets import OtherLogError
     from exactlog.pipeline.spark.spark_session import register, session
     from exactlog.pipeline.write.batch_record import InputChangedError, TargetChangedError, TwoQueriesError
