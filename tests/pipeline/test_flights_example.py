@@ -46,11 +46,10 @@ def charted(output):
     return {carrier: int(count) for carrier, count in re.findall(r"^(\w\w) +(\d+) flights", output, re.MULTILINE)}
 
 
-def tasks_by_step(event_logs):
+def tasks_by_step(log):
     """Return the descriptions of the task attempts that each job description had."""
     steps = {}
     tasks = defaultdict(list)
-    (log,) = event_logs.glob("app-*")
     for event in map(json.loads, log.read_text().splitlines()[:-1]):  # The kill may have cut the last line.
         if event["Event"] == "SparkListenerJobStart":
             steps |= dict.fromkeys(event["Stage IDs"], event["Properties"].get("spark.job.description"))
@@ -72,6 +71,9 @@ def test_cluster_doubles_nothing_with_speculation_and_a_killed_executor_and_driv
     def driver(kill, config=(), **more):
         usual = {
             "spark.executor.memory": "512m",
+            "spark.cores.max": "2",  # With the next two, no job starts until both workers have an executor.
+            "spark.scheduler.minRegisteredResourcesRatio": "1",
+            "spark.scheduler.maxRegisteredResourcesWaitingTime": "300s",
             "spark.sql.shuffle.partitions": "2",
             "spark.executorEnv.AWS_EC2_METADATA_DISABLED": "true",
         }
@@ -86,7 +88,7 @@ def test_cluster_doubles_nothing_with_speculation_and_a_killed_executor_and_driv
     events = tmp_path / "events"
     events.mkdir()
     logging = {"enabled": "true", "dir": str(events), "compress": "false", "rolling.enabled": "false"}
-    watched = SPECULATION | {f"spark.eventLog.{name}": value for name, value in logging.items()}
+    watched = {f"spark.eventLog.{name}": value for name, value in logging.items()}
     write_csv_files(archive, tmp_path / "files", count=COUNT, file_count=24)
     with SparkCluster(tmp_path) as cluster, Broker() as broker:
         s3.export(monkeypatch)  # The workers have started without these variables.
@@ -96,13 +98,14 @@ def test_cluster_doubles_nothing_with_speculation_and_a_killed_executor_and_driv
         pyarrow.fs.copy_files(str(tmp_path / "files"), files.path, destination_filesystem=files.filesystem())
         broker.create_topic("flights", partitions=2)
 
-        with driver("before the export commits", watched, latest=f"{bucket}/latest") as program:
+        with driver("before the export commits", watched | SPECULATION, latest=f"{bucket}/latest") as program:
             wait_until(lambda: len(records()) >= COUNT // 2 or program.has_ended, timeout_s=300)
             assert kill_executors_of(cluster.worker_pid(0)), output.read_text()
             assert program.wait(400) == -signal.SIGKILL, output.read_text()
-        for kill, code in (("after the sink commits", -signal.SIGKILL), (None, 0)):
-            with driver(kill) as program:
-                assert program.wait(400) == code, output.read_text()
+        with driver("after the sink commits", watched, latest=f"{bucket}/again") as program:
+            assert program.wait(400) == -signal.SIGKILL, output.read_text()
+        with driver(None) as program:
+            assert program.wait(400) == 0, output.read_text()
         loaded = records().select(["key", "partition", "offset"]).to_pylist()
 
     flights = [json.loads(flight.value) for flight in read_flights(archive, count=COUNT)]
@@ -111,11 +114,11 @@ def test_cluster_doubles_nothing_with_speculation_and_a_killed_executor_and_driv
     assert charted(output.read_text()) == departed
     assert Counter(Delta(f"{bucket}/lake").rows()["carrier"].to_pylist()) == departed
     latest = {row["key"] or number: row for number, row in enumerate(loaded)}
-    merged = Delta(f"{bucket}/latest").rows().select(["key", "partition", "offset"]).to_pylist()
-    assert sorted(merged, key=repr) == sorted(latest.values(), key=repr)
-    tasks = tasks_by_step(events)
-    assert any(task["Failed"] for task in tasks["load"])
-    assert any(task["Speculative"] for step in ("load", "stage", "merge") for task in tasks[step])
-    for step in ("load", "merge"):
-        hosts = {task["Host"] for task in tasks[step] if not task["Failed"] and not task["Killed"]}
-        assert len(hosts) == 2, step
+    for name in ("latest", "again"):
+        merged = Delta(f"{bucket}/{name}").rows().select(["key", "partition", "offset"]).to_pylist()
+        assert sorted(merged, key=repr) == sorted(latest.values(), key=repr)
+    disturbed, calm = map(tasks_by_step, sorted(events.glob("app-*")))
+    assert any(task["Failed"] for task in disturbed["load"])
+    assert any(task["Speculative"] for tasks in disturbed.values() for task in tasks)
+    for tasks in (disturbed["load"], calm["merge"]):  # With speculation, one worker can win every task of a merge.
+        assert len({task["Host"] for task in tasks if not task["Failed"] and not task["Killed"]}) == 2

@@ -9,23 +9,11 @@ from pathlib import Path
 from exactlog.pipeline import exactly_once, export_delta, session
 from exactlog.pipeline.export import upsert
 from exactlog.pipeline.export.delta_log import DeltaLog
-from exactlog.pipeline.tasks import SparkTasks
 from examples import flights_pipeline
-from tests.support.waiting import wait_until
 
 
 def die(*_):
     os.kill(os.getpid(), signal.SIGKILL)
-
-
-def use_both_workers(spark):
-    """Wait until each worker has an executor with a warm Python, so that neither can finish a small job alone."""
-    spark.sparkContext.setJobDescription("warm-up")
-    wait_until(lambda: len(set(SparkTasks(spark).run(executor_directory, range(4)))) == 2, timeout_s=300)
-
-
-def executor_directory(_):
-    return Path.cwd()
 
 
 if __name__ == "__main__":
@@ -33,10 +21,8 @@ if __name__ == "__main__":
     address = order["address"]
     spark = session(order["master"], config=order["config"])
     if "latest" in order:
-        use_both_workers(spark)
         spark.sparkContext.setJobDescription("load")
         flights_pipeline.load(spark, address, order["files"])
-        use_both_workers(spark)
         merge = upsert.Upserts.merge
         upsert.Upserts.merge = lambda *given: spark.sparkContext.setJobDescription("merge") or merge(*given)
         spark.sparkContext.setJobDescription("stage")
