@@ -3,13 +3,16 @@
 import json
 from functools import partial
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 from pyspark.sql import functions as sf
 
 from exactlog.cli.main import main
 from exactlog.errors import ExactlogError, InvalidOptionError, SchemaDiffersError
 from exactlog.log import open_partition
-from exactlog.pipeline import export_delta
+from exactlog.pipeline import export_delta, load_files, read_arrow
+from exactlog.testing import Broker
 from tests.support.export_targets import KINDS, Delta
 
 pytestmark = pytest.mark.peer
@@ -141,3 +144,28 @@ def test_query_that_fails_on_a_row_commits_nothing(export, tmp_path, shop, named
 
     export(transform="SELECT id, shop FROM records", partition_by=["shop"])
     assert cells(Delta(tmp_path / "lake"), "id", "shop") == [(1, "a"), (2, "b")]
+
+
+def test_avro_that_tasks_loaded_is_transformed_in_two_runs_and_read_without_spark(spark, tmp_path):
+    with Broker(registry=True) as broker:
+        where = {"bootstrap": broker.bootstrap_servers, "registry": broker.registry_url}
+        source = where | {"topics": ["orders"], "flatten": True}
+        for number in (1, 2):
+            pq.write_table(pa.table({"id": [number], "shop": ["a"]}), tmp_path / f"{number}.parquet")
+            assert load_files(spark, tmp_path / "*.parquet", **where, topic="orders").records == 1
+            export_delta(spark, **source, target=tmp_path / "t", transform="SELECT id, upper(shop) AS s FROM records")
+
+        assert read_arrow(**source).read_all()["id"].to_pylist() == [1, 2]
+    assert cells(Delta(tmp_path / "t"), "id", "s") == [(1, "A"), (2, "A")]
+
+
+def test_outer_join_with_a_nested_lookup_column_keeps_times_in_another_session_zone(spark, export, log, tmp_path):
+    query = "SELECT id, _timestamp, place FROM records LEFT JOIN (SELECT 1 id, struct(array(7) a) place) USING (id)"
+    spark.conf.set("spark.sql.session.timeZone", "Asia/Tokyo")
+    try:
+        export(transform=query)
+    finally:
+        spark.conf.set("spark.sql.session.timeZone", "UTC")
+
+    first, second = read_arrow(path=log).read_all()["timestamp"].to_pylist()
+    assert cells(Delta(tmp_path / "lake"), "_timestamp", "place") == [(first, {"a": [7]}), (second, None)]
