@@ -1,11 +1,15 @@
 """Members whose disks have only the reserve left."""
 
 import shutil
+import threading
 from types import SimpleNamespace
 
 import pytest
 
+from exactlog.broker.handling import pending_produce
 from exactlog.cli.main import main
+from exactlog.storage.fault_points import ENTRY_BEFORE_WRITE
+from exactlog.storage.fs.disk_reserve import BURST_REASON
 from exactlog.testing import Cluster
 from tests.cluster.support import new_producer, stop_and_compare
 from tests.support.waiting import wait_until
@@ -63,6 +67,30 @@ def test_full_member_deletes_its_hints(cluster, free):
     wait_until(lambda: list(hints.glob("*")))
     free[2] = FULL
     wait_until(lambda: not list(hints.glob("*")))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("tight", [1, 2], ids=["leader", "follower"])
+def test_batches_that_wait_for_the_disk_count_as_used_space(cluster, free, tight, monkeypatch):
+    reasons = []
+    monkeypatch.setattr(pending_produce._rejections, "log", lambda _, message: reasons.append(message))
+    free.update({node_id: 10**9 for node_id in free if node_id != tight})
+    producer = new_producer(cluster.bootstrap_servers, **{"enable.idempotence": False, "retries": 0})
+    may_write = threading.Event()
+    ENTRY_BEFORE_WRITE.arm(lambda: may_write.wait(60))
+
+    def is_next_batch_rejected():
+        producer.produce("t", b"x", partition=0)
+        return any(BURST_REASON in reason for reason in reasons)
+
+    try:
+        producer.produce("t", bytes(600_000), partition=0)  # its two copies leave less than the reserve
+        wait_until(is_next_batch_rejected)
+    finally:
+        may_write.set()
+        ENTRY_BEFORE_WRITE.disarm()
+    assert producer.flush(60) == 0
+    wait_until(lambda: write(cluster) is None)
 
 
 @pytest.mark.slow

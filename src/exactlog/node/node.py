@@ -434,11 +434,10 @@ class _Parts:
         self._every(_PRODUCER_EXPIRY_CHECK_MS, self._expire_producers)
         self._every(config.retention_check_interval_ms, self.upkeep.start_retention)
         self._every(_SWEEP_MS, self.upkeep.sweep)
-        if self._node.membership is None:  # a member measures its disk in every role
-            reserve = self._node.disk_reserve
-            reserve.pending_bytes = self.scheduler.uncommitted_bytes
-            reserve.measure()
-            self._every(_SWEEP_MS, reserve.measure)
+        reserve = self._node.disk_reserve
+        reserve.pending_bytes = self.scheduler.uncommitted_bytes
+        reserve.measure()
+        self._every(_SWEEP_MS, reserve.measure)
         if config.log_cleaner_enable:
             self._every(max(config.log_cleaner_backoff_ms, _CLEANER_BACKOFF_MS_LEAST), self.upkeep.cleaner.start)
 

@@ -38,7 +38,7 @@ class Replica:
         files: the replicated files, as the broker reads them.
         state: the protocol state. The current role replaces it.
         has_data: whether it has a log and a manifest. Its files may still be incomplete; see `MemberFile.unfinished`.
-        reserve: the free space on its disk. The control thread measures it.
+        reserve: the free space on its disk.
         maintenance: held while the directory is settled in the background, or replaced by a copy.
         on_applied: called with the changes of each entry that a follower applies, and with None after any other
             change of its files. It must not block.

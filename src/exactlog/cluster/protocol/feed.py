@@ -25,6 +25,7 @@ from exactlog.core.cluster.member import Tail, Verdict
 from exactlog.core.cluster.replication_log_format import Entry
 from exactlog.core.cluster.timing import IDLE_NOTICE_S, Timing
 from exactlog.core.model.errors import DamageError
+from exactlog.storage.fs.disk_reserve import COPIES
 
 _logger = logging.getLogger(__name__)
 
@@ -97,6 +98,7 @@ class _Feed:
 
     def _send_heartbeats(self) -> None:
         leader, progress = self._leader, self._progress
+        reported_bytes = leader.committed_bytes  # one heartbeat old, so the follower's free space reflects them
         while not leader.is_closed:
             sent_at = self._runtime.monotonic()
             if not leader.is_stuck:  # a stuck leader falls silent, so that a follower takes over
@@ -109,6 +111,9 @@ class _Feed:
                     progress.lease_until = sent_at + Timing(promised_s, leader.timing.lag_s).lease_s
                     progress.health = response.health
                     progress.is_disk_full = self._is_disk_full(response)
+                    if response.free_bytes:  # writes that it has not reported yet may use half of that
+                        progress.bytes_limit = reported_bytes + response.free_bytes // 2 // COPIES
+                    reported_bytes = leader.committed_bytes
                     leader.renew_lease()
             self._runtime.sleep(leader.timing.heartbeat_s)
 

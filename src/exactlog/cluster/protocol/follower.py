@@ -116,6 +116,7 @@ class Follower:
             link.expect(Heartbeat)
             self.responded_at = self._runtime.monotonic()
             reserve = self._replica.reserve
+            reserve.measure()
             link.send(Heartbeat(reserve.free_bytes, self._health(), self._takeover_s, reserve.shortage is not None))
 
     def _receive_entries(self, link: Link) -> None:

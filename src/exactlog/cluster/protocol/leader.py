@@ -21,7 +21,7 @@ from exactlog.core.cluster.replication_log_format import Change, Entry, encode_c
 from exactlog.core.cluster.set_review import SetReview
 from exactlog.core.cluster.timing import IDLE_NOTICE_S, Timing
 from exactlog.storage.fault_points import ENTRY_AFTER_APPLY, ENTRY_AFTER_SYNC, ENTRY_BEFORE_APPLY, ENTRY_BEFORE_WRITE
-from exactlog.storage.fs.disk_reserve import FULL_DISK_HINT
+from exactlog.storage.fs.disk_reserve import BURST_REASON, FULL_DISK_HINT
 
 _logger = logging.getLogger(__name__)
 
@@ -47,7 +47,7 @@ class Leader:
         lease_until: the monotonic time until which no other member can have taken over.
         loop_seen_at: when the broker's event loop last showed that it runs, or None if there is no broker yet.
         serve_forwarded: serves a link on which a follower forwards a request. It is set once there is a broker.
-        disk_shortage: why producers are rejected, while an awaited member's disk is nearly full.
+        committed_bytes: the size of the entries that this leader has committed.
     """
 
     def __init__(
@@ -66,13 +66,16 @@ class Leader:
         self.lease_until = 0.0
         self.loop_seen_at: float | None = None
         self.serve_forwarded: Callable[[Link, Forward], None] | None = None
-        self.disk_shortage: str | None = None
+        self._disk_shortage: str | None = None
+        self.committed_bytes = 0
+        self._bytes_limit = math.inf
         self._on_failure = on_failure
         self._on_closed: list[Callable[[], None]] = []
         self._own = self.progress[replica.state.directory_id]
         self._shrunk_at: int | None = None
         """The last commit before a member left the set, until etcd has a later one."""
         self._began_at = self.appended_at = self._runtime.monotonic()
+        self._had_room_at = self._began_at
         self._busy_since: float | None = None
         """When the leader's own disk began its current write."""
         replica.accept_epoch(stored.cluster.epoch)
@@ -122,6 +125,7 @@ class Leader:
                 self.record_sync(state.directory_id, entry.sequence)
                 self.changed.wait_for(lambda: self.is_closed or replica.state.committed >= entry.sequence)
                 self.check_open()
+                self.committed_bytes += len(payload)
                 self._compare_speeds()
                 self._wait_for_position()
             ENTRY_BEFORE_APPLY.reach()
@@ -402,10 +406,19 @@ class Leader:
     @property
     def can_write_without_own_disk(self) -> bool:
         """Whether the leader's disk is full, while enough followers have room to form a set without it."""
-        if not self._own.is_disk_full:
+        # Disks of one size fill together, so the followers get time to report that.
+        if not self._own.is_disk_full or self._runtime.monotonic() - self._had_room_at < self.timing.takeover_s:
             return False
         with_room = [each for each in self.ready_successors() if not self.progress[each].is_disk_full]
         return len(with_room) >= self.replica.state.min_in_sync
+
+    @property
+    def disk_shortage(self) -> str | None:
+        """Why producers are rejected: an awaited member's disk is full, or could fill before its next heartbeat."""
+        accepted_bytes = self.committed_bytes + self.replica.reserve.pending_bytes()
+        if self._disk_shortage is None and accepted_bytes > self._bytes_limit:
+            return BURST_REASON
+        return self._disk_shortage
 
     def check_disks(self) -> None:
         """Update `disk_shortage`, which protects the members that cannot leave the set. A failed write stops one."""
@@ -414,14 +427,17 @@ class Leader:
             if self.is_closed:
                 return
             self._own.is_disk_full = self.replica.reserve.shortage is not None
+            if not self._own.is_disk_full:
+                self._had_room_at = self._runtime.monotonic()
+            self._bytes_limit = min(self.progress[each].bytes_limit for each in self.replica.state.awaited)
             full = [each for each in self.replica.state.awaited if self.progress[each].is_disk_full]
         shortage = None
         if full:
             nodes = ", ".join(sorted(str(self.node_id(each)) for each in full))
             shortage = f"The disk of node {nodes} is full, apart from disk.reserve.bytes. {FULL_DISK_HINT}"
-        if shortage != self.disk_shortage:
+        if shortage != self._disk_shortage:
             _logger.warning("%s", shortage or "the in-sync members have room again, so producers are accepted")
-        self.disk_shortage = shortage
+        self._disk_shortage = shortage
 
     def _view(self) -> SetReview:
         """Return the followers as they are now. The caller holds `changed`."""

@@ -23,6 +23,7 @@ class Progress(Struct, kw_only=True):
         lease_until: until when it has promised not to take over.
         has_hung_up: whether its last link for heartbeats has ended.
         is_disk_full: whether its disk has only the reserve left, from its last heartbeat.
+        bytes_limit: how many bytes the leader may commit in this epoch before it needs a newer report of that disk.
         health: the state of its files, from its last heartbeat. None for a release that does not check them.
         is_caught_up: whether it is connected and lacks at most the entry in flight.
         knows_committed: the last commit that it was notified of, or None if it has not connected for entries.
@@ -43,6 +44,7 @@ class Progress(Struct, kw_only=True):
     lease_until: float = -math.inf
     has_hung_up: bool = False
     is_disk_full: bool = False
+    bytes_limit: float = math.inf
     health: Health | None = None
     is_caught_up: bool = False
     knows_committed: int | None = None

@@ -15,10 +15,11 @@ _logger = logging.getLogger(__name__)
 _SCALED_BYTES_MIN: Final = 16 * 1024**2
 _SCALED_BYTES_MAX: Final = 1024**3
 _MEASUREMENTS_PER_RESERVE: Final = 16
-_COPIES: Final = 2  # a batch is written to its segment, and to the commit journal or the replication log
+COPIES: Final = 2  # a batch is written to its segment, and to the commit journal or the replication log
 _NEVER: Final = 2**60
 
 FULL_DISK_HINT: Final = "Delete topics or records, or enlarge the disk. See 'Full disk' in docs/operations.md."
+BURST_REASON: Final = "The disk is nearly full, and the writes in progress need its free space. Retry the batch."
 
 
 def scaled_reserve(disk_bytes: int) -> int:
@@ -43,6 +44,7 @@ class DiskReserve:
         self._directory = directory
         self._configured_bytes = configured_bytes
         self._bytes_until_measurement = _NEVER
+        self._room_bytes = _NEVER
         self.reserve_bytes = 0
         self.free_bytes: int | None = None
         self.shortage: str | None = None
@@ -54,10 +56,15 @@ class DiskReserve:
         return self.free_bytes is not None and self.free_bytes < self.reserve_bytes // 4
 
     def admit(self, batch_bytes: int) -> str | None:
-        """Count a producer's batch, and return `shortage`. Producers could fill a small disk between two timers."""
+        """Count a producer's batch, and return why it must be rejected, or None.
+
+        This measures too, because producers could fill a small disk between two timers.
+        """
         self._bytes_until_measurement -= batch_bytes
         if self._bytes_until_measurement < 0:
             self.measure()
+        if self.shortage is None and COPIES * self.pending_bytes() > self._room_bytes:
+            return BURST_REASON
         return self.shortage
 
     def measure(self) -> None:
@@ -75,10 +82,10 @@ class DiskReserve:
         self.reserve_bytes = reserve
         self.free_bytes = usage.free
         self._bytes_until_measurement = reserve // _MEASUREMENTS_PER_RESERVE or _NEVER
-        left = max(0, usage.free - _COPIES * self.pending_bytes())
-        if self.shortage is None and left < reserve:
+        self._room_bytes = usage.free - reserve if reserve else _NEVER
+        if self.shortage is None and self._room_bytes < 0:
             self.shortage = f"The disk is full, apart from {reserve} bytes (disk.reserve.bytes). {FULL_DISK_HINT}"
             _logger.warning("%s: %s", self._directory, self.shortage)
-        elif self.shortage is not None and left >= reserve + reserve // 8:  # the margin prevents flapping
+        elif self.shortage is not None and self._room_bytes >= reserve // 8:  # the margin prevents flapping
             self.shortage = None
             _logger.warning("%s: the disk has room again, with %d bytes free", self._directory, usage.free)

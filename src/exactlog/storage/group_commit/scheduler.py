@@ -159,8 +159,8 @@ class CommitScheduler:
         return self._round_ms if self._state is _GATHERING else self._commit_clock.now_ms()
 
     def uncommitted_bytes(self) -> int:
-        """Return the size of the batches that are appended, but not yet committed."""
-        return self._uncommitted_bytes
+        """Return the size of the batches that are appended, and will still be written."""
+        return 0 if self._writer.is_stopped else self._uncommitted_bytes
 
     def bound_uncommitted(self, bytes_max: int, *, pause: Callable[[], None], resume: Callable[[], None]) -> None:
         """Set up backpressure: call `pause` above `bytes_max` uncommitted bytes, and `resume` at half of that."""
