@@ -258,21 +258,24 @@ def assert_keeps_its_speed(world):
 
 
 def follower_with_a_hung_disk(world):
+    world.network.prompt_fraction = 1
     world.slow_until[3] = world.scheduler.now + 36, math.inf
     assert assert_keeps_its_speed(world) == (1, 2)
 
 
 def follower_with_a_slow_disk(world):
+    world.network.prompt_fraction = 1
     world.slow_until[3] = math.inf, 0.4
     world.run_until(lambda: world.in_sync == [1, 2], seconds_max=10)
     assert assert_keeps_its_speed(world) == (1, 2)
 
 
 def follower_that_keeps_freezing(world):
+    world.network.prompt_fraction = 1
     returns = []
     for _ in range(6):
         world.processes[3].frozen_until = world.scheduler.now + 3
-        world.scheduler.run_for(7)
+        world.scheduler.run_for(6)
         returns.append(3 in world.in_sync)
     assert returns == [True, False, False, False, False, False]
 

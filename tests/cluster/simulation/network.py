@@ -18,18 +18,20 @@ class Network:
 
     Attributes:
         cut_until: for each direction, a pair of node ids, the time before which nothing arrives.
+        prompt_fraction: the other messages are delayed, sometimes for so long that a member leaves the set.
     """
 
     def __init__(self, scheduler):
         self.scheduler = scheduler
         self.cut_until = {}
+        self.prompt_fraction = 0.995
         self.listeners = {}
         self.sockets = []
 
     def arrival(self, source, target):
         """Return when something that is sent now arrives. As with TCP, a cut delays it and does not lose it."""
         chance = self.scheduler.chance
-        delay = chance.expovariate(1000) if chance.random() < 0.995 else chance.uniform(0, 1.2)
+        delay = chance.expovariate(1000) if chance.random() < self.prompt_fraction else chance.uniform(0, 1.2)
         return max(self.scheduler.now, self.cut_until.get((source, target), 0.0)) + delay
 
     def dial(self, address, timeout_s):
