@@ -1,12 +1,13 @@
 # One exactlog broker. See docs/deploy.md.
 ARG BASE=debian:bookworm-slim
 
+# Debian builds its Python with profile-guided optimisation, which makes the broker faster.
 FROM ${BASE} AS python
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends python3 ca-certificates \
     && rm -rf /var/lib/apt/lists/*
 
-# The compiler builds the loops over records, which then run about 50 times faster.
+# This stage compiles the request path, and fails if it cannot.
 FROM python AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends python3-venv python3-dev gcc libc6-dev
 WORKDIR /source
@@ -15,7 +16,7 @@ RUN python3 -m venv /venv && /venv/bin/pip install --require-hashes --no-deps -r
 COPY pyproject.toml hatch_build.py README.md LICENSE NOTICE ./
 COPY tools tools
 COPY src src
-RUN /venv/bin/pip install --no-deps --no-build-isolation . \
+RUN EXACTLOG_COMPILE_BROKER=1 /venv/bin/pip install --no-deps --no-build-isolation . \
     && /venv/bin/pip uninstall --yes mypy hatchling editables
 
 FROM python

@@ -30,11 +30,11 @@ SPARK_CLASSES_FOR_PART := $(if $(findstring spark,$(or $(PART),spark)),$(SPARK_C
 
 ##@ Use
 .PHONY: setup
-setup: compile ## create .venv with exactlog, its HTTP server and a Kafka client
+setup: compile-broker-if-possible ## create .venv with exactlog, its HTTP server and a Kafka client
 	@echo "Ready: $(BIN)/exactlog"
 
 .PHONY: demo
-demo: $(VENV)/.run $(SPARK_IF_JAVA) ## 336,776 real flights through a killed broker, transactions and Spark
+demo: compile-broker-if-possible $(SPARK_IF_JAVA) ## 336,776 real flights through a killed broker, transactions and Spark
 	@$(BIN)/python -m demo.flights $(ARGS)
 
 .PHONY: demo-spark
@@ -61,7 +61,7 @@ spark-jars: $(VENV)/.spark ## download Spark's Kafka and Delta connectors into .
 .PHONY: test
 test: ## static checks and the quick tier; under 15 minutes on two cores (Spark cases need JDK 17+)
 	@$(MAKE) --silent -j3 $(VENV)/.dev
-	@$(MAKE) -j2 static $(VENV)/.collected
+	@$(MAKE) -j2 static $(VENV)/.collected check-compiled
 	$(PYTEST) -q -n $(JOBS) $(ARGS)
 
 .PHONY: test-fast
@@ -69,11 +69,11 @@ test-fast: static ## static checks, and the unit, property and architecture test
 	$(PYTEST) -q -n $(JOBS) -m "not peer and not slow" tests/unit tests/property tests/architecture $(ARGS)
 
 .PHONY: test-full
-test-full: $(VENV)/.full compile $(SPARK_CLASSES_FOR_PART) ## the full tier in parts, or only PART=NAME (needs JDK 17+, Maven, Go)
+test-full: $(VENV)/.full compile-broker $(SPARK_CLASSES_FOR_PART) ## the full tier in parts, or only PART=NAME (needs JDK 17+, Maven, Go)
 	@$(BIN)/python -m tests.run_parts --parts='$(PART)' --jobs=$(JOBS) $(ARGS)
 
 .PHONY: test-long
-test-long: static $(VENV)/.full $(SPARK_CLASSES_IF_JAVA) ## as test-full, with exhaustive matrices and 5,000 examples per property
+test-long: static compile-broker $(VENV)/.full $(SPARK_CLASSES_IF_JAVA) ## as test-full, with exhaustive matrices and 5,000 examples per property
 	$(PYTEST) -q -n $(JOBS) --long $(ARGS)
 	HYPOTHESIS_PROFILE=full $(PYTEST) -q -n $(JOBS) --long --engine files -m "not same_on_either" $(ARGS) || test $$? -eq 5
 
@@ -94,9 +94,13 @@ static: $(VENV)/.dev compile ## formatting, lint, types and import contracts
 	$(BIN)/mypy --no-error-summary --no-incremental
 	@$(BIN)/lint-imports > $(VENV)/lint-imports.txt || { cat $(VENV)/lint-imports.txt; exit 1; }
 
+.PHONY: check-compiled
+check-compiled: $(VENV)/.dev ## check that the request path can be compiled, without a C compiler
+	$(BIN)/python -m tools.native_check
+
 ##@ Measure
 .PHONY: bench
-bench: $(VENV)/.dev compile ## every part against its peer; about 17 minutes; see ARGS=--help (needs JDK 17+, Maven, Go)
+bench: $(VENV)/.dev compile-broker ## every part against its peer; about 17 minutes; see ARGS=--help (needs JDK 17+, Maven, Go)
 	@$(BIN)/python -m bench $(if $(AMONG),--among $(AMONG)) $(ARGS)
 
 .PHONY: soak
@@ -105,7 +109,7 @@ soak: ## half an hour of load: memory, descriptors and P99 stay flat (needs Go)
 
 # Each of these targets runs the rows whose name contains one of its texts.
 ROWS_broker := produce consume requests startup memory-idle
-ROWS_transactions := txn-many txn-one memory-open recovery
+ROWS_transactions := txn-many txn-commit txn-interpreted txn-one txn-workers memory-open cluster-open recovery
 ROWS_pipeline := spark-
 ROWS_journal := saves projection replicate
 ROWS_journal-spark := replicate-spark
@@ -125,8 +129,16 @@ compile: $(VENV)/.run ## compile the hot modules again if their source has chang
 	@$(BIN)/python tools/compile.py
 
 .PHONY: compile-broker
-compile-broker: compile ## also compile the request path, for `exactlog serve`; this takes about three minutes
-	@$(BIN)/python tools/compile.py broker
+compile-broker: compile ## also compile the request path of `exactlog serve`; about a minute (needs a C compiler)
+	@$(BIN)/python tools/compile.py --broker --required
+
+.PHONY: compile-broker-if-possible
+compile-broker-if-possible: compile
+	@$(BIN)/python tools/compile.py --broker
+
+.PHONY: dist
+dist: $(VENV)/.run ## build a wheel with the compiled request path, in dist/ (needs a C compiler)
+	@EXACTLOG_COMPILE_BROKER=1 $(BIN)/python -m hatchling build --target wheel
 
 .PHONY: docs
 docs: $(VENV)/.dev ## regenerate the generated parts of the manual

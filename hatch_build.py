@@ -1,6 +1,5 @@
 """The build hook that adds the compiled modules to a wheel. Without them, the wheel is pure Python."""
 
-import os
 import runpy
 from pathlib import Path
 from typing import Any
@@ -14,9 +13,12 @@ class CompileHook(BuildHookInterface[Any]):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         root = Path(self.root).resolve()
         tool = runpy.run_path(str(root / "tools" / "compile.py"))
-        files = tool["compile_in_place"]()
-        if os.environ.get(tool["compiled"].CHOOSE_BUILD) == "broker":  # too slow for every install from source
-            files += tool["compile_in_place"](tool["compiled"].BROKER)
+        compiled = tool["compiled"]
+        is_required = compiled.is_set(compiled.COMPILE_BROKER)
+        tool["compile_in_place"](compiled.SCANNERS, is_required=is_required)
+        if is_required:  # it takes too long for every installation
+            tool["compile_in_place"](compiled.BROKER, is_required=True)
+        files = tool["built_files"](compiled.SCANNERS) + tool["built_files"](compiled.BROKER)
         if files and version != "editable":
             build_data["force_include"] |= {str(file): str(file.relative_to(root / "src")) for file in files}
             build_data["pure_python"] = False

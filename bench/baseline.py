@@ -1,20 +1,18 @@
-"""Transactions, compared with another checkout of exactlog.
+"""Transactions and small requests, compared with another checkout of exactlog.
 
-git worktree add ../baseline REVISION && make -C ../baseline compile
+git worktree add ../baseline REVISION && make -C ../baseline setup
 make bench ARGS='--only baseline --baseline ../baseline'
 """
 
-from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 from typing import Final
 
-from bench import bytecodes
 from bench.broker import MANY_PRODUCERS
+from bench.librdkafka import produce_singly
 from bench.loads import on
-from bench.rows import VALUE, MeasurementError, Row, Run, Session, Side
+from bench.rows import MeasurementError, Row, Session
 from bench.systems import exactlog, new_broker
-from tests.peers import PROJECT
 
 PEER: Final = "The baseline"
 
@@ -31,16 +29,6 @@ def _baseline(session: Session) -> str:
     return session.enter_context(new_broker(session, checkout=_checkout(session))).address
 
 
-def _counted(find_checkout: Callable[[Session], Path]) -> Side:
-    def prepare(session: Session) -> Run:
-        checkout, count = find_checkout(session), session.size(2_000, quick=200)
-        return lambda _: {
-            VALUE: sum(bytecodes.count(MANY_PRODUCERS[2], [], transactions=count, checkout=checkout).values())
-        }
-
-    return prepare
-
-
 ROWS: Final = (
     *(
         Row(
@@ -55,13 +43,12 @@ ROWS: Final = (
         for protocol, load in MANY_PRODUCERS.items()
     ),
     Row(
-        "baseline-bytecodes",
-        "One protocol 2 transaction",
-        "bytecodes",
-        _counted(lambda _: PROJECT),
-        _counted(_checkout),
+        "baseline-librdkafka",
+        "One-record Produce requests from librdkafka",
+        "requests/s",
+        on(exactlog(), produce_singly),
+        on(_baseline, produce_singly),
         PEER,
         is_default=False,
-        rounds_max=1,
     ),
 )

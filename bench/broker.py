@@ -7,12 +7,15 @@ applies to its transaction log.
 import sys
 import time
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from functools import cache
 from statistics import median
 from typing import Final
 
 from bench.http import single_produce
+from bench.librdkafka import WORKERS, transform_exactly_once
 from bench.loads import (
+    COMMIT_P99,
     PACED_RATE,
     Load,
     Transactions,
@@ -24,7 +27,7 @@ from bench.loads import (
     produce_paced,
 )
 from bench.rows import VALUE, Figures, Row, Run, Session, Side
-from bench.systems import KAFKA, UNSYNCED, exactlog, new_kafka
+from bench.systems import KAFKA, UNSYNCED, exactlog, new_kafka, plain_installation
 
 MANY_PRODUCERS: Final = {protocol: Transactions(200, 50, protocol) for protocol in (2, 1)}
 LEVEL_RUNS: Final = 3
@@ -90,12 +93,32 @@ def _rows(name: str, work: str, unit: str, load: Load, *, warmed_by: tuple[str, 
         yield Row(f"{name}-{suffix}", work, unit, ours, peer, peer_name)
 
 
+_MANY: Final = tuple(_rows("txn-many-2", "Transactions, 200 producers, protocol 2", "txn/s", MANY_PRODUCERS[2]))
 _PRODUCE: Final = tuple(_rows("produce", "Produce 1 KiB records", "records/s", produce))
 
 ROWS: Final = (
-    *_rows("txn-many-2", "Transactions, 200 producers, protocol 2", "txn/s", MANY_PRODUCERS[2]),
+    *_MANY,
+    replace(
+        _MANY[0],
+        name="txn-commit-p99",
+        work="Commit P99, 200 producers, protocol 2",
+        unit="ms",
+        figures=(COMMIT_P99, COMMIT_P99),
+    ),
+    replace(
+        _MANY[0],
+        name="txn-interpreted",
+        work=f"{_MANY[0].work}, without the compiled request path",
+        ours=on(plain_installation, MANY_PRODUCERS[2]),
+    ),
     *_rows("txn-many-1", "Transactions, 200 producers, protocol 1", "txn/s", MANY_PRODUCERS[1]),
     *_rows("txn-one", "Transactions, one producer, protocol 1", "txn/s", Transactions(1, 1, protocol=1)),
+    *_rows(
+        "txn-workers",
+        f"Consume, transform and produce, {WORKERS} confluent-kafka workers",
+        "txn/s",
+        transform_exactly_once,
+    ),
     *_PRODUCE,
     Row(
         "produce-unsynced",

@@ -13,7 +13,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
-from bench.loads import FIFTY_PRODUCERS, ONE_CLIENT, Transactions, create_topic, loadgen_program, on
+from bench.loads import FIFTY_PRODUCERS, ONE_CLIENT, Transactions, create_topic, loadgen_program, on, open_transactions
 from bench.rows import VALUE, Figures, MeasurementError, Row, Run, Session, Side, seconds_of
 from bench.systems import KAFKA_HEAP, exactlog, new_broker, new_folder
 from demo.etcd import Etcd, find_etcd, three_etcd_members
@@ -160,6 +160,20 @@ def _lose_machines(session: Session, _seconds: float) -> Figures:
     return {VALUE: max(pauses)}
 
 
+def _failover_with_open_transactions(session: Session, _seconds: float) -> Figures:
+    """Kill the leader of a new cluster, and return the time until a client commits again."""
+    with _three_members() as cluster:
+        address = cluster.bootstrap_servers
+        create_topic(address, TOPIC)
+        open_transactions(address, session.size(10_000, quick=100), replicas=3)
+        with closing(CommitLoop(_client_command("franz-go", address), new_folder() / "franz-go.log")) as loop:
+            leader = cluster.members[cluster.wait_in_sync()]
+            loop.seconds_to_recover(time.monotonic())
+            fault_at = time.monotonic()
+            leader.kill()
+            return {VALUE: loop.seconds_to_recover(fault_at)}
+
+
 @contextmanager
 def _new_cluster(_: Session) -> Iterator[str]:
     with _three_members() as cluster:
@@ -209,6 +223,12 @@ ROWS: Final = (
         _creation(_new_node),
         SINGLE,
         rounds_max=2,
+    ),
+    Row(
+        "cluster-open",
+        "SIGKILL of the leader to the next commit, with 10,000 open transactions",
+        "s",
+        lambda session: partial(_failover_with_open_transactions, session),
     ),
     _throughput_row("many", "200 producers", Transactions(200, 10)),
     _throughput_row("one", "one producer", ONE_CLIENT),

@@ -6,8 +6,8 @@ from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import Final, NamedTuple
 
-from bench.loads import KIB, loadgen
-from bench.rows import VALUE, Figures, MeasurementError, Row, Session, Side
+from bench.loads import KIB, loadgen, open_transactions
+from bench.rows import VALUE, Figures, Row, Session, Side
 from bench.systems import KAFKA, WITH_HTTP, new_broker, new_kafka
 from tests.peers.probe import resident_mb, wait_for_metadata
 
@@ -64,35 +64,42 @@ def _idle(_: Session, process: Process) -> Figures:
     return {VALUE: resident_mb(process.pid), "start_ms": process.start_ms}
 
 
-def _open_transactions(address: str, count: int) -> None:
-    shape = {"topic": "open", "partitions": 10, "size": 100, "raw": True, "tv2": True, "conc": 32}
-    opened = loadgen("opentxns", address, **shape, n=count, hold="0s", end="none", max="300s")["ops"]
-    if opened != count:
-        raise MeasurementError(f"{opened} of {count} transactions could be opened")
-
-
 def _with_open_transactions(session: Session, process: Process) -> Figures:
-    _open_transactions(process.address, session.size(10_000, quick=100))
+    open_transactions(process.address, session.size(10_000, quick=100))
     return {VALUE: resident_mb(process.pid)}
 
 
 def _recovery(session: Session, process: Process) -> Figures:
     loadgen("produce", process.address, topic="large", size=KIB, n=session.size(KIB * KIB, quick=KIB))
-    _open_transactions(process.address, session.size(1_000, quick=10))
+    open_transactions(process.address, session.size(1_000, quick=10))
     return {VALUE: process.kill_and_restart_ms()}
 
 
-def _optional_row(name: str, work: str, unit: str, measure: Callable[[Session, Process], Figures]) -> Row:
-    return Row(name, work, unit, _side(_exactlog, measure), _side(_kafka, measure), KAFKA, is_default=False)
+def _sides(measure: Callable[[Session, Process], Figures]) -> tuple[Side, Side]:
+    return _side(_exactlog, measure), _side(_kafka, measure)
 
 
-_OURS, _PEER = _side(_exactlog, _idle), _side(_kafka, _idle)
+_OURS, _PEER = _sides(_idle)
 _WITH_HTTP = _side(partial(_exactlog, options=WITH_HTTP), _idle)
 
 ROWS: Final = (
     Row("startup", "Start to the first Metadata response", "ms", _OURS, _PEER, KAFKA, ("start_ms", "start_ms")),
     Row("memory-idle", "Idle memory", "MB", _OURS, _PEER, KAFKA),
     Row("memory-http", "Idle memory with HTTP", "MB", _WITH_HTTP, _OURS, "Without HTTP"),
-    _optional_row("memory-open", "Memory with 10,000 open transactions", "MB", _with_open_transactions),
-    _optional_row("recovery", "Restart after `kill -9`, with 1 GiB and 1,000 open transactions", "ms", _recovery),
+    Row(
+        "memory-open",
+        "Memory with 10,000 open transactions",
+        "MB",
+        *_sides(_with_open_transactions),
+        KAFKA,
+        rounds_max=1,
+    ),
+    Row(
+        "recovery",
+        "Restart after `kill -9`, with 1 GiB and 1,000 open transactions",
+        "ms",
+        *_sides(_recovery),
+        KAFKA,
+        is_default=False,
+    ),
 )

@@ -29,6 +29,7 @@ from tests.support.waiting import wait_until
 TIMEOUT_S: Final = 120
 KIB: Final = 1024
 PACED_RATE: Final = 1_000
+COMMIT_P99: Final = "commit_p99_ms"
 
 Load = Callable[[str, float], Figures]
 """Loads the server at an address for about this many seconds."""
@@ -94,14 +95,22 @@ class Transactions:
         return {**shape, **client}
 
     def __call__(self, address: str, seconds: float, **flags: object) -> Figures:
-        """Return the rate, and the P99 of a whole transaction."""
+        """Return the rate, the P99 of a whole transaction, and the P99 of its commit."""
         unreachable = round(100_000 * (1 + seconds))
         report = loadgen("txn", address, **self.flags, **flags, n=unreachable, max=f"{seconds}s")
-        return {VALUE: report["ops_per_s"], P99: report["p99_ms"]}
+        return {VALUE: report["ops_per_s"], P99: report["p99_ms"], COMMIT_P99: report["commit_p99_ms"]}
 
 
 FIFTY_PRODUCERS: Final = Transactions(50, 4)
 ONE_CLIENT: Final = Transactions(1, 1, is_raw=False)
+
+
+def open_transactions(address: str, count: int, **flags: object) -> None:
+    """Open transactions with one record each, and leave them open."""
+    shape = {"topic": "open", "partitions": 10, "size": 100, "raw": True, "tv2": True, "conc": 32}
+    opened = loadgen("opentxns", address, **shape, **flags, n=count, hold="0s", end="none", max="300s")["ops"]
+    if opened != count:
+        raise MeasurementError(f"{opened} of {count} transactions could be opened")
 
 
 def produce(address: str, seconds: float) -> Figures:

@@ -14,6 +14,7 @@ from typing import Final
 
 from bench.rows import MeasurementError, Session
 from demo.served_broker import ServedBroker
+from exactlog.compiled import CHOOSE_BUILD
 from tests.peers import PROJECT
 from tests.peers.apache_kafka import KAFKA_VERSION, ApacheKafka
 
@@ -59,6 +60,13 @@ def shared_broker(session: Session, *options: str) -> ServedBroker:
 
 def exactlog(*options: str) -> Server:
     return lambda session: shared_broker(session, *options).address
+
+
+def plain_installation(session: Session) -> str:
+    """Start a broker as a plain `pip install` builds it, with only the record scanner compiled."""
+    folder = new_folder()
+    broker = ServedBroker(folder / "data", log=folder / "broker.log", environment={CHOOSE_BUILD: "scanners"})
+    return session.enter_context(broker).address
 
 
 def new_kafka(properties: Mapping[str, str] | None = None) -> ApacheKafka:

@@ -96,14 +96,16 @@ REQUEST_PATH: Final = (
     "exactlog.storage.segments.lookup",
     "exactlog.storage.segments.segment",
 )
-"""Their structs become plain classes (`tools/native_structs.py`), so `msgspec` cannot encode or `replace` those."""
+"""The modules from the socket to the commit journal. `tools/native_check.py` enforces the rules for their classes."""
 LIBRARY: Final = "exactlog._native"
 """The name of mypyc's compilation group. Its shared library holds the code of all modules of a build."""
 NATIVE_VALUE: Final = "exactlog._native_value"
 """The module with the base of those plain classes. It exists only in the build."""
 FORCE_INTERPRETED: Final = "EXACTLOG_INTERPRETED"
 CHOOSE_BUILD: Final = "EXACTLOG_COMPILED"
-"""`scanners` keeps `exactlog serve` from using `BROKER`, and `broker` makes every process use it."""
+"""`scanners` keeps `exactlog serve` from using `BROKER`, and `broker` makes every process use it, for tests."""
+COMPILE_BROKER: Final = "EXACTLOG_COMPILE_BROKER"
+"""Makes an installation build `BROKER`, or fail."""
 
 PACKAGE: Final = Path(__file__).parent
 
@@ -111,6 +113,7 @@ PACKAGE: Final = Path(__file__).parent
 class Build(NamedTuple):
     """Modules that are compiled together. They call each other directly, so a process uses all of them or none."""
 
+    name: str
     directory: Path
     modules: tuple[str, ...]
 
@@ -125,8 +128,8 @@ class Build(NamedTuple):
         return spec_from_file_location(name, self.directory / f"{name}{EXTENSION_SUFFIXES[0]}")
 
 
-SCANNERS: Final = Build(PACKAGE / "_extensions", MODULES)
-BROKER: Final = Build(PACKAGE / "_extensions" / "broker", (*MODULES, NATIVE_VALUE, *REQUEST_PATH))
+SCANNERS: Final = Build("the record scanner", PACKAGE / "_extensions", MODULES)
+BROKER: Final = Build("the request path", PACKAGE / "_extensions" / "broker", (*MODULES, NATIVE_VALUE, *REQUEST_PATH))
 
 
 def manifest_of(sources: Sequence[str]) -> str:
@@ -147,9 +150,34 @@ def why_unusable(build: Build = SCANNERS) -> str | None:
     return None if is_current else "the source has changed since the extension was built"
 
 
-_IS_FORCED: Final = os.environ.get(FORCE_INTERPRETED, "") not in {"", "0"}
-WHY_INTERPRETED: Final = f"{FORCE_INTERPRETED} is set" if _IS_FORCED else why_unusable()
+def is_set(variable: str) -> bool:
+    """Return whether a switch in the environment is on."""
+    return os.environ.get(variable, "") not in {"", "0"}
+
+
+WHY_INTERPRETED: Final = f"{FORCE_INTERPRETED} is set" if is_set(FORCE_INTERPRETED) else why_unusable()
 """Why this process interprets `MODULES`, or None if it runs them compiled."""
+
+
+class Obstacle(NamedTuple):
+    """Why the request path runs interpreted, and how to get the compiled form."""
+
+    reason: str
+    hint: str
+
+
+def broker_obstacle() -> Obstacle | None:
+    """Return what keeps `exactlog serve` from using `BROKER`, if anything does."""
+    if is_set(FORCE_INTERPRETED):
+        return Obstacle(f"{FORCE_INTERPRETED} is set", f"Unset {FORCE_INTERPRETED}.")
+    if os.environ.get(CHOOSE_BUILD) == "scanners":
+        return Obstacle(f"{CHOOSE_BUILD} is set to scanners", f"Unset {CHOOSE_BUILD}.")
+    reason = why_unusable(BROKER)
+    if reason is None:
+        return None
+    if PACKAGE.parent.name == "src":  # an editable installation
+        return Obstacle(reason, "Run `make compile-broker` in the clone; it needs a C compiler.")
+    return Obstacle(reason, f"Run `{COMPILE_BROKER}=1 pip install .` in a clone; it needs a C compiler.")
 
 
 def install_finder() -> None:
@@ -162,11 +190,19 @@ def install_finder() -> None:
 
 def prefer_broker_build() -> None:
     """Make later imports load `BROKER`, if it is usable and none of its modules has been imported yet."""
-    is_wanted = not _IS_FORCED and os.environ.get(CHOOSE_BUILD) != "scanners"
-    if is_wanted and sys.modules.keys().isdisjoint(BROKER.modules) and why_unusable(BROKER) is None:
+    if sys.modules.keys().isdisjoint(BROKER.modules) and broker_obstacle() is None:
         sys.meta_path.insert(0, BROKER)
 
 
 def is_broker_compiled() -> bool:
     """Return whether this process runs the request path compiled."""
     return BROKER in sys.meta_path
+
+
+def describe_broker_form() -> str:
+    """Return the startup line that says how this process runs the request path."""
+    if is_broker_compiled():
+        return "the request path runs compiled"
+    imported = Obstacle("this process had already imported it", "Run `exactlog serve` as its own process.")
+    reason, hint = broker_obstacle() or imported
+    return f"the request path runs interpreted, which is slower, because {reason}. {hint}"

@@ -26,7 +26,7 @@ from exactlog.broker.handling.limit_rejections import log_transaction_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.partition_lookup import closed_partitions, open_partitions
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
-from exactlog.core.model.decisions import Decision, Waiter
+from exactlog.core.model.decisions import Decision, Outcome, Waiter
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.ids import ProducerEpoch, ProducerId, TopicPartition
 from exactlog.core.model.topic_name import TRANSACTION_STATE, is_internal
@@ -103,7 +103,7 @@ class _ClientWaiter(Struct, eq=False):
     _topics: Sequence[AddPartitionsToTxnTopic]
     _context: RequestContext
 
-    def respond(self, outcome: Struct) -> None:
+    def respond(self, outcome: Outcome) -> None:
         self.send(outcome.error_code if isinstance(outcome, ErrorOutcome) else ErrorCode.UNKNOWN_SERVER_ERROR)
 
     def send(self, error_code: ErrorCode) -> None:
@@ -129,7 +129,7 @@ async def _handle_slowly(
     # Open the partitions first, to discover any transaction left open in them before this one is added.
     await _open([key for shard_request in shard_requests for key in shard_request.partitions], context)
 
-    def respond(outcomes: Sequence[Struct | ErrorCode]) -> AddPartitionsToTxnResponse:
+    def respond(outcomes: Sequence[Outcome | ErrorCode]) -> AddPartitionsToTxnResponse:
         responses = iter([_error_of(*pair, context) for pair in zip(shard_requests, outcomes, strict=True)])
         results = [
             AddPartitionsToTxnResult(
@@ -231,7 +231,7 @@ def _errors_by_partition(transaction: AddPartitionsToTxnTransaction, responses: 
     return dict.fromkeys(names, next(responses))
 
 
-def _error_of(request: AddPartitionsRequest, outcome: Struct | ErrorCode, context: RequestContext) -> ErrorCode:
+def _error_of(request: AddPartitionsRequest, outcome: Outcome | ErrorCode, context: RequestContext) -> ErrorCode:
     error = outcome.error_code if isinstance(outcome, ErrorOutcome) else ErrorCode.UNKNOWN_SERVER_ERROR
     if error is NO_ERROR:
         return error

@@ -21,7 +21,7 @@ from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import ConsumerDescription, ConsumerGroupDescription
 from exactlog.core.model.authorization import Operation, ResourceType
-from exactlog.core.model.decisions import Waiter
+from exactlog.core.model.decisions import Outcome, Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.consumer_group_describe import (
     ConsumerGroupDescribeRequest,
@@ -69,7 +69,7 @@ def _read(runner: Runner | ErrorCode, group_id: str, waiter: Waiter) -> None:
 
 
 def _describe(
-    group_id: str, outcome: Struct | ErrorCode, request: ConsumerGroupDescribeRequest, context: RequestContext
+    group_id: str, outcome: Outcome | ErrorCode, request: ConsumerGroupDescribeRequest, context: RequestContext
 ) -> DescribedConsumerGroup:
     if isinstance(outcome, ErrorCode):
         return DescribedConsumerGroup(group_id=group_id, error_code=outcome)

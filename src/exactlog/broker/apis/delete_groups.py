@@ -8,8 +8,6 @@ COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
 
 from collections.abc import Sequence
 
-from msgspec import Struct
-
 from exactlog.broker.handling.coordinator_requests import Later, OutcomeCollector, submit_to_group
 from exactlog.broker.handling.turns import CHEAP_ENTRIES_PER_TURN, in_turns
 from exactlog.broker.request_context import RequestContext
@@ -17,7 +15,7 @@ from exactlog.core.codec.message_schema import Message
 from exactlog.core.group.requests import ErrorOutcome
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.authorization import Operation, ResourceType
-from exactlog.core.model.decisions import Decision, Waiter
+from exactlog.core.model.decisions import Decision, Outcome, Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.delete_groups import (
     DeletableGroupResult,
@@ -29,7 +27,7 @@ from exactlog.core.protocol.messages.delete_groups import (
 async def handle(request: DeleteGroupsRequest, context: RequestContext) -> None:
     names = tuple(dict.fromkeys(request.groups_names))
 
-    def respond(outcomes: Sequence[Struct | ErrorCode]) -> Message:
+    def respond(outcomes: Sequence[Outcome | ErrorCode]) -> Message:
         return DeleteGroupsResponse(
             results=tuple(
                 DeletableGroupResult(group_id=name, error_code=_error_of(outcome))
@@ -53,7 +51,7 @@ def _delete(group_id: str, waiter: Waiter, context: RequestContext) -> Later:
     return submit_to_group(group_id, context, decide, waiter)
 
 
-def _error_of(outcome: Struct | ErrorCode) -> ErrorCode:
+def _error_of(outcome: Outcome | ErrorCode) -> ErrorCode:
     if isinstance(outcome, ErrorCode):
         return outcome
     assert isinstance(outcome, ErrorOutcome)

@@ -15,6 +15,7 @@ from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import GroupDescription
 from exactlog.core.model.authorization import Operation, ResourceType
+from exactlog.core.model.decisions import Outcome
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.describe_groups import (
     DescribedGroup,
@@ -54,7 +55,7 @@ async def _read(group_id: str, context: RequestContext) -> FutureWaiter:
 
 
 def _describe(
-    group_id: str, outcome: Struct | ErrorCode, request: DescribeGroupsRequest, context: RequestContext
+    group_id: str, outcome: Outcome | ErrorCode, request: DescribeGroupsRequest, context: RequestContext
 ) -> DescribedGroup:
     if isinstance(outcome, ErrorCode):
         return DescribedGroup(group_id=group_id, error_code=outcome)

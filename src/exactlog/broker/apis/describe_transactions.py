@@ -17,6 +17,7 @@ from exactlog.broker.handling.coordinator_requests import OutcomeCollector, read
 from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import Operation, ResourceType
+from exactlog.core.model.decisions import Outcome
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.describe_transactions import (
     DescribedTransaction,
@@ -38,7 +39,7 @@ async def handle(request: DescribeTransactionsRequest, context: RequestContext) 
     ids = request.transactional_ids
     errors = [_precheck(transactional_id, context) for transactional_id in ids]
 
-    def respond(outcomes: Sequence[Struct | ErrorCode]) -> DescribeTransactionsResponse:
+    def respond(outcomes: Sequence[Outcome | ErrorCode]) -> DescribeTransactionsResponse:
         return DescribeTransactionsResponse(
             transaction_states=tuple(
                 _describe(transactional_id, outcome, context)
@@ -68,7 +69,7 @@ def _precheck(transactional_id: str, context: RequestContext) -> ErrorCode:
     return ErrorCode.NONE if transactional_id else ErrorCode.INVALID_REQUEST
 
 
-def _describe(transactional_id: str, outcome: Struct | ErrorCode, context: RequestContext) -> DescribedTransaction:
+def _describe(transactional_id: str, outcome: Outcome | ErrorCode, context: RequestContext) -> DescribedTransaction:
     found = outcome.description if isinstance(outcome, _Found) else None
     if found is None:
         error = outcome if isinstance(outcome, ErrorCode) else ErrorCode.TRANSACTIONAL_ID_NOT_FOUND

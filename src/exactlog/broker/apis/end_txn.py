@@ -19,6 +19,7 @@ from msgspec import Struct
 from exactlog.broker.handling.error_versions import error_for_version
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import Operation, ResourceType
+from exactlog.core.model.decisions import Outcome
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.ids import ProducerEpoch, ProducerId
 from exactlog.core.protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
@@ -59,7 +60,7 @@ class _Waiter(Struct, eq=False):
 
     _context: RequestContext
 
-    def respond(self, outcome: Struct) -> None:
+    def respond(self, outcome: Outcome) -> None:
         assert isinstance(outcome, EndOutcome)
         if outcome.error_code is NO_ERROR:
             response = EndTxnResponse(producer_id=outcome.producer_id, producer_epoch=outcome.producer_epoch)

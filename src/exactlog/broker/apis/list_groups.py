@@ -13,6 +13,7 @@ from exactlog.broker.handling.coordinator_requests import OutcomeCollector, read
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import GroupOverview
 from exactlog.core.model.authorization import Operation, ResourceType
+from exactlog.core.model.decisions import Outcome
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
 
@@ -34,7 +35,7 @@ async def handle(request: ListGroupsRequest, context: RequestContext) -> ListGro
 
 
 def _list(
-    outcomes: Sequence[Struct | ErrorCode], request: ListGroupsRequest, context: RequestContext
+    outcomes: Sequence[Outcome | ErrorCode], request: ListGroupsRequest, context: RequestContext
 ) -> ListGroupsResponse:
     error = next((outcome for outcome in outcomes if isinstance(outcome, ErrorCode)), None)
     if error is not None:

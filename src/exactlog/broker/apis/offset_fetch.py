@@ -22,7 +22,7 @@ from exactlog.core.codec.message_schema import Message
 from exactlog.core.group.requests import CommittedOffset, ErrorOutcome
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.authorization import Operation, ResourceType
-from exactlog.core.model.decisions import Waiter
+from exactlog.core.model.decisions import Outcome, Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import ZERO_UUID, Offset, TopicPartition
 from exactlog.core.protocol.messages.offset_fetch import (
@@ -63,7 +63,7 @@ def handle(request: OffsetFetchRequest, context: RequestContext) -> Later | Coro
         return _handle_in_turns(groups, context, only_stable=only_stable)
     (group,) = groups
 
-    def respond(outcome: Struct | ErrorCode) -> Message:
+    def respond(outcome: Outcome | ErrorCode) -> Message:
         described = _describe(group, outcome, context)
         if context.api_version >= SEVERAL_GROUPS_SINCE:
             return OffsetFetchResponse(groups=(described,))
@@ -139,7 +139,7 @@ async def _read_when_loaded(
 
 
 def _describe(
-    group: OffsetFetchRequestGroup, outcome: Struct | ErrorCode, context: RequestContext
+    group: OffsetFetchRequestGroup, outcome: Outcome | ErrorCode, context: RequestContext
 ) -> OffsetFetchResponseGroup:
     """Build one group's result in the format of the newest version."""
     if isinstance(outcome, ErrorOutcome):

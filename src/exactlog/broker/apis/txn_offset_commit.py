@@ -17,8 +17,6 @@ Errors:
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from msgspec import Struct
-
 from exactlog.broker.coordinator.groups import Runner
 from exactlog.broker.coordinator.transaction_writes import Writer
 from exactlog.broker.handling.coordinator_requests import Later
@@ -28,7 +26,7 @@ from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import CommitOutcome, TransactionalCommitRequest
 from exactlog.core.model.authorization import Operation, ResourceType
-from exactlog.core.model.decisions import ProducerIdentity
+from exactlog.core.model.decisions import Outcome, ProducerIdentity
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import ProducerEpoch, ProducerId
 from exactlog.core.model.limits import PENDING_OFFSETS_BYTES_MAX
@@ -176,7 +174,7 @@ class _OffsetsInTransaction:
 
     # --- callbacks from the group coordinator ---
 
-    def respond(self, outcome: Struct) -> None:
+    def respond(self, outcome: Outcome) -> None:
         """Receive the result of each offset."""
         assert isinstance(outcome, CommitOutcome)
         self._outcome = outcome.errors

@@ -12,13 +12,11 @@ KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS, NOT_COO
 
 from collections.abc import Sequence
 
-from msgspec import Struct
-
 from exactlog.broker.handling.coordinator_requests import OutcomeCollector
 from exactlog.broker.handling.turns import CHEAP_ENTRIES_PER_TURN, in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
-from exactlog.core.model.decisions import ProducerIdentity
+from exactlog.core.model.decisions import Outcome, ProducerIdentity
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import ProducerEpoch, ProducerId, TopicPartition
 from exactlog.core.protocol.messages.write_txn_markers import (
@@ -65,7 +63,7 @@ def _may_write(context: RequestContext) -> bool:
     )
 
 
-def _respond(request: WriteTxnMarkersRequest, outcomes: Sequence[Struct | ErrorCode]) -> WriteTxnMarkersResponse:
+def _respond(request: WriteTxnMarkersRequest, outcomes: Sequence[Outcome | ErrorCode]) -> WriteTxnMarkersResponse:
     """Build one result per producer id, as Apache Kafka does, because clients read the results into a map."""
     errors = iter([outcome if isinstance(outcome, ErrorCode) else ErrorCode.NONE for outcome in outcomes])
     results: dict[int, dict[str, dict[int, ErrorCode]]] = {}

@@ -22,7 +22,7 @@ from msgspec import Struct
 
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.coordinator.transaction_fault_points import END_BEFORE_PREPARE
-from exactlog.core.model.decisions import Decision, Waiter
+from exactlog.core.model.decisions import Decision, Effect, Outcome, Waiter
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.transaction.requests import EndOutcome, EndRequest, ErrorOutcome, WriteMarkers
 from exactlog.core.transaction.shard import TransactionShard
@@ -45,7 +45,7 @@ class Coordinator(Protocol):
     def append_markers(self, effect: WriteMarkers) -> bool:
         """Try to append the markers of an outcome to an atomic round. See `MarkerWriter.append_all`."""
 
-    def write_markers(self, effect: Struct, *, in_round_of: TransactionRunner | None = None) -> None:
+    def write_markers(self, effect: Effect, *, in_round_of: TransactionRunner | None = None) -> None:
         """Write the markers of an outcome, then complete the transaction. See `MarkerWriter.write_all`."""
 
 
@@ -157,7 +157,7 @@ def _decide(
     runner: TransactionRunner,
     ends: Sequence[End],
     outcome_ms: int,
-    on_effect_now: Callable[[Struct], None] | None = None,
+    on_effect_now: Callable[[Effect], None] | None = None,
     append_markers: AppendMarkers | None = None,
 ) -> None:
     """Decide the outcomes. See `ShardRunner.decide` and `TransactionShard.end` for the arguments."""
@@ -178,7 +178,7 @@ class _QueuedEnd(Struct, eq=False):
     _request: EndRequest
     _waiter: Waiter
 
-    def respond(self, outcome: Struct) -> None:
+    def respond(self, outcome: Outcome) -> None:
         """Leave the queue, because the earlier requests are done or the wait timed out."""
         error = outcome.error_code if isinstance(outcome, ErrorOutcome) else ErrorCode.UNKNOWN_SERVER_ERROR
         if error is NO_ERROR:  # The shard has called `expect_end`.

@@ -15,8 +15,6 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
 from typing import Final, Generic
 
-from msgspec import Struct
-
 from exactlog.broker.coordinator.log_rewrite import NO_PRODUCER, LogRewrite
 from exactlog.broker.coordinator.machine import AnyMachine
 from exactlog.broker.coordinator.pending_records import (
@@ -33,6 +31,7 @@ from exactlog.core.model.decisions import (
     CancelTimer,
     CoordinatorRecord,
     Decision,
+    Effect,
     PendingResponse,
     ProducerIdentity,
     SetTimer,
@@ -54,7 +53,7 @@ _MARKER_BYTES: Final = BATCH_OVERHEAD + 17
 _STOPPED: Final = "%s: the coordinator shard stopped after an internal error and will be reloaded"
 
 
-def expect_no_effect(effect: Struct) -> None:
+def expect_no_effect(effect: Effect) -> None:
     """Handle an effect for a state machine that must never decide one.
 
     Raises:
@@ -84,7 +83,7 @@ class ShardRunner(Generic[AnyMachine]):
         scheduler: CommitScheduler,
         timers: Timers,
         clock: Clock,
-        on_effect: Callable[[Struct], None] = expect_no_effect,
+        on_effect: Callable[[Effect], None] = expect_no_effect,
         on_broken: Callable[[], None] = lambda: None,
         buffer: RecordBuffer | None = None,
         trim_delay_ms: int = 0,
@@ -145,7 +144,7 @@ class ShardRunner(Generic[AnyMachine]):
         *,
         request_waiter: Waiter | None = None,
         waiters: Iterable[Waiter] = (),
-        on_effect_now: Callable[[Struct], None] | None = None,
+        on_effect_now: Callable[[Effect], None] | None = None,
     ) -> None:
         """Call the state machine and execute its decision. An unexpected error stops only this shard.
 
@@ -216,7 +215,7 @@ class ShardRunner(Generic[AnyMachine]):
         return rejection is NO_ERROR
 
     def _on_decision_committed(
-        self, responses: Sequence[PendingResponse], effects: Sequence[Struct], error: ErrorCode
+        self, responses: Sequence[PendingResponse], effects: Sequence[Effect], error: ErrorCode
     ) -> None:
         """Send the responses and run the effects of a decision, or fail its waiters if it was not committed."""
         if error is not NO_ERROR:
@@ -292,7 +291,7 @@ class ShardRunner(Generic[AnyMachine]):
         self._timer_keys.discard(key)
         self.decide(lambda machine, now_ms: machine.time_out(key, now_ms=now_ms))
 
-    def _run_effect(self, handler: Callable[[Struct], None], effect: Struct) -> None:
+    def _run_effect(self, handler: Callable[[Effect], None], effect: Effect) -> None:
         """Execute an effect. If it raises, stop the shard. The next load finds the effect still to be done."""
         if self._is_resigned:
             return

@@ -23,6 +23,7 @@ from exactlog.broker.topics.topic_registry import Stopped, Topic, TopicRegistry
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.coordinator_partition import coordinator_partition
+from exactlog.core.model.decisions import Effect
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, DecodeError, InvariantError, KafkaError
 from exactlog.core.model.ids import TopicPartition
@@ -83,7 +84,7 @@ class Shards(Generic[AnyMachine]):
         new_topic_id: Callable[[], UUID],
         on_loaded: Callable[[ShardRunner[AnyMachine]], None] = lambda _: None,
         on_dismissed: Callable[[ShardRunner[AnyMachine]], None] = lambda _: None,
-        on_effect: Callable[[Struct], None] = expect_no_effect,
+        on_effect: Callable[[Effect], None] = expect_no_effect,
         make_buffer: Callable[[], RecordBuffer] = KeepAllBuffer,
         trim_delay_ms: int = 0,
     ) -> None:

@@ -14,8 +14,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from enum import Enum, auto
 from typing import TypeAlias
 
-from msgspec import Struct
-
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.coordinator.shards import LoadedShards
 from exactlog.broker.coordinator.transaction_markers import MarkerWriter
@@ -23,6 +21,7 @@ from exactlog.broker.coordinator.transaction_writes import BlockedProducer
 from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.log.producer_state import ProducerEntry
 from exactlog.core.model.clock import Clock
+from exactlog.core.model.decisions import Outcome
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import ProducerEpoch, ProducerId, TopicPartition
 from exactlog.core.model.topic_name import TRANSACTION_STATE
@@ -229,7 +228,7 @@ class _Waiter:
     def __init__(self, on_result: Callable[[ErrorCode], None]) -> None:
         self._on_result = on_result
 
-    def respond(self, outcome: Struct) -> None:
+    def respond(self, outcome: Outcome) -> None:
         self._on_result(outcome.error_code if isinstance(outcome, ErrorOutcome) else ErrorCode.UNKNOWN_SERVER_ERROR)
 
     def fail(self, error_code: ErrorCode) -> None:

@@ -29,7 +29,7 @@ from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import InvalidConfig
 from exactlog.core.config.topic_configs import TopicConfig, validate_topic_config
 from exactlog.core.model.clock import Clock
-from exactlog.core.model.decisions import Decision
+from exactlog.core.model.decisions import Decision, Effect, Outcome
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import ProducerId, TopicPartition
@@ -292,7 +292,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
             (self._committed if effect.is_commit else self._aborted).value += 1
         return is_appended
 
-    def write_markers(self, effect: Struct, *, in_round_of: TransactionRunner | None = None) -> None:
+    def write_markers(self, effect: Effect, *, in_round_of: TransactionRunner | None = None) -> None:
         """Write the markers of an outcome, then complete the transaction. See `MarkerWriter.write_all`."""
         if not isinstance(effect, WriteMarkers):
             raise InvariantError(f"no handler for effect {effect!r}")
@@ -372,7 +372,7 @@ class _OneWaiter(Struct, eq=False):
     _then: AddCallback | None
     _when_committed: WaitFunction
 
-    def respond(self, outcome: Struct) -> None:
+    def respond(self, outcome: Outcome) -> None:
         error_code = outcome.error_code if isinstance(outcome, ErrorOutcome) else ErrorCode.UNKNOWN_SERVER_ERROR
         then, self._then = self._then, None
         if then is not None:

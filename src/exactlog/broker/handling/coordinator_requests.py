@@ -13,7 +13,7 @@ from exactlog.broker.coordinator.shards import Shards
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.group.shard import GroupShard
-from exactlog.core.model.decisions import Decision, PendingResponse, Waiter
+from exactlog.core.model.decisions import Decision, Outcome, PendingResponse, Waiter
 from exactlog.core.model.error_code import ErrorCode
 
 Later: TypeAlias = Coroutine[None, None, None] | None
@@ -30,7 +30,7 @@ class RequestWaiter(Struct, eq=False):
     _respond: Callable[[Any], Message]
     _reject: Callable[[ErrorCode], Message]
 
-    def respond(self, outcome: Struct) -> None:
+    def respond(self, outcome: Outcome) -> None:
         """Send the response."""
         self._context.finish(lambda: self._context.respond(self._respond(outcome)))
 
@@ -68,7 +68,7 @@ class Slot:
         self._collector = collector
         self._index = index
 
-    def respond(self, outcome: Struct) -> None:
+    def respond(self, outcome: Outcome) -> None:
         self._collector.put(self._index, outcome)
 
     def fail(self, error_code: ErrorCode) -> None:
@@ -79,9 +79,9 @@ class OutcomeCollector:
     """Collects several outcomes, each a value or an error code, and responds when all have arrived."""
 
     def __init__(
-        self, count: int, context: RequestContext, respond: Callable[[Sequence[Struct | ErrorCode]], Message]
+        self, count: int, context: RequestContext, respond: Callable[[Sequence[Outcome | ErrorCode]], Message]
     ) -> None:
-        self._outcomes: list[Struct | ErrorCode] = [ErrorCode.UNKNOWN_SERVER_ERROR] * count
+        self._outcomes: list[Outcome | ErrorCode] = [ErrorCode.UNKNOWN_SERVER_ERROR] * count
         self._missing = count
         self._context = context
         self._respond = respond
@@ -89,7 +89,7 @@ class OutcomeCollector:
         if not count:
             context.respond(respond(()))
 
-    def put(self, index: int, outcome: Struct | ErrorCode) -> None:
+    def put(self, index: int, outcome: Outcome | ErrorCode) -> None:
         """Store one outcome, and respond if it was the last."""
         self._outcomes[index] = outcome
         self._missing -= 1
@@ -101,9 +101,9 @@ class FutureWaiter:
     """An outcome that an asynchronous handler awaits, so that it can build a long response in turns."""
 
     def __init__(self) -> None:
-        self.outcome: asyncio.Future[Struct | ErrorCode] = asyncio.get_running_loop().create_future()
+        self.outcome: asyncio.Future[Outcome | ErrorCode] = asyncio.get_running_loop().create_future()
 
-    def respond(self, outcome: Struct | ErrorCode) -> None:
+    def respond(self, outcome: Outcome | ErrorCode) -> None:
         if not self.outcome.done():  # shutdown may have cancelled the handler
             self.outcome.set_result(outcome)
 

@@ -18,6 +18,7 @@ from exactlog.cli.diagnostics.machine_checks import (
     check_open_files,
     check_packages,
     check_python,
+    check_request_path,
 )
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.formats.output import RowPrinter, cell
@@ -55,6 +56,7 @@ def doctor(settings: Settings, /, *, data_dir: Path) -> int:
 def _findings(settings: Settings, data_dir: Path) -> Iterator[Finding]:
     yield check_python()
     yield check_compiled()
+    yield check_request_path()
     yield from check_packages()
     yield from check_disk(data_dir)
     yield check_clock(data_dir, now_s=time.time())

@@ -194,6 +194,7 @@ def announce(node: RunningNode, config: BrokerConfig, settings: Settings, *, is_
     if node.http_url is not None:
         settings.say(f"the console and the HTTP API are at {node.http_url}")
     settings.say(f"records are kept {store}; cluster {node.cluster_id}, node {node.node_id}")
+    settings.say(compiled.describe_broker_form())
     for listener in config.client_listeners:
         if listener.host in ANY_ADDRESS and listener.advertised is None:
             advice = f"advertised.listeners={listener.name}://" if config.listeners else "--advertised "

@@ -68,6 +68,15 @@ def check_compiled() -> Finding:
     )
 
 
+def check_request_path() -> Finding:
+    """Report the form in which `exactlog serve` runs. The interpreted form is the default, so it is no warning."""
+    obstacle = compiled.broker_obstacle()
+    if obstacle is None:
+        return ok("request path", "`exactlog serve` runs it compiled")
+    reason, hint = obstacle
+    return ok("request path", f"`exactlog serve` runs it interpreted, which is slower, because {reason}. {hint}")
+
+
 def check_packages() -> Iterator[Finding]:
     """Check that the optional packages are installed."""
     for package, (extra, use) in OPTIONAL_PACKAGES.items():

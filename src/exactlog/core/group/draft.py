@@ -2,13 +2,12 @@
 
 from collections.abc import Hashable
 
-from msgspec import Struct
-
 from exactlog.core.group.limits import GroupLimits
 from exactlog.core.model.decisions import (
     CancelTimer,
     CoordinatorRecord,
     Decision,
+    Outcome,
     PendingResponse,
     ProducerIdentity,
     SetTimer,
@@ -37,7 +36,7 @@ class Draft:
         """Add a record to append to the log."""
         self._records.append(record)
 
-    def respond(self, waiter: Waiter, outcome: Struct) -> None:
+    def respond(self, waiter: Waiter, outcome: Outcome) -> None:
         """Add a response to send."""
         self._responses.append(PendingResponse(waiter, outcome))
 

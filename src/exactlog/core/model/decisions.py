@@ -6,18 +6,23 @@ committed.
 """
 
 from collections.abc import Hashable
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
 from msgspec import Struct
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import ProducerEpoch, ProducerId
 
+Outcome: TypeAlias = object
+"""A state machine's result for one request. Only the request's waiter knows its class."""
+Effect: TypeAlias = object
+"""Work that a state machine leaves to its coordinator, such as writing markers."""
+
 
 class Waiter(Protocol):
     """A request that awaits a response. The state machine only passes it through."""
 
-    def respond(self, outcome: Struct) -> None:
+    def respond(self, outcome: Outcome) -> None:
         """Deliver the outcome of the request. This is called once."""
 
     def fail(self, error_code: ErrorCode) -> None:
@@ -51,7 +56,7 @@ class PendingResponse(Struct, frozen=True):
     """A response and the request that awaits it."""
 
     waiter: Waiter
-    outcome: Struct
+    outcome: Outcome
 
 
 class SetTimer(Struct, frozen=True):
@@ -92,7 +97,7 @@ class Decision(Struct, frozen=True):
     timers: tuple[SetTimer | CancelTimer, ...] = ()
     producer: ProducerIdentity | None = None
     immediate_responses: tuple[PendingResponse, ...] = ()
-    effects: tuple[Struct, ...] = ()
+    effects: tuple[Effect, ...] = ()
 
 
 NOTHING = Decision()

@@ -4,7 +4,7 @@ from collections.abc import Callable, Hashable
 
 from msgspec import Struct
 
-from exactlog.core.model.decisions import CancelTimer, Decision, PendingResponse, SetTimer, Waiter
+from exactlog.core.model.decisions import CancelTimer, Decision, Outcome, PendingResponse, SetTimer, Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import ProducerId
 from exactlog.core.transaction.entry import TransactionEntry, complete
@@ -83,7 +83,7 @@ class Draft(Struct, eq=False):
         """Add an effect for the runner to execute."""
         self._effects.append(effect)
 
-    def respond(self, waiter: Waiter, outcome: Struct, *, at_once: bool = False) -> None:
+    def respond(self, waiter: Waiter, outcome: Outcome, *, at_once: bool = False) -> None:
         """Add a response. Set `at_once` only if the waiter itself waits for the commit before it responds."""
         (self._immediate_responses if at_once else self._responses).append(PendingResponse(waiter, outcome))
 
