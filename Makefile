@@ -21,7 +21,7 @@ ARGS ?=
 # The parts of test-full to run, instead of all: make test-full PART=kafka, make test-full PART='core web'
 PART ?=
 # Test workers. There is one more than cores, because many tests wait for the disk, a timer or another process.
-JOBS ?= $(shell expr $$(nproc) + 1)
+JOBS ?= $(shell expr $$(nproc 2> /dev/null || getconf _NPROCESSORS_ONLN) + 1)
 
 # The demo's last step needs Spark. Without Java, Spark is not installed and the step is skipped.
 SPARK_IF_JAVA := $(if $(shell command -v java 2> /dev/null),$(VENV)/.spark)
