@@ -80,7 +80,7 @@ class _Module:
         for node in self._tree.body:
             if isinstance(node, ast.ClassDef) and node.name == name:
                 return self._read_struct(node)
-            if isinstance(node, ast.ImportFrom) and node.module in self._compiled:
+            if isinstance(node, ast.ImportFrom) and node.module and node.module in self._compiled:
                 for alias in node.names:
                     if name == (alias.asname or alias.name):
                         return self._compiled[node.module].find_struct(alias.name)

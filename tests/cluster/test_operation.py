@@ -4,6 +4,7 @@ import json
 import time
 
 import pytest
+from confluent_kafka.admin import AdminClient, NewTopic
 from msgspec.structs import replace
 
 from exactlog.cluster.admin import (
@@ -93,17 +94,35 @@ def test_upgrade_raises_the_format_only_when_every_member_knows_it():
     with pytest.raises(ConfigError, match=r"\[1\]"):
         upgrade_cluster(store)
     assert read_state(store).cluster.format == 1
-    update_state(store, lambda record: record.with_member(replace(old.members[0], format_max=2)))
-    assert upgrade_cluster(store).format == 2
-    with pytest.raises(DecodeError, match="format 3"):
-        decode_state(json.dumps({**STATE_OF_FORMAT_1, "format": 3}).encode())
+    update_state(store, lambda record: record.with_member(replace(old.members[0], format_max=3)))
+    assert upgrade_cluster(store).format == 3
+    with pytest.raises(DecodeError, match="format 4"):
+        decode_state(json.dumps({**STATE_OF_FORMAT_1, "format": 4}).encode())
+
+
+@pytest.mark.parametrize("key", ["partitions.fixed", "delta.publish.before.ack"])
+def test_topic_setting_that_release_0_2_cannot_read_waits_for_the_upgrade(key):
+    with Cluster(size=1) as cluster:
+        update_state(cluster._store, lambda record: replace(record, format=2))
+        cluster.restart(1)
+        admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers})
+
+        def error_of_create(name, config):
+            return admin.create_topics([NewTopic(name, 1, config=config)])[name].exception()
+
+        assert error_of_create("old", {"confluent.value.schema.validation": "false"}) is None
+        assert "exactlog cluster upgrade" in str(error_of_create("new", {key: "true"}))
+
+        upgrade_cluster(cluster._store)
+
+        wait_until(lambda: error_of_create("new", {key: "true"}) is None)
 
 
 def test_member_restores_the_fields_that_an_older_release_dropped_from_the_cluster_state():
     with Cluster(size=1) as cluster:
         store = cluster._store
         update_state(store, lambda record: record.with_member(replace(record.members[0], format_max=1)))
-        wait_until(lambda: read_state(store).cluster.members[0].format_max == 2)
+        wait_until(lambda: read_state(store).cluster.members[0].format_max == 3)
 
 
 def test_follower_forwards_to_the_client_listener_of_a_leader_of_format_1(monkeypatch):

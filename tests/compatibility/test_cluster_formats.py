@@ -71,6 +71,12 @@ def test_state_and_messages_keep_their_bytes():
     assert b"".join(map(link.encode_message, MESSAGES)) == (HERE / "cluster_link_2.bin").read_bytes()
 
 
+def test_state_of_format_3_keeps_its_bytes():
+    stored = (HERE / "cluster_state_3.json").read_bytes()
+    state = replace(STATE, format=3)
+    assert (decode_state(stored), encode_state(state)) == (state, stored)
+
+
 def test_release_0_1_keeps_all_of_the_state_but_the_added_fields():
     members = (replace(MEMBER, settings={}), *STATE.members[1:])
     rewritten = decode_state((HERE / "cluster_state_2_read_by_0_1.json").read_bytes())

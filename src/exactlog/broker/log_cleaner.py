@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final, TypeVar
 from weakref import WeakKeyDictionary
 
-from exactlog.broker.services import BrokerServices, allows_current_format
+from exactlog.broker.services import BrokerServices, allows_format
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.table_segments import last_rewritten
 from exactlog.core.model.errors import DamageError
@@ -178,7 +178,7 @@ class LogCleaner:
         if not any(_is_overdue(segment, config, now_ms=now_ms) for segment in active):
             return
         # In format 1, the last segment cannot be rewritten.
-        if allows_current_format(self._cluster) and partition.upgrade_format():
+        if allows_format(self._cluster, 2) and partition.upgrade_format():
             await await_callback(partition.when_published)
         if partition.has_current_format:
             partition.roll()

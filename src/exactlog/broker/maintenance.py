@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from weakref import WeakKeyDictionary
 
 from exactlog.broker.log_cleaner import LogCleaner
-from exactlog.broker.services import BrokerServices, allows_current_format
+from exactlog.broker.services import BrokerServices, allows_format
 from exactlog.broker.topics.topic_registry import NotOpenYet, Topic
 from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
 from exactlog.core.model.errors import DamageError
@@ -87,7 +87,7 @@ class TopicMaintenance:
         for partition in self._topics.open_partitions():
             # Only a table that is long enough to be packed gains from the newer format.
             is_long = partition.table.version >= PACK_VERSIONS
-            if is_long and allows_current_format(self._cluster) and partition.upgrade_format():
+            if is_long and allows_format(self._cluster, 2) and partition.upgrade_format():
                 await changed.add(partition)
             await self._expire_versions(partition)
         await changed.wait()

@@ -137,8 +137,8 @@ class Membership(Protocol):
         """Why producers must be rejected, while the disk of an in-sync member is nearly full."""
 
     @property
-    def is_upgraded(self) -> bool:
-        """Whether the cluster state keeps out the releases that cannot open this release's table format."""
+    def format(self) -> int:
+        """The format of the cluster state. Releases that know only older formats cannot be members."""
 
     def view(self, listener: str = "") -> ClusterView:
         """Return the brokers as the clients of a listener see them."""
@@ -147,9 +147,12 @@ class Membership(Protocol):
         """Return the state of the cluster, for operators."""
 
 
-def allows_current_format(cluster: Membership | None) -> bool:
-    """Return whether tables may get this release's format. They may not while an older release could take over."""
-    return cluster is None or cluster.is_upgraded
+def allows_format(cluster: Membership | None, cluster_format: int) -> bool:
+    """Return whether the broker may store what a cluster format introduced, because no older release can take over.
+
+    `docs/formats/cluster_state_format.md` lists what each format allows.
+    """
+    return cluster is None or cluster.format >= cluster_format
 
 
 class BrokerServices(Struct, frozen=True, kw_only=True):

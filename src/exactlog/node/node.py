@@ -33,7 +33,7 @@ from exactlog.broker.running_config import RunningConfig
 from exactlog.broker.schemas.relay import Relay
 from exactlog.broker.security.access import AccessControl
 from exactlog.broker.security.audit import AuditLog
-from exactlog.broker.services import BrokerServices, Membership, allows_current_format, random_topic_id
+from exactlog.broker.services import BrokerServices, Membership, allows_format, random_topic_id
 from exactlog.broker.state.direct_appends import DirectAppends
 from exactlog.broker.state.fetch_budget import FetchBudget
 from exactlog.broker.state.fetch_sessions import Sessions
@@ -556,7 +556,7 @@ class _Parts:
                 versions_keep=config.delta_versions_keep,
                 is_journaled=self.durability.is_journaled,
                 boot_epoch=note_boot(self.catalog, leader_epoch),
-                allows_current_format=lambda: allows_current_format(self._node.membership),
+                allows_current_format=lambda: allows_format(self._node.membership, 2),
             ),
             background=self.background,
             mark_dirty=self.scheduler.mark_dirty,

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
-from exactlog.broker.handling.topic_creation import check_can_validate
+from exactlog.broker.handling.topic_creation import check_can_apply
 from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.topic_registry import Topic
@@ -93,7 +93,7 @@ async def _alter_topic(alteration: Alteration, context: RequestContext, *, valid
         config = validate_topic_config(changed, defaults=defaults)
         if isinstance(config, InvalidConfig):
             raise KafkaError(ErrorCode.INVALID_CONFIG, str(config))
-        check_can_validate(context.broker, config)
+        check_can_apply(context.broker, config)
         if name == SCHEMAS_TOPIC and context.broker.schemas is not None and _has_retention(config):
             message = f"{name} holds the schema registry, so it needs cleanup.policy=compact and no retention."
             raise KafkaError(ErrorCode.POLICY_VIOLATION, message)

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from exactlog.broker.services import BrokerServices, allows_current_format
+from exactlog.broker.services import BrokerServices, allows_format
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.config.definition import InvalidConfig
 from exactlog.core.config.topic_configs import EXTENSION_KEYS, TopicConfig, validate_topic_config
@@ -71,12 +71,12 @@ def config_of_new_topic(broker: BrokerServices, overrides: Mapping[str, str]) ->
     config = validate_topic_config(overrides, defaults=broker.config.topic_defaults)
     if isinstance(config, InvalidConfig):
         raise KafkaError(ErrorCode.INVALID_CONFIG, str(config))
-    check_can_validate(broker, config)
+    check_can_apply(broker, config)
     return config
 
 
-def check_can_validate(broker: BrokerServices, config: TopicConfig) -> None:
-    """Check that the broker can apply a topic's settings for schema validation.
+def check_can_apply(broker: BrokerServices, config: TopicConfig) -> None:
+    """Check that this broker, and every other member of its cluster, can apply a topic's settings.
 
     Raises:
         KafkaError: INVALID_CONFIG.
@@ -84,8 +84,10 @@ def check_can_validate(broker: BrokerServices, config: TopicConfig) -> None:
     if broker.schemas is None and (config.confluent_key_schema_validation or config.confluent_value_schema_validation):
         raise KafkaError(ErrorCode.INVALID_CONFIG, "Schema validation needs a broker with schema.registry.enable=true.")
     for key in EXTENSION_KEYS:
-        if key.name in config.overrides and not allows_current_format(broker.cluster):
-            raise KafkaError(ErrorCode.INVALID_CONFIG, f"{key.name} needs this release on all members.")
+        cluster_format = 2 if key.name.startswith("confluent.") else 3
+        if key.name in config.overrides and not allows_format(broker.cluster, cluster_format):
+            message = f"{key.name} needs this release on all members. Then run `exactlog cluster upgrade`."
+            raise KafkaError(ErrorCode.INVALID_CONFIG, message)
 
 
 async def create_topic(

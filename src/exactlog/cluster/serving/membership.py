@@ -8,7 +8,7 @@ from exactlog.broker.services import Address, ClusterStatus, ClusterView, Member
 from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.member import Member
-from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, ClusterState, MemberEntry
+from exactlog.core.cluster.cluster_state_format import ClusterState, MemberEntry
 from exactlog.core.config.broker_configs import parse_host_port
 
 _FIRST_LEADERS_EPOCH: Final = 2  # a new cluster's first takeover is not a failover
@@ -61,8 +61,8 @@ class MemberView:
         return None if self.leading is None else self.leading.disk_shortage
 
     @property
-    def is_upgraded(self) -> bool:
-        return self.cluster.format == FORMAT_VERSION
+    def format(self) -> int:
+        return self.cluster.format
 
     def view(self, listener: str = "") -> ClusterView:
         """Describe the cluster. Unlike Kafka's, the view includes the members that are down.
