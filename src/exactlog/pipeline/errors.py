@@ -147,11 +147,11 @@ def explain(error: BaseException) -> ExactlogError:
     `preserve_hints` attached it. Its other attributes are lost. An unrecognized exception becomes a
     `SparkFailedError` with the class name and the first line of the message.
     """
-    for each in _chain(error):
+    for each in causes(error):
         if isinstance(each, ExactlogError):
             _note(each)
             return each
-    text = "\n".join(dict.fromkeys(_text(each) for each in _chain(error)))
+    text = "\n".join(dict.fromkeys(_text(each) for each in causes(error)))
     found = _raised_in_worker(text) or _known(error, text) or _unknown(error, text)
     _note(found)  # It may pass through Spark again, out of a `foreachBatch` function.
     return found
@@ -169,7 +169,7 @@ def java_message(text: str) -> str:
     return ""
 
 
-def _chain(error: BaseException) -> Iterator[BaseException]:
+def causes(error: BaseException) -> Iterator[BaseException]:
     """Yield the error and its causes, including those that PySpark keeps in `_cause`."""
     seen: set[int] = set()
     each: BaseException | None = error
@@ -271,7 +271,7 @@ def _spark_message(text: str) -> str:
 
 
 def _is_jvm_gone(error: BaseException) -> bool:
-    names = {kind.__name__ for each in _chain(error) for kind in type(each).__mro__}
+    names = {kind.__name__ for each in causes(error) for kind in type(each).__mro__}
     if "Py4JNetworkError" in names:
         return True
     return isinstance(error, ConnectionRefusedError) and _is_session_dead()

@@ -69,6 +69,7 @@ _TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "offset_lag", "er
     type=click.FloatRange(min=0),
     help="Pause between the passes of --follow. Default: 5, or 60 for Iceberg.",
 )
+@click.option("--metrics-address", metavar="[HOST:]PORT", help="Serve /metrics here. Default host: 127.0.0.1.")
 @click.option("--upsert", is_flag=True, help="Keep only the latest row of each key, and apply tombstones. Delta only.")
 @click.option(
     "--order-by-timestamp",
@@ -107,6 +108,7 @@ def export(
     no_date: bool,
     follow: bool,
     interval: float | None,
+    metrics_address: str | None,
     upsert: bool,
     order_by_timestamp: bool,
     accept_loss: tuple[str, ...],
@@ -117,7 +119,7 @@ def export(
     the current commit, and the second stops it immediately.
     """
     from exactlog.pipeline.export.arguments import export_settings  # noqa: PLC0415  keeps startup fast
-    from exactlog.pipeline.export.driver import run_export  # noqa: PLC0415
+    from exactlog.pipeline.export.following import run_export  # noqa: PLC0415
     from exactlog.pipeline.export.topic_tables import export_topics  # noqa: PLC0415
     from exactlog.pipeline.locations import parse_location  # noqa: PLC0415
 
@@ -146,6 +148,7 @@ def export(
         "timestamp_as_of": timestamp_ms,
         "accept_loss": accepted_losses(accept_loss=",".join(accept_loss) or False),
         "follow": follow,
+        "metrics_address": metrics_address,
     }
     if interval is not None:
         arguments["interval_s"] = interval

@@ -11,6 +11,7 @@ from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.export.column_names import DATE, flat_name
 from exactlog.pipeline.export.formats import table_format
 from exactlog.pipeline.export.losses import accepted_losses
+from exactlog.pipeline.export.metrics import parse_metrics_address
 from exactlog.pipeline.export.partitioning import column_list
 from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT
 from exactlog.pipeline.export.settings import ExportSettings, Transform
@@ -38,6 +39,7 @@ class ExportArguments(ValueFormatArguments, total=False):
     bytes_per_commit: int
     follow: bool
     interval_s: float
+    metrics_address: str | int | None
 
 
 def export_settings(
@@ -61,6 +63,7 @@ def export_settings(
     bytes_per_commit: int = BYTES_PER_WAVE_DEFAULT,
     follow: bool = False,
     interval_s: float | None = None,
+    metrics_address: str | int | None = None,
     upsert: bool = False,
     order_by_timestamp: bool = False,
     **value_format: Unpack[ValueFormatArguments],
@@ -97,5 +100,6 @@ def export_settings(
         bytes_per_wave_max=bytes_per_commit,
         accepted_losses=accepted_losses(accept_loss=accept_loss, fail_on_data_loss=fail_on_data_loss),
         follow=follow,
+        metrics_address=parse_metrics_address(metrics_address),
         interval_s=chosen.interval_s if interval_s is None else interval_s,
     )

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Unpack
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.export.arguments import export_settings
 from exactlog.pipeline.export.delta_log import DeltaError as DeltaError  # noqa: PLC0414  its released import path
-from exactlog.pipeline.export.driver import ExportReport, Progress, run_export
+from exactlog.pipeline.export.driver import ExportReport, Progress
+from exactlog.pipeline.export.following import run_export
 from exactlog.pipeline.export.formats import INTERVAL_S_DEFAULT
 from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT
 from exactlog.pipeline.export.settings import Transform
@@ -39,6 +40,7 @@ def export_delta(
     bytes_per_commit: int = BYTES_PER_WAVE_DEFAULT,
     follow: bool = False,
     interval_s: float = INTERVAL_S_DEFAULT,
+    metrics_address: str | int | None = None,
     upsert: bool = False,
     order_by_timestamp: bool = False,
     progress: Progress = lambda _: None,
@@ -73,6 +75,7 @@ def export_delta(
         bytes_per_commit: the amount of the log in one commit. The default is 4 GiB.
         follow: whether to keep exporting new records until `is_stopping` returns True, and to maintain the table.
         interval_s: the pause between the passes of a following export.
+        metrics_address: the `PORT` on loopback, or the `HOST:PORT`, at which the run serves `/metrics`.
         upsert: whether to keep only the latest row of each topic and key. A record without a value deletes its key.
         order_by_timestamp: whether the records' timestamps decide which record is the latest if a key is in several
             partitions. Otherwise the broker's order decides.
@@ -113,6 +116,7 @@ def export_delta(
         bytes_per_task=bytes_per_task,
         follow=follow,
         interval_s=interval_s,
+        metrics_address=metrics_address,
         bytes_per_commit=bytes_per_commit,
         upsert=upsert,
         order_by_timestamp=order_by_timestamp,

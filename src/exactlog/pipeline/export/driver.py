@@ -1,10 +1,9 @@
-"""The driver's side of an export, for any target: plan, run the writing tasks, commit, and report.
+"""The driver's side of an export, for any target: plan, run the writing tasks, and commit.
 
 The driver receives only the names and statistics of files, never records.
 """
 
 import logging
-import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
@@ -12,13 +11,11 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.core.log.positions import ChangeKind
-from exactlog.core.model.errors import ExactlogError, OffsetOutOfRangeError, UnavailableError
+from exactlog.core.model.errors import ExactlogError, OffsetOutOfRangeError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.core.model.lag import HasOffsetLag
 from exactlog.pipeline.capabilities import parallelism
 from exactlog.pipeline.errors import explain
 from exactlog.pipeline.export.commit_order import CommitOrder
@@ -32,6 +29,9 @@ from exactlog.pipeline.export.plan import (
     pack_into_tasks,
 )
 from exactlog.pipeline.export.positions import ExportPositions
+from exactlog.pipeline.export.report import ExportedPartition as ExportedPartition  # noqa: PLC0414  a released path
+from exactlog.pipeline.export.report import ExportReport as ExportReport  # noqa: PLC0414
+from exactlog.pipeline.export.report import Tally
 from exactlog.pipeline.export.settings import ExportSettings
 from exactlog.pipeline.export.state import ExportState
 from exactlog.pipeline.export.table_events import rejection_of
@@ -42,14 +42,16 @@ from exactlog.pipeline.export.target import SchemaDiffersError as SchemaDiffersE
 from exactlog.pipeline.export.target import TargetError as TargetError  # noqa: PLC0414
 from exactlog.pipeline.export.tasks import Reader, RecordCounts, read_slices, write_rows
 from exactlog.pipeline.export.value_options import option_bits
+from exactlog.pipeline.locations import StorageError
 from exactlog.pipeline.read.kafka_connector import KAFKA, rows_between
 from exactlog.pipeline.read.lost_records import LostRange
 from exactlog.pipeline.read.path_source import PathSource
-from exactlog.pipeline.read.source import Extent, Slice
+from exactlog.pipeline.read.source import Slice
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.tasks import SparkTasks, collect_results
 from exactlog.pipeline.typed.value_schema import (
     corrupt_message,
+    corruption_cause,
 )
 
 if TYPE_CHECKING:
@@ -61,105 +63,24 @@ _log = logging.getLogger("exactlog.pipeline")
 
 _UPSERT_BYTES_PER_CORE: Final = 128 * 1024 * 1024
 """Limits the log in one merge, because one task holds all its records of a key."""
-_STOP_POLL_S: Final = 0.1
 _REPLANS_MAX: Final = 5
 
 Progress = Callable[[str], None]
 """A callback that receives one line of progress at a time."""
 
 
-class ExportedPartition(HasOffsetLag, Struct, frozen=True):
-    """The result of a run for one partition.
-
-    Attributes:
-        from_offset: the first offset covered.
-        to_offset: the offset after the last one covered.
-        version: the delta version that was read, or None for a broker.
-        rows: the number of records that were read.
-        lag: the number of stable offsets that remain to be exported.
-    """
-
-    topic: str
-    partition: int
-    from_offset: int
-    to_offset: int
-    version: int | None
-    rows: int
-    lag: int
-
-
-class ExportReport(HasOffsetLag, Struct, frozen=True):
-    """The result of a run.
-
-    Attributes:
-        rows: the number of rows that were written or merged.
-        batches: the number of commits.
-        bytes: the total size of the files.
-        lag: the number of stable offsets that remain to be exported, over all partitions.
-        target_version: the Delta table's version or the last Parquet batch number. None if there is none yet.
-        is_stopped: whether a stop request ended the run early.
-        partitions: the partitions that had something to export.
-        corrupt: the number of rows with a `_corrupt_record`.
-        lost: the losses in the log that this run has accepted.
-    """
-
-    rows: int
-    batches: int
-    files: int
-    bytes: int
-    lag: int
-    target_version: int | None
-    is_stopped: bool
-    partitions: tuple[ExportedPartition, ...]
-    corrupt: int = 0
-    lost: tuple[LostRange, ...] = ()
-
-
-def run_export(
-    spark: "SparkSession",
-    target: str | Path,
-    settings: ExportSettings,
-    *,
-    progress: Progress = lambda _: None,
-    is_stopping: Callable[[], bool] = lambda: False,
-) -> ExportReport:
-    """Export the new records in waves of tasks, with one commit for each wave.
-
-    Args:
-        progress: called after each wave.
-        is_stopping: polled between waves.
-
-    Raises:
-        ExactlogError: the source, the target or Spark failed. Earlier waves stay committed, and nothing of the failed
-            wave is visible.
-    """
-    with open_export(spark, target, settings, progress) as export:
-        is_stopped = not export.run_pass(is_stopping)
-        while settings.follow and not is_stopped:
-            try:
-                is_stopped = not (pause(settings.interval_s, is_stopping) and export.run_pass(is_stopping))
-            except UnavailableError as error:
-                _log.warning(
-                    "the export waits for the %s: %s", "registry" if "registry" in error.code else "broker", error
-                )
-        return export.report(is_stopped=is_stopped)
-
-
 @contextmanager
 def open_export(
-    spark: "SparkSession", address: str | Path, settings: ExportSettings, progress: Progress
+    spark: "SparkSession", address: str | Path, settings: ExportSettings, progress: Progress, tally: Tally
 ) -> Iterator["Export"]:
-    """Open the source and the target of a run, and close both afterwards. Every error becomes an `ExactlogError`."""
+    """Open the source and the target of a run, and close both afterwards."""
     target = target_of(spark, address, settings)
-    try:
-        schema = TableSchema(spark, target, settings, progress)
-        with closing(open_source(settings.options, schema.columns.read_schema.names)) as source, closing(target):
-            source.extents()  # Fail on an unreadable source before creating the target.
-            yield Export(spark, source, target, settings, schema, progress=progress)
-    except ExactlogError:
-        raise
-    except Exception as error:
-        raise explain(error) from error
+    schema = TableSchema(spark, target, settings, progress)
+    with closing(open_source(settings.options, schema.columns.read_schema.names)) as source, closing(target):
+        tally.saw(source.extents())  # This fails on an unreadable source before the target is created.
+        if tally.version is not None and target.stored_type() is None:  # Its volume may not be mounted.
+            raise StorageError(f"the table {address} has disappeared; restart the export to create it again")
+        yield Export(spark, source, target, settings, schema, progress=progress, tally=tally)
 
 
 def target_of(spark: "SparkSession", address: str | Path, settings: ExportSettings) -> ExportTarget:
@@ -175,14 +96,6 @@ def target_of(spark: "SparkSession", address: str | Path, settings: ExportSettin
     return new_target(settings.kind, address, options)
 
 
-def pause(seconds: float, is_stopping: Callable[[], bool]) -> bool:
-    """Wait between two passes. Return False as soon as a stop is requested."""
-    resume_at = time.monotonic() + seconds
-    while not (is_stopped := is_stopping()) and time.monotonic() < resume_at:
-        time.sleep(_STOP_POLL_S)
-    return not is_stopped
-
-
 class Export:
     """One run. A pass exports everything up to the current end of the log, and a following run repeats it."""
 
@@ -195,6 +108,7 @@ class Export:
         schema: TableSchema,
         *,
         progress: Progress,
+        tally: Tally,
     ) -> None:
         self._spark = spark
         self._source = source
@@ -211,11 +125,10 @@ class Export:
             accepted_losses=settings.accepted_losses,
             option_bits=None if settings.schema is None else bits,
         )
-        self._parts: dict[TopicPartition, LogPart] = {}  # All that this run has planned.
-        self._rows: Counter[TopicPartition] = Counter()
-        self._reached: dict[TopicPartition, int] = {}
+        self._positions.lost = tally.lost
+        self._tally = tally
         self._partition_counts: Counter[str] = Counter()
-        self._waves = self._written = self._files = self._bytes = self._corrupt = 0
+        self._is_maintenance_failing = False
 
     def run_pass(self, is_stopping: Callable[[], bool]) -> bool:
         """Export everything up to the current end of the log. Return False if a stop request interrupted that."""
@@ -224,11 +137,22 @@ class Export:
             self._schema.open()
         is_complete = self._run_pass(is_stopping, is_first=is_first)
         if is_complete and self._settings.follow and self._schema.is_open:
-            try:
-                self._target.maintain()
-            except ExactlogError as error:  # No row is at risk, and the next pass tries again.
-                _log.warning("the export could not compact or clean up its table: %s", error)
+            self._maintain()
+        if self._schema.is_open:
+            self._tally.version = self._target.version()
+        if self._settings.is_newest and not self._settings.follow:
+            self._tally.saw(self._source.extents())
         return is_complete
+
+    def _maintain(self) -> None:
+        try:
+            self._target.maintain()
+        except ExactlogError as error:  # No row is at risk, and the next pass tries again.
+            if not self._is_maintenance_failing:
+                _log.warning("the export could not compact or clean up its table: %s", error)
+            self._is_maintenance_failing = True
+        else:
+            self._is_maintenance_failing = False
 
     def _run_pass(self, is_stopping: Callable[[], bool], *, is_first: bool) -> bool:
         """Run a pass, and return False if it was stopped. Plan again if records or files vanish under it."""
@@ -239,8 +163,6 @@ class Export:
             except Exception as error:
                 cause = explain(error)
                 replans += 1
-                if isinstance(cause, UnavailableError) and cause is not error:
-                    raise cause from error
                 may_skip = isinstance(cause, OffsetOutOfRangeError) and "records-lost" in self._settings.accepted_losses
                 is_vacuumed = isinstance(cause, FilesMissingError) and cause.retryable
                 if not (may_skip or is_vacuumed) or replans > _REPLANS_MAX:
@@ -270,9 +192,10 @@ class Export:
                 self._progress(f"stopped before wave {number} of {len(waves)}; the next run resumes there")
                 return False
             self._run_wave(work)
+            corrupt = f" ({self._tally.corrupt} corrupt)" if self._tally.corrupt else ""
             self._progress(
-                f"wave {number} of {len(waves)}: {self._written} rows in {self._files} files so far, target at "
-                f"version {self._target.version()}"
+                f"wave {number} of {len(waves)}: {self._tally.rows} rows{corrupt} in {self._tally.files} files so far, "
+                f"target at version {self._tally.version}"
             )
         if self._positions.pending != ExportState() and self._schema.is_open:
             self._commit([], {})  # No wave has recorded a new topic or an accepted loss.
@@ -289,9 +212,7 @@ class Export:
                 oldest = max(extent.start_offset, histories[name].start_offset)
                 extents[name] = replace(extent, start_offset=min(oldest, extent.end_offset))
         parts = self._positions.plan(extents, histories, self._source.topic_ids)
-        for part in parts:
-            first = self._parts.get(part.topic_partition, part)
-            self._parts[part.topic_partition] = replace(part, start_offset=min(first.start_offset, part.start_offset))
+        self._tally.planned(extents, parts)
         return parts
 
     def _commit_order(self) -> CommitOrder:
@@ -308,25 +229,19 @@ class Export:
         state = self._positions.after(reached)
         self._target.commit(files, state, before=self._positions.stored)
         self._positions.committed(state)
-        self._waves += 1
+        self._tally.commits += 1
+        self._tally.version = self._target.version()
 
     def _run_wave(self, work: Wave) -> None:
         files, counts = self._write(work.slices)
         files = self._with_applicable_events(files)
         self._positions.check_tombstones(work.reached, self._source.histories)
         self._commit(files, work.reached)
-        self._files += len(files)
-        self._bytes += sum(file.size_bytes for file in files)
-        self._written += sum(file.row_count for file in files)
-        if corrupt := sum(each.corrupt_count for each in counts):
-            self._corrupt += corrupt
-            self._warn_of_corrupt(corrupt, next(each.corrupt_example for each in counts if each.corrupt_count) or "")
-        for topic_partition, upto in work.reached.items():
-            self._reached[topic_partition] = upto.offset
-        for each in counts:
-            for name, count in each.row_counts.items():
-                topic, _, number = name.rpartition("/")
-                self._rows[TopicPartition(topic, int(number))] += count
+        self._tally.add_wave(files, counts, work.reached)
+        for example in (each.corrupt_example or "" for each in counts if each.corrupt_count):
+            if self._tally.is_new_warning(corruption_cause(example)):
+                self._warn_of_corrupt(sum(each.corrupt_count for each in counts), example)
+                break
 
     def _warn_of_corrupt(self, count: int, example: str) -> None:
         if self._settings.is_upsert:
@@ -371,37 +286,6 @@ class Export:
         results = collect_results(inputs, lambda rows: write_rows(read(rows), layout=layout, columns=columns))
         files = [file for written in results for file in written]
         return files, files
-
-    def report(self, *, is_stopped: bool, rereads_log: bool = True) -> ExportReport:
-        """Report the run so far. Without `rereads_log`, the lag is that of the last plan, and nothing can fail."""
-        # A following run reports its last poll, because it may have been stopped while the broker was away.
-        now = self._source.extents() if rereads_log and self._settings.is_newest and not self._settings.follow else {}
-        exported = tuple(self._report_part(part, now.get(name)) for name, part in sorted(self._parts.items()))
-        return ExportReport(
-            rows=self._written,
-            batches=self._waves,
-            files=self._files,
-            bytes=self._bytes,
-            lag=sum(part.lag for part in exported),
-            target_version=self._target.version() if self._schema.is_open else None,
-            is_stopped=is_stopped,
-            partitions=exported,
-            corrupt=self._corrupt,
-            lost=tuple(self._positions.lost.values()),
-        )
-
-    def _report_part(self, part: LogPart, now: Extent | None) -> ExportedPartition:
-        reached = self._reached.get(part.topic_partition, part.start_offset)
-        end = part.end_offset if now is None else max(part.end_offset, now.end_offset)
-        return ExportedPartition(
-            topic=part.topic,
-            partition=part.partition,
-            from_offset=part.start_offset,
-            to_offset=reached,
-            version=part.version,
-            rows=self._rows[part.topic_partition],
-            lag=end - reached,
-        )
 
 
 def _shown_size(size_bytes: int) -> str:

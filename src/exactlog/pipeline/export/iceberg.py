@@ -5,7 +5,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Unpack
 
 from exactlog.pipeline.export.arguments import ExportArguments, export_settings
-from exactlog.pipeline.export.driver import ExportReport, Progress, run_export
+from exactlog.pipeline.export.driver import ExportReport, Progress
+from exactlog.pipeline.export.following import run_export
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession

@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Unpack
 
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.export.arguments import export_settings
-from exactlog.pipeline.export.driver import ExportReport, Progress, run_export
+from exactlog.pipeline.export.driver import ExportReport, Progress
+from exactlog.pipeline.export.following import run_export
 from exactlog.pipeline.export.formats import INTERVAL_S_DEFAULT
 from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT
 from exactlog.pipeline.export.settings import Transform
@@ -38,6 +39,7 @@ def export_parquet(
     bytes_per_batch: int = BYTES_PER_WAVE_DEFAULT,
     follow: bool = False,
     interval_s: float = INTERVAL_S_DEFAULT,
+    metrics_address: str | int | None = None,
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
     **value_format: Unpack[ValueFormatArguments],
@@ -70,6 +72,7 @@ def export_parquet(
         bytes_per_task=bytes_per_task,
         follow=follow,
         interval_s=interval_s,
+        metrics_address=metrics_address,
         bytes_per_commit=bytes_per_batch,
         **value_format,
     )

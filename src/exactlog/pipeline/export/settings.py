@@ -44,6 +44,7 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
         accepted_losses: the codes of the errors after which the export continues.
         follow: whether to keep exporting new records until a stop request.
         interval_s: the pause between the passes of a following export.
+        metrics_address: the host and the port at which to serve metrics.
     """
 
     kind: str
@@ -61,6 +62,7 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
     accepted_losses: frozenset[str] = frozenset()
     follow: bool = False
     interval_s: float = INTERVAL_S_DEFAULT
+    metrics_address: tuple[str, int] | None = None
 
     def __post_init__(self) -> None:
         require_broker(self.options, self.connector)

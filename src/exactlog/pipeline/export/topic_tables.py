@@ -6,26 +6,19 @@ One job serves the topics in turn. A topic that fails is reported and tried agai
 import fnmatch
 import logging
 import re
-import time
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Unpack
+from typing import TYPE_CHECKING, Unpack
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.core.model.errors import ExactlogError, NotFoundError, UnavailableError
+from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.lag import HasOffsetLag
-from exactlog.pipeline.errors import InvalidOptionError, SparkGoneError, explain
+from exactlog.pipeline.errors import InvalidOptionError, explain
 from exactlog.pipeline.export.arguments import ExportArguments, export_settings
-from exactlog.pipeline.export.driver import (
-    Export,
-    Progress,
-    open_export,
-    pause,
-    target_of,
-)
+from exactlog.pipeline.export.driver import Progress, target_of
+from exactlog.pipeline.export.following import TableJob, is_outage, run_passes
 from exactlog.pipeline.export.iceberg_catalog import table_name
 from exactlog.pipeline.export.settings import ExportSettings
 from exactlog.pipeline.export.target import target_location
@@ -36,10 +29,6 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
 _log = logging.getLogger("exactlog.pipeline")
-
-
-_RETRY_S_MIN: Final = 1.0
-_RETRY_S_MAX: Final = 300.0
 
 
 class TopicTable(HasOffsetLag, Struct, frozen=True):
@@ -104,26 +93,9 @@ def export_topics(
         kind=kind, catalog=catalog, upsert=upsert, order_by_timestamp=order_by_timestamp, **arguments
     )
     target_of(spark, _address_of("topic", target, catalog), settings)  # This checks the arguments, and opens nothing.
-    matcher = _compiled(pattern)
-    names = topic_names(settings.options)
-    if not any(map(matcher.fullmatch, names)):
-        _report_no_match(pattern, names, is_following=settings.follow)
-    jobs: dict[str, _TopicJob] = {}
-    is_stopped = False
-    with ExitStack() as cleanup:
-        while not is_stopped:
-            for topic in filter(matcher.fullmatch, names):
-                if topic not in jobs:
-                    jobs[topic] = _TopicJob(spark, topic, _address_of(topic, target, catalog), settings, progress)
-                    cleanup.callback(jobs[topic].close)
-                is_stopped = is_stopped or is_stopping() or not jobs[topic].run_pass(is_stopping)
-            if not settings.follow:
-                break
-            is_stopped = is_stopped or not pause(settings.interval_s, is_stopping)
-            names = names if is_stopped else _listed_again(settings)
-            for deleted in jobs.keys() - set(names):
-                jobs[deleted].close()
-    tables = tuple(job.outcome for _, job in sorted(jobs.items()))
+    jobs = _TopicJobs(spark, _compiled(pattern), target, settings, progress)
+    is_stopped = run_passes(jobs.current, settings, is_stopping)
+    tables = tuple(_outcome(topic, job) for topic, job in sorted(jobs.by_topic.items()))
     return TopicTablesReport(
         rows=sum(table.rows for table in tables),
         corrupt=sum(table.corrupt for table in tables),
@@ -140,63 +112,67 @@ def _address_of(topic: str, root: str | Path, catalog: str | None) -> str:
     return target_location(root).child(topic).url
 
 
-class _TopicJob:
-    """The export of one topic. It is closed after a failure, and opened again after a pause that doubles.
-
-    Attributes:
-        outcome: the totals of the exports that have been closed.
-    """
+class _TopicJobs:
+    """The jobs of all topics that have matched during a run."""
 
     def __init__(
-        self, spark: "SparkSession", topic: str, address: str, settings: ExportSettings, progress: Progress
+        self,
+        spark: "SparkSession",
+        pattern: re.Pattern[str],
+        root: str | Path,
+        settings: ExportSettings,
+        progress: Progress,
     ) -> None:
-        self.outcome = TopicTable(topic, address)
+        self.by_topic: dict[str, TableJob] = {}
         self._spark = spark
-        self._settings = replace(settings, options=replace(settings.options, topics=(topic,)))
+        self._pattern = pattern
+        self._root = root
+        self._settings = settings
         self._progress = progress
-        self._resources = ExitStack()
-        self._export: Export | None = None
-        self._retry_s = _RETRY_S_MIN
-        self._retry_at = 0.0
+        self._has_listed = False
+        self._is_waiting = False
 
-    def run_pass(self, is_stopping: Callable[[], bool]) -> bool:
-        """Export the topic's new records. Return False if a stop request interrupted that."""
-        if time.monotonic() < self._retry_at:
-            return True
-        topic = self.outcome.topic
+    def current(self) -> Iterator[TableJob]:
+        """Yield the jobs of the topics that match now, and close the others."""
         try:
-            if self._export is None:
-                target = self.outcome.target
-                self._export = self._resources.enter_context(
-                    open_export(self._spark, target, self._settings, lambda line: self._progress(f"{topic}: {line}"))
-                )
-            is_complete = self._export.run_pass(is_stopping)
-        except Exception as raised:
-            error = explain(raised)
-            if isinstance(error, SparkGoneError):
-                raise error from raised
-            self._fail(error)
-            return True
-        self.outcome, self._retry_s = replace(self.outcome, error=None, code=None), _RETRY_S_MIN
-        if not self._settings.follow:
-            self.close()
-        return is_complete
+            names = topic_names(self._settings.options)
+        except (ExactlogError, OSError) as error:
+            if not (self._has_listed and is_outage(error, self._settings)):
+                raise
+            self._wait(explain(error))
+            return
+        matching = list(filter(self._pattern.fullmatch, names))
+        if not (matching or self._has_listed):
+            _report_no_match(self._pattern.pattern, names, is_following=self._settings.follow)
+        self._has_listed = True
+        self._is_waiting = False
+        for deleted in self.by_topic.keys() - set(matching):
+            self.by_topic[deleted].retire()
+        for topic in matching:
+            if topic not in self.by_topic:
+                self.by_topic[topic] = self._new_job(topic)
+            yield self.by_topic[topic]
 
-    def close(self) -> None:
-        if self._export is not None:
-            done, self._export = self._export.report(is_stopped=False, rereads_log=False), None
-            rows, corrupt = self.outcome.rows + done.rows, self.outcome.corrupt + done.corrupt
-            self.outcome = replace(
-                self.outcome, rows=rows, corrupt=corrupt, lag=done.lag, lost=self.outcome.lost + done.lost
-            )
-        self._resources.close()
+    def _wait(self, error: ExactlogError) -> None:
+        if not self._is_waiting:
+            _log.warning("the export cannot list the topics, and keeps trying: %s", error)
+        self._is_waiting = True
+        for job in self.by_topic.values():
+            job.tally.error = job.tally.error or error
 
-    def _fail(self, error: ExactlogError) -> None:
-        self.close()
-        self.outcome = replace(self.outcome, error=str(error), code=error.code)
-        again = f"; the next attempt is in {self._retry_s:.0f} s" if self._settings.follow else ""
-        _log.error("the export of topic %s failed%s: %s. %s", self.outcome.topic, again, error, error.hint)
-        self._retry_at, self._retry_s = time.monotonic() + self._retry_s, min(2 * self._retry_s, _RETRY_S_MAX)
+    def _new_job(self, topic: str) -> TableJob:
+        address = _address_of(topic, self._root, self._settings.catalog)
+        settings = replace(self._settings, options=replace(self._settings.options, topics=(topic,)))
+        return TableJob(self._spark, address, settings, lambda line: self._progress(f"{topic}: {line}"), is_alone=False)
+
+
+def _outcome(topic: str, job: TableJob) -> TopicTable:
+    done = job.tally.report(is_stopped=False)
+    table = TopicTable(topic, str(job.address), done.rows, done.corrupt, done.lag, lost=done.lost)
+    error = job.tally.error
+    if error is None:
+        return table
+    return replace(table, error=str(error), code=error.code)
 
 
 def _compiled(pattern: str) -> re.Pattern[str]:
@@ -216,11 +192,3 @@ def _report_no_match(pattern: str, names: Sequence[str], *, is_following: bool) 
     if not is_following:
         raise NotFoundError(problem, hint="The pattern must match a topic's whole name.")
     _log.warning("%s yet", problem)
-
-
-def _listed_again(settings: ExportSettings) -> list[str]:
-    try:
-        return topic_names(settings.options)
-    except UnavailableError as error:
-        _log.warning("the export waits for the broker: %s", error)
-        return []

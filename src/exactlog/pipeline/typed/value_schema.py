@@ -79,6 +79,14 @@ def corrupt_message(count: int, example: str, *, where: str | None = None) -> st
     return f"{values} do not fit the schema and are kept in the column {CORRUPT}, for example {example}"
 
 
+def corruption_cause(example: str) -> str:
+    """Reduce the explanation of a corrupt value to its field and advised options, or else to its reason."""
+    if field := re.search(r"\(field (.*?) has ", example):
+        return " ".join([field[1], *re.findall(r" --[a-z-]+", example[field.end() :])])
+    reason = example.rpartition(" (")[2]
+    return re.sub(r"[0-9]+", "", reason)
+
+
 def quote(name: str) -> str:
     return "`" + name.replace("`", "``") + "`"
 

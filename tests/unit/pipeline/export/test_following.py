@@ -1,0 +1,175 @@
+"""A following export outlasts outages, serves metrics, and gives each piece of advice once."""
+
+import socket
+import time
+from contextlib import closing
+from http.client import HTTPConnection
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+from demo.ports import reserve_ports
+from exactlog.errors import InvalidOptionError, SchemaDiffersError, UnavailableError
+from exactlog.pipeline import export_delta, export_topics
+from exactlog.pipeline.errors import ExecutorLostError, SparkGoneError
+from exactlog.pipeline.export import following, topic_tables
+from exactlog.pipeline.export.delta_target import DeltaTarget
+from exactlog.pipeline.export.target import unknown_outcome
+from exactlog.pipeline.locations import StorageError
+from exactlog.testing import Broker
+from tests.support.export_targets import Delta, Iceberg, Parquet
+from tests.support.local_session import LocalSession
+
+
+@pytest.fixture
+def broker(monkeypatch):
+    monkeypatch.setattr(following, "_RETRY_S_MIN", 0)
+    with Broker() as running:
+        running.produce("orders", {"n": 1})
+        yield running
+
+
+@pytest.fixture
+def follow(broker, monkeypatch):
+    """Follow the log, with a step of a generator in place of each pause, until the generator ends."""
+
+    def run(export, steps, **arguments):
+        monkeypatch.setattr(following, "_pause", lambda *_: next(steps, "ended") is None)
+        return export(LocalSession(), bootstrap=broker.bootstrap_servers, flatten=True, follow=True, **arguments)
+
+    return run
+
+
+def scrape(port):
+    with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+        connection.request("GET", "/metrics")
+        families = text_string_to_metric_families(connection.getresponse().read().decode())
+    return {each.name.removeprefix("exactlog_export_"): each.value for family in families for each in family.samples}
+
+
+def raising(error):
+    def fail(*_, **__):
+        raise error
+
+    return fail
+
+
+def numbers(kind):
+    return sorted(kind.rows()["n"].to_pylist())
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("table_class", [Delta, Iceberg, Parquet])
+def test_export_waits_for_a_missing_volume_and_reports_its_lag(broker, follow, tmp_path, caplog, table_class):
+    volume = tmp_path / "volume"
+    table = table_class(volume / "orders")
+    (port,) = reserve_ports(1)
+    seen = []
+
+    def steps():
+        volume.rename(tmp_path / "away")
+        volume.touch()
+        for number in (2, 3, 4):
+            broker.produce("orders", {"n": number})
+            yield
+        seen.append(scrape(port))
+        volume.unlink()
+        (tmp_path / "away").rename(volume)
+        yield
+        seen.append(scrape(port))
+
+    report = follow(table.run, steps(), target=table.address, metrics_address=port)
+
+    assert numbers(table) == [1, 2, 3, 4]
+    assert (report.rows, report.lag, report.partitions[0].from_offset) == (4, 0, 0)
+    assert [(each["failing"], each["offset_lag"], each["rows_total"]) for each in seen] == [(1, 3, 1), (0, 0, 4)]
+    assert seen[0]["last_success_timestamp_seconds"] < seen[1]["last_success_timestamp_seconds"] <= time.time()
+    assert caplog.text.count("has resumed") == 1
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("error", [UnavailableError("away"), ExecutorLostError("killed"), ConnectionResetError()])
+def test_outage_is_logged_once_and_loses_no_row(broker, follow, tmp_path, caplog, error):
+    def steps():
+        broker.produce("orders", {"n": 2})
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(DeltaTarget, "commit", raising(error))
+            yield
+            yield
+        yield
+
+    follow(export_delta, steps(), target=tmp_path)
+
+    assert numbers(Delta(tmp_path)) == [1, 2]
+    assert caplog.text.count("keeps trying") == 1
+
+
+def test_commit_without_a_response_is_not_repeated(broker, follow, tmp_path, monkeypatch):
+    commit = DeltaTarget.commit
+
+    def lose_response(*arguments, **keywords):
+        commit(*arguments, **keywords)
+        raise unknown_outcome(tmp_path, "timeout")
+
+    def steps():
+        broker.produce("orders", {"n": 2})
+        monkeypatch.setattr(DeltaTarget, "commit", lose_response)
+        yield
+        yield
+
+    assert follow(export_delta, steps(), target=tmp_path).lag == 0
+    assert numbers(Delta(tmp_path)) == [1, 2]
+
+
+@pytest.mark.parametrize("error", [SchemaDiffersError("altered"), SparkGoneError("exited")])
+def test_failure_that_waiting_cannot_cure_ends_the_export(broker, follow, tmp_path, monkeypatch, error):
+    def steps():
+        broker.produce("orders", {"n": 2})
+        monkeypatch.setattr(DeltaTarget, "commit", raising(error))
+        yield
+
+    with pytest.raises(type(error)):
+        follow(export_delta, steps(), target=tmp_path)
+
+
+def test_target_that_has_never_worked_ends_the_export(follow, tmp_path, monkeypatch):
+    monkeypatch.setattr(DeltaTarget, "open", raising(StorageError("access denied")))
+
+    with pytest.raises(StorageError):
+        follow(export_delta, iter(()), target=tmp_path)
+
+
+def test_pattern_export_finds_a_topic_that_was_created_during_an_outage(broker, follow, tmp_path, caplog):
+    def steps():
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(topic_tables, "topic_names", raising(UnavailableError("away")))
+            broker.produce("offers", {"n": 2})
+            yield
+            yield
+        yield
+
+    report = follow(export_topics, steps(), target=tmp_path, pattern="o.*")
+
+    assert [(each.topic, each.rows, each.code) for each in report.tables] == [("offers", 1, None), ("orders", 1, None)]
+    assert caplog.text.count("keeps trying") == 1
+
+
+def test_each_piece_of_advice_is_given_once_and_every_corrupt_row_is_counted(broker, follow, tmp_path, caplog):
+    (port,) = reserve_ports(1)
+
+    def steps():
+        for text in ("1,50", "2,75", "NA"):
+            broker.produce("orders", {"n": text})
+            yield
+        assert scrape(port)["corrupt_rows_total"] == 3
+
+    assert follow(export_delta, steps(), target=tmp_path, metrics_address=f"127.0.0.1:{port}").corrupt == 3
+    assert (caplog.text.count("--decimal-comma"), caplog.text.count("--null")) == (1, 1)
+
+
+def test_unusable_metrics_address_is_rejected_before_any_write(follow, tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        for address in ("metrics", 70_000, True, taken.getsockname()[1]):
+            with pytest.raises(InvalidOptionError):
+                follow(export_delta, iter(()), target=tmp_path / "lake", metrics_address=address)
+    assert not (tmp_path / "lake").exists()
