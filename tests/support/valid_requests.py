@@ -10,6 +10,11 @@ from exactlog.core.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnTopic,
     AddPartitionsToTxnTransaction,
 )
+from exactlog.core.protocol.messages.alter_partition_reassignments import (
+    AlterPartitionReassignmentsRequest,
+    ReassignablePartition,
+    ReassignableTopic,
+)
 from exactlog.core.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     ScramCredentialUpsertion,
@@ -41,6 +46,10 @@ from exactlog.core.protocol.messages.describe_topic_partitions import (
 )
 from exactlog.core.protocol.messages.describe_transactions import DescribeTransactionsRequest
 from exactlog.core.protocol.messages.describe_user_scram_credentials import DescribeUserScramCredentialsRequest
+from exactlog.core.protocol.messages.elect_leaders import (
+    ElectLeadersRequest,
+    ElectLeadersTopic,
+)
 from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
 from exactlog.core.protocol.messages.heartbeat import HeartbeatRequest
 from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest
@@ -49,6 +58,9 @@ from exactlog.core.protocol.messages.leave_group import LeaveGroupRequest, Membe
 from exactlog.core.protocol.messages.list_config_resources import ListConfigResourcesRequest
 from exactlog.core.protocol.messages.list_groups import ListGroupsRequest
 from exactlog.core.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from exactlog.core.protocol.messages.list_partition_reassignments import (
+    ListPartitionReassignmentsRequest,
+)
 from exactlog.core.protocol.messages.list_transactions import ListTransactionsRequest
 from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from exactlog.core.protocol.messages.offset_commit import (
@@ -381,6 +393,13 @@ VALID_REQUESTS = {
     ApiKey.DESCRIBE_TOPIC_PARTITIONS: lambda topic, version: DescribeTopicPartitionsRequest(
         topics=(DescribeTopicPartitionsTopic(name=topic.name),)
     ),
+    ApiKey.ELECT_LEADERS: lambda topic, version: ElectLeadersRequest(
+        topic_partitions=(ElectLeadersTopic(topic=topic.name, partitions=(0,)),)
+    ),
+    ApiKey.ALTER_PARTITION_REASSIGNMENTS: lambda topic, version: AlterPartitionReassignmentsRequest(
+        topics=(ReassignableTopic(name=topic.name, partitions=(ReassignablePartition(replicas=(1,)),)),)
+    ),
+    ApiKey.LIST_PARTITION_REASSIGNMENTS: lambda topic, version: ListPartitionReassignmentsRequest(),
     ApiKey.SASL_HANDSHAKE: lambda topic, version: SaslHandshakeRequest(mechanism="PLAIN"),
     ApiKey.SASL_AUTHENTICATE: lambda topic, version: SaslAuthenticateRequest(auth_bytes=b"\0user\0password"),
     ApiKey.DESCRIBE_ACLS: lambda topic, version: _acl(DescribeAclsRequest, topic),

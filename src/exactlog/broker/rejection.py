@@ -38,6 +38,7 @@ _KEYS: Final = {
     "member_id": "member_id",
     "name": "name",
     "partition": "partition",
+    "partition_id": "partition",
     "partition_index": "partition",
     "producer_id": "producer_id",
     "resource_name": "resource_name",

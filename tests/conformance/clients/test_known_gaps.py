@@ -18,8 +18,7 @@ and AllocateProducerIds."""
 
 ATTEMPTS = [
     "CreateDelegationToken", "RenewDelegationToken", "ExpireDelegationToken", "DescribeDelegationToken",
-    "AlterClientQuotas", "ElectLeaders", "AlterPartitionReassignments",
-    "ListPartitionReassignments", "AlterReplicaLogDirs", "DescribeQuorum", "UnregisterBroker", "UpdateFeatures",
+    "AlterClientQuotas", "AlterReplicaLogDirs", "DescribeQuorum", "UnregisterBroker", "UpdateFeatures",
 ]  # fmt: skip
 """Calls of the Java admin client, named after the API that each one uses."""
 

@@ -136,6 +136,8 @@ TOPICS = (
     _known("CreateTopics", LATE, "timeout_ms *", "1.CreateTopics/topics/~new/*", versions="2+"),
     _known("CreateTopics", COLLIDING, "a topic whose name differs in dots", "3.CreateTopics/topics/~x_y/*"),
     _known("CreateTopics", VALIDATED_ID, "*valid*", "1.CreateTopics/topics/~new/topic_id", ours="no id"),
+    _known("ElectLeaders", LATE, "timeout_ms *", "1.ElectLeaders/*error_*"),
+    _known("AlterPartitionReassignments", LATE, "timeout_ms *", "1.AlterPartitionReassignments/*"),
     _known("DeleteTopics", LATE, "timeout_ms *", "1.DeleteTopics/responses/*"),
     _known("DeleteTopics", NAMED_TWICE, "topics deleted by id", "3.DeleteTopics/responses/*"),
     _known("CreatePartitions", LATE, "timeout_ms *", "1.CreatePartitions/*/error_code", theirs="7", ours="0"),

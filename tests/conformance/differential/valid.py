@@ -2,6 +2,11 @@
 
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.alter_configs import AlterableConfig, AlterConfigsRequest, AlterConfigsResource
+from exactlog.core.protocol.messages.alter_partition_reassignments import (
+    AlterPartitionReassignmentsRequest,
+    ReassignablePartition,
+    ReassignableTopic,
+)
 from exactlog.core.protocol.messages.alter_user_scram_credentials import AlterUserScramCredentialsRequest
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
 from exactlog.core.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
@@ -33,6 +38,7 @@ from exactlog.core.protocol.messages.describe_user_scram_credentials import (
     DescribeUserScramCredentialsRequest,
     UserName,
 )
+from exactlog.core.protocol.messages.elect_leaders import ElectLeadersRequest, ElectLeadersTopic
 from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
 from exactlog.core.protocol.messages.heartbeat import HeartbeatRequest
 from exactlog.core.protocol.messages.incremental_alter_configs import AlterableConfig as IncrementalConfig
@@ -44,6 +50,10 @@ from exactlog.core.protocol.messages.leave_group import LeaveGroupRequest, Membe
 from exactlog.core.protocol.messages.list_config_resources import ListConfigResourcesRequest
 from exactlog.core.protocol.messages.list_groups import ListGroupsRequest
 from exactlog.core.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from exactlog.core.protocol.messages.list_partition_reassignments import (
+    ListPartitionReassignmentsRequest,
+    ListPartitionReassignmentsTopic,
+)
 from exactlog.core.protocol.messages.list_transactions import ListTransactionsRequest
 from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from exactlog.core.protocol.messages.offset_commit import (
@@ -383,6 +393,23 @@ def list_transactions(peer):
 @valid(ApiKey.SASL_HANDSHAKE)
 def sasl_handshake(peer):
     return SaslHandshakeRequest(mechanism="PLAIN")
+
+
+@valid(ApiKey.ELECT_LEADERS)
+def elect_leaders(peer):
+    return ElectLeadersRequest(topic_partitions=(ElectLeadersTopic(topic=peer.topic().name, partitions=(0,)),))
+
+
+@valid(ApiKey.ALTER_PARTITION_REASSIGNMENTS)
+def alter_partition_reassignments(peer):
+    topic = ReassignableTopic(name=peer.topic().name, partitions=(ReassignablePartition(replicas=(1,)),))
+    return AlterPartitionReassignmentsRequest(topics=(topic,), allow_replication_factor_change=False)
+
+
+@valid(ApiKey.LIST_PARTITION_REASSIGNMENTS)
+def list_partition_reassignments(peer):
+    topic = ListPartitionReassignmentsTopic(name=peer.topic().name, partition_indexes=(0,))
+    return ListPartitionReassignmentsRequest(topics=(topic,))
 
 
 @valid(ApiKey.SASL_AUTHENTICATE)

@@ -25,6 +25,10 @@ WITHOUT_SECURITY = {
     ApiKey.DELETE_ACLS: f"response.filter_results[0].error_code = {ErrorCode.SECURITY_DISABLED:d}",
 }
 """The errors of a broker without SASL and ACLs, as in Kafka. tests/security has the successful cases."""
+_ELECTION = "response.replica_election_results[0].partition_result[0]"
+EXPECTED_ERRORS = WITHOUT_SECURITY | {
+    ApiKey.ELECT_LEADERS: f"{_ELECTION}.error_code = {ErrorCode.ELECTION_NOT_NEEDED:d}"
+}
 
 
 def errors_in(value, path="response"):
@@ -57,7 +61,7 @@ def test_valid_request_succeeds_in_every_version(raw, topic, api_key, version):
         assert response.error_code == ErrorCode.MEMBER_ID_REQUIRED
         return
     assert isinstance(response, APIS[api_key].response)
-    assert errors_in(response) == ([WITHOUT_SECURITY[api_key]] if api_key in WITHOUT_SECURITY else [])
+    assert errors_in(response) == ([EXPECTED_ERRORS[api_key]] if api_key in EXPECTED_ERRORS else [])
 
 
 @pytest.mark.sample(40)

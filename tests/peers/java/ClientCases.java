@@ -26,7 +26,6 @@ import org.apache.kafka.clients.consumer.OffsetAndTimestamp;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.clients.producer.RecordMetadata;
-import org.apache.kafka.common.ElectionType;
 import org.apache.kafka.common.Node;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.TopicPartitionReplica;
@@ -470,10 +469,6 @@ public class ClientCases {
             case "RenewDelegationToken" -> done(admin.renewDelegationToken(new byte[] {1}).expiryTimestamp());
             case "ExpireDelegationToken" -> done(admin.expireDelegationToken(new byte[] {1}).expiryTimestamp());
             case "DescribeDelegationToken" -> done(admin.describeDelegationToken().delegationTokens());
-            case "ElectLeaders" -> done(admin.electLeaders(ElectionType.PREFERRED, partition).all());
-            case "AlterPartitionReassignments" -> done(admin.alterPartitionReassignments(
-                Map.of(partition.iterator().next(), Optional.empty())).all());
-            case "ListPartitionReassignments" -> done(admin.listPartitionReassignments().reassignments());
             case "DescribeClientQuotas" -> done(admin.describeClientQuotas(ClientQuotaFilter.all()).entities());
             case "AlterClientQuotas" -> done(admin.alterClientQuotas(List.of(quota)).all());
             case "DescribeQuorum" -> done(admin.describeMetadataQuorum().quorumInfo());

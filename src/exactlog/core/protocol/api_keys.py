@@ -16,6 +16,10 @@ from exactlog.core.model.errors import InvariantError
 from exactlog.core.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
 from exactlog.core.protocol.messages.add_partitions_to_txn import AddPartitionsToTxnRequest, AddPartitionsToTxnResponse
 from exactlog.core.protocol.messages.alter_configs import AlterConfigsRequest, AlterConfigsResponse
+from exactlog.core.protocol.messages.alter_partition_reassignments import (
+    AlterPartitionReassignmentsRequest,
+    AlterPartitionReassignmentsResponse,
+)
 from exactlog.core.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     AlterUserScramCredentialsResponse,
@@ -58,6 +62,7 @@ from exactlog.core.protocol.messages.describe_user_scram_credentials import (
     DescribeUserScramCredentialsRequest,
     DescribeUserScramCredentialsResponse,
 )
+from exactlog.core.protocol.messages.elect_leaders import ElectLeadersRequest, ElectLeadersResponse
 from exactlog.core.protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
 from exactlog.core.protocol.messages.fetch import FetchRequest, FetchResponse
 from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
@@ -75,6 +80,10 @@ from exactlog.core.protocol.messages.list_config_resources import (
 )
 from exactlog.core.protocol.messages.list_groups import ListGroupsRequest, ListGroupsResponse
 from exactlog.core.protocol.messages.list_offsets import ListOffsetsRequest, ListOffsetsResponse
+from exactlog.core.protocol.messages.list_partition_reassignments import (
+    ListPartitionReassignmentsRequest,
+    ListPartitionReassignmentsResponse,
+)
 from exactlog.core.protocol.messages.list_transactions import ListTransactionsRequest, ListTransactionsResponse
 from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataResponse
 from exactlog.core.protocol.messages.offset_commit import OffsetCommitRequest, OffsetCommitResponse
@@ -129,7 +138,10 @@ class ApiKey(IntEnum):
     SASL_AUTHENTICATE = 36
     CREATE_PARTITIONS = 37
     DELETE_GROUPS = 42
+    ELECT_LEADERS = 43
     INCREMENTAL_ALTER_CONFIGS = 44
+    ALTER_PARTITION_REASSIGNMENTS = 45
+    LIST_PARTITION_REASSIGNMENTS = 46
     OFFSET_DELETE = 47
     DESCRIBE_CLIENT_QUOTAS = 48
     DESCRIBE_USER_SCRAM_CREDENTIALS = 50
@@ -214,7 +226,10 @@ _TABLE: Final = (
     _api(SaslAuthenticateRequest, SaslAuthenticateResponse),
     _api(CreatePartitionsRequest, CreatePartitionsResponse),
     _api(DeleteGroupsRequest, DeleteGroupsResponse),
+    _api(ElectLeadersRequest, ElectLeadersResponse),
     _api(IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse),
+    _api(AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse),
+    _api(ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse),
     _api(OffsetDeleteRequest, OffsetDeleteResponse),
     _api(DescribeClientQuotasRequest, DescribeClientQuotasResponse),
     _api(DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse),
