@@ -71,6 +71,8 @@ _OPTION_HABITS: Final = {
     "--replicas": "--replication-factor",
     "-r": "--replication-factor",
     "--add-config": "--config",
+    "--set": "--config",
+    "--delete-config": "--config KEY= without a value",
     "--to-earliest": "--to earliest",
     "--to-latest": "--to latest",
     "-C": "consume",
@@ -78,6 +80,10 @@ _OPTION_HABITS: Final = {
     "-L": "topic list",
 }
 """The options of Kafka's tools, rpk and kcat, with the option or command that does the same here."""
+_PROPERTY_ADVICE: Final = {
+    "consume": r"Use --format to choose the fields, as in --format '%k %v\n'.",
+    "produce": "Use -K to split each line into a key and a value, as in -K :.",
+}
 
 
 def example_lines(command_path: str) -> list[str]:
@@ -100,6 +106,8 @@ def command_advice(context: click.Context, name: str) -> str:
 
 def option_advice(context: click.Context, option: str) -> str:
     """Return a sentence for another tool's option, or an empty string if this command has no equivalent."""
+    if option == "--property" and context.command.name in _PROPERTY_ADVICE:
+        return _PROPERTY_ADVICE[context.command.name]
     equivalent = _OPTION_HABITS.get(option, option.removeprefix("--"))
     first_word = equivalent.partition(" ")[0]
     if first_word in _command_names(context):  # as in `kafka-topics.sh --list`
@@ -110,6 +118,13 @@ def option_advice(context: click.Context, option: str) -> str:
     examples = example_lines(context.command_path)
     if option in {"-t", "--topic", "--group"} and has_arguments and examples:
         return f"Pass names as arguments, as in `{examples[0]}`."
+    return ""
+
+
+def value_advice(context: click.Context, parameter: click.Parameter) -> str:
+    """Return a sentence for a rejected value of an option that means something else in rpk and kcat."""
+    if context.command.name == "consume" and "-o" in parameter.opts:
+        return "Use --from for the start offset; -o is the output format."
     return ""
 
 

@@ -18,7 +18,7 @@ from exactlog.cli.formats.output import (
     flush_output,
     prepare_streams,
 )
-from exactlog.cli.guidance import option_advice
+from exactlog.cli.guidance import option_advice, value_advice
 from exactlog.cli.settings import LazyGroup, Settings
 from exactlog.core.model.errors import ExactlogError
 
@@ -76,7 +76,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except click.UsageError as error:
         if settings.prints_errors_as_text() and error.ctx is not None:
             click.echo(error.ctx.get_usage(), err=True)
-        _report(InvalidUsageError(error.format_message(), hint=_help_hint(error)), settings)
+        _report(_usage_error(error), settings)
         return ExitCode.USAGE
     except OSError as error:
         _report(OperatingSystemError(str(error)), settings)
@@ -130,11 +130,18 @@ def _report(error: ExactlogError, settings: Settings) -> None:
         click.echo(error_line(error, time=settings.log_time()), err=True)
 
 
-def _help_hint(error: click.UsageError) -> str:
+def _usage_error(error: click.UsageError) -> InvalidUsageError:
     if error.ctx is None:
-        return "Run `exactlog --help` for usage."
-    advice = option_advice(error.ctx, error.option_name) if isinstance(error, click.NoSuchOption) else ""
-    return advice or f"Run `{error.ctx.command_path} --help` for usage."
+        return InvalidUsageError(error.format_message(), hint="Run `exactlog --help` for usage.")
+    message = error.format_message()
+    advice = ""
+    if isinstance(error, click.NoSuchOption):
+        advice = option_advice(error.ctx, error.option_name)
+        if advice:
+            message = error.message  # without click's guess from the spelling
+    elif isinstance(error, click.BadParameter) and error.param is not None:
+        advice = value_advice(error.ctx, error.param)
+    return InvalidUsageError(message, hint=advice or f"Run `{error.ctx.command_path} --help` for usage.")
 
 
 if __name__ == "__main__":

@@ -10,6 +10,7 @@ from typing import Final, TypeVar
 import click
 from msgspec.structs import replace
 
+from exactlog.cli.arguments.data_directory import DataDirectory
 from exactlog.cli.client import run_with_client
 from exactlog.cli.settings import Settings
 from exactlog.client.security_admin import SecurityAdmin
@@ -24,7 +25,7 @@ Result = TypeVar("Result")
 
 data_dir_option: Final = click.option(
     "--data-dir",
-    type=click.Path(path_type=Path, file_okay=False),
+    type=DataDirectory(file_okay=False),
     help="Use this data directory instead of a broker. Its broker must be stopped, or not started yet.",
 )
 

@@ -50,6 +50,8 @@ def test_dev_prints_commands_that_work_and_leaves_no_file(tmp_path, monkeypatch,
         try:
             for line in process.stderr:
                 if line.startswith("  exactlog -b "):
+                    create = ["topic", "create", "orders", "--replication-factor", "3", "--if-not-exists"]
+                    assert main([*shlex.split(line)[1:3], *create]) == 0
                     assert main(shlex.split(line)[1:]) == 0
                 if line.startswith("  schema.registry.url="):
                     break
@@ -105,3 +107,13 @@ def test_listener_on_all_addresses_is_reported_on_macos(monkeypatch):
     [warning] = ports.shared_port_warnings(BrokerConfig(port=9092, http_port=8080))
 
     assert "port 9092 at ::," in warning
+
+
+def test_serve_expands_a_tilde_in_its_settings(start_and_stop, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+
+    start_and_stop("serve", "--port", 0, "--set", "data.dir=~/data")
+    assert main(["user", "list", "--data-dir=~/data"]) == 0
+
+    assert [path.name for path in tmp_path.iterdir()] == ["data"]

@@ -98,6 +98,11 @@ def test_setting_in_milliseconds_takes_a_duration(run, exactlog_topic):
         ("-C -t orders", "`exactlog consume`"),
         ("consume --topic orders", "`exactlog consume orders`"),
         ("consume orders --max-messages 1", "Use --count"),
+        ("consume orders --property print.key=true", "Use --format"),
+        ("consume orders -f %s", "Use --format"),
+        ("consume orders -o beginning", "Use --from"),
+        ("topic alter orders --set retention.ms=1", "Use --config"),
+        ("topic alter orders --delete-config retention.ms", "Use --config KEY="),
         ("group reset-offsets billing orders --to-earliest", "--to earliest"),
     ],
 )
@@ -135,3 +140,10 @@ def test_help_starts_with_examples_that_the_command_accepts(run, tmp_path, monke
         assert run(*path.split(), "--help").out.split("\n\n")[1].split("\n  ") == ["Examples:", *lines]
         for line in lines:
             assert run(*shlex.split(line)[1:]).code == 0, line
+
+
+def test_list_setting_takes_the_brackets_of_kafkas_tools(run, exactlog_topic):
+    run("topic", "alter", exactlog_topic, "-c", "cleanup.policy=[compact,delete]")
+
+    configs = {each["name"]: each["value"] for each in run("topic", "describe", exactlog_topic).value["configs"]}
+    assert configs["cleanup.policy"] == "compact,delete"

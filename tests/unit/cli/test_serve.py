@@ -290,7 +290,7 @@ def test_flags_reach_the_configuration(nodes, tmp_path):
 
 def test_data_directory_defaults_to_exactlog_data(nodes):
     assert main(["serve"]) == 0
-    assert nodes[0].config.data_dir == Path("exactlog-data")
+    assert nodes[0].config.data_dir == Path.cwd() / "exactlog-data"
 
 
 def test_in_memory_flag_overrides_a_data_directory_in_the_environment(nodes, monkeypatch):
@@ -306,7 +306,7 @@ def test_data_dir_flag_overrides_in_memory_in_the_environment(nodes, monkeypatch
 
     main(["serve", "--data-dir", "d"])
 
-    assert nodes[0].config.data_dir == Path("d")
+    assert nodes[0].config.data_dir == Path.cwd() / "d"
 
 
 @pytest.mark.parametrize(

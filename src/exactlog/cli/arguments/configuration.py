@@ -10,4 +10,6 @@ def split_setting(assignment: str) -> tuple[str, str]:
     duration_ms = duration_in_ms(value.strip())
     if name.endswith(".ms") and duration_ms is not None:
         return name, str(duration_ms)
+    if name.endswith("cleanup.policy"):  # kafka-configs.sh needs brackets around a list
+        return name, value.removeprefix("[").removesuffix("]")
     return name, value

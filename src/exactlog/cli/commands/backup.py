@@ -16,6 +16,7 @@ from exactlog.backup.cut import Progress as ProgressCallback
 from exactlog.backup.location import open_store
 from exactlog.backup.reader import BackupReader
 from exactlog.backup.topic_restore import create_for_restore, downloaded_topic, find_cut_with, write_records
+from exactlog.cli.arguments.data_directory import DataDirectory
 from exactlog.cli.arguments.positions import parse_time
 from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError
@@ -79,7 +80,7 @@ def now(settings: Settings, /) -> None:
 
 @backup.command(cls=Command)
 @_url
-@click.option("--data-dir", required=True, type=click.Path(path_type=Path), help="Data directory to back up.")
+@click.option("--data-dir", required=True, type=DataDirectory(), help="Data directory to back up.")
 @click.option("--retention", metavar="DURATION", help="Prune the cuts that are older, such as 30d. Default: keep all.")
 @click.option("--take-over", is_flag=True, help="Continue a backup that another directory wrote, as after a restore.")
 @click.pass_obj
@@ -137,7 +138,7 @@ def verify(
 
 @backup.command(cls=Command)
 @_url
-@click.option("--data-dir", type=click.Path(path_type=Path), help="New or empty data directory.")
+@click.option("--data-dir", type=DataDirectory(), help="New or empty data directory.")
 @click.option("--take-over", is_flag=True, help="Let the new directory continue the backup, in place of the old one.")
 @click.option("--topic", metavar="NAME", help="Write this topic's committed records into the broker at -b.")
 @click.option("--as", "new_name", metavar="NAME", help="Name of the restored topic. Default: its old name.")

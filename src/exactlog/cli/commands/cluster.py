@@ -10,6 +10,7 @@ from typing import Final, TypeAlias
 
 import click
 
+from exactlog.cli.arguments.data_directory import DataDirectory
 from exactlog.cli.client import bootstrap_of, run_with_client
 from exactlog.cli.commands.cluster_copy import copy_settings
 from exactlog.cli.commands.cluster_info import info
@@ -43,7 +44,7 @@ _MEMBER_COLUMNS: Final = ("node_id", "role", "in_sync", "bootstrap_servers", "li
 _STATUS_COLUMNS: Final = ("node_id", "role", "in_sync", "condition", "entries_behind", "copied", "bootstrap_servers")
 
 _data_dir = click.option(
-    "--data-dir", type=click.Path(path_type=Path, file_okay=False), required=True, help="The member's data directory."
+    "--data-dir", type=DataDirectory(file_okay=False), required=True, help="The member's data directory."
 )
 _name = click.option(
     "--name",

@@ -113,6 +113,10 @@ def consume(
         raise InvalidUsageError(
             "--partition cannot be used with --group, because the group assigns the partitions", hint="Remove -p or -g."
         )
+    if follow and any("%" in topic for topic in topics):  # in rpk and kcat, -f takes a format string
+        raise InvalidUsageError(
+            "a topic name cannot contain %", hint="Use --format for a format string; -f is --follow."
+        )
     if from_beginning and start is not None:
         raise InvalidUsageError("--from-beginning cannot be used with --from")
     if as_of is not None:

@@ -36,7 +36,7 @@ def dev(settings: Settings, /, *, port: int | None, http_port: int | None, assig
     Its records are lost when it stops; use `exactlog serve` to keep them. Of the EXACTLOG_* variables that configure a
     broker, only EXACTLOG_PORT applies, so it does not touch your data directory, backup or cluster.
     """
-    values = {"in.memory": "true"}
+    values = {"in.memory": "true", "replication.factor.check.enable": "false"}
     if port is not None:
         values["port"] = str(port)
     if http_port is not None:

@@ -8,6 +8,7 @@ from typing import Final
 
 import click
 
+from exactlog.cli.arguments.data_directory import DataDirectory
 from exactlog.cli.client import broker_url, client_settings, open_client
 from exactlog.cli.diagnostics.broker_checks import check_address, check_cluster
 from exactlog.cli.diagnostics.findings import Finding, Verdict, fail
@@ -33,7 +34,7 @@ _TIMEOUT_MS: Final = 3_000
 @click.command(cls=Command)
 @click.option(
     "--data-dir",
-    type=click.Path(path_type=Path),
+    type=DataDirectory(),
     default="exactlog-data",
     show_default=True,
     help="Data directory to check; it does not have to exist yet.",

@@ -27,6 +27,7 @@ from exactlog.cli.settings import Command, Settings
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.node.config import load_config
+from exactlog.node.config_paths import with_absolute_paths
 from exactlog.node.event_loop import new_event_loop
 from exactlog.node.systemd import notifying_systemd
 
@@ -137,6 +138,7 @@ def run_broker(
         raise InvalidUsageError(
             "--command-config sets client properties, which a broker does not use", hint="Use --config FILE."
         )
+    config = with_absolute_paths(config)
     compiled.prefer_broker_build()
     with permanent_objects():
         from exactlog.node.node import Node  # noqa: PLC0415  slow to import, so load it after the options are parsed
