@@ -6,6 +6,7 @@ unknown version of ApiVersions, which gets a response so that the client can pic
 
 import asyncio
 import logging
+from asyncio.tasks import sleep
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from time import perf_counter
@@ -256,7 +257,7 @@ async def _handle_large(
     route: _Route, request: Message, context: RequestContext, slot: ResponseSlot, header: RequestHeader
 ) -> None:
     """Serve other connections between decoding and handling a request, and while its response is encoded."""
-    await asyncio.sleep(0.001)  # unlike sleep(0), this resumes only after the loop has read the sockets
+    await sleep(0.001)  # unlike sleep(0), this resumes only after the loop has read the sockets
     response = route.handler(request, context)
     if response is not None and not isinstance(response, Message):
         response = await response

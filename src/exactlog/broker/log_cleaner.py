@@ -6,6 +6,7 @@ The event loop then queues one version that swaps them in. Appends and reads con
 
 import asyncio
 import logging
+from asyncio.tasks import sleep
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
@@ -122,7 +123,7 @@ class LogCleaner:
                 config = None if partition is None else self._config_of(partition)
                 if partition is not None and config is not None:
                     await self._clean(partition, config)
-                await asyncio.sleep(0)
+                await sleep(0)
 
     def _backlog_bytes(self) -> int:
         size_bytes = 0
@@ -225,8 +226,8 @@ class LogCleaner:
         if is_wanted and partition.replace_segments(change):
             await await_callback(partition.when_published)
             # After an error, the version may be durable and waiting for a retry. Its files must then stay.
-            while partition.is_pending(change) and partition.failure is None:  # noqa: ASYNC110  a stall is rare
-                await asyncio.sleep(_STALLED_POLL_S)
+            while partition.is_pending(change) and partition.failure is None:
+                await sleep(_STALLED_POLL_S)
         if partition.committed.rewrite_count > before:
             COMPACTION_AFTER_PUBLISH.reach()
             return

@@ -9,6 +9,7 @@ Each step may be repeated, and the broker stores no progress. After a crash, the
 
 import asyncio
 import logging
+from asyncio.tasks import sleep
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
@@ -188,7 +189,7 @@ async def _wait_until(partition: PartitionLog, is_done: Callable[[], bool], what
             raise OSError(partition.failure)
         if asyncio.get_running_loop().time() > deadline:
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"the broker waited {WAIT_S_MAX:.0f} s for {what}")
-        await asyncio.sleep(_POLL_S)
+        await sleep(_POLL_S)
 
 
 def _failure(error: Exception) -> KafkaError:

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from asyncio.tasks import sleep
 from collections.abc import Callable, Sequence
 from weakref import WeakKeyDictionary
 
@@ -68,7 +69,7 @@ class TopicMaintenance:
         for partition in partitions:
             if partition.sweep_removed(now_ms=now_ms):
                 await changed.add(partition)
-            await asyncio.sleep(0)
+            await sleep(0)
         await changed.wait()
 
     async def _retain_all(self) -> None:
@@ -83,7 +84,7 @@ class TopicMaintenance:
                 partition = self._topics.partition(topic.name, index)
                 if isinstance(partition, PartitionLog) and self._retain(partition):
                     await changed.add(partition)
-                await asyncio.sleep(0)
+                await sleep(0)
         for partition in self._topics.open_partitions():
             # Only a table that is long enough to be packed gains from the newer format.
             is_long = partition.table.version >= PACK_VERSIONS

@@ -11,6 +11,7 @@ from functools import wraps
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 
 from exactlog.client.host_process import RealTimeLoop, run_forever
+from exactlog.client.thread_pool import ThreadPool
 from exactlog.core.model.errors import ExactlogError
 
 P = ParamSpec("P")
@@ -51,6 +52,7 @@ class BlockingLoop:
         self._is_closed = False
         self._submitting = threading.RLock()  # reentrant, because a finalizer may submit work
         self._loop = new_loop()
+        self._loop.set_default_executor(ThreadPool(thread_name_prefix="asyncio"))
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 

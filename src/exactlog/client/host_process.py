@@ -1,4 +1,7 @@
-"""Keeps our event loops running in a process whose clock or threads are patched, as by freezegun and gevent."""
+"""Keeps our event loops running in a process whose clock or threads are patched, as by freezegun and gevent.
+
+An application's tests also mock `asyncio.sleep`, so the broker and the client import `sleep` from `asyncio.tasks`.
+"""
 
 import asyncio
 import os
@@ -49,3 +52,12 @@ def run_forever(loop: asyncio.AbstractEventLoop) -> None:
 
         isolate_current_greenlet()
     loop.run_forever()
+
+
+def blocked_loop_advice(method: str) -> str:
+    """Return a line for the timeout of a blocking method if a coroutine called it, or else an empty string."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return ""
+    return f"\n  The wait blocked your event loop and its tasks. Use `await asyncio.to_thread({method}, ...)`."

@@ -45,6 +45,7 @@ from exactlog.core.cluster.timing import Timing
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError, UnsafeDiskError
 from exactlog.network.server import ListenError, bind
+from exactlog.node.node import Node
 from exactlog.storage.fs.atomic_write import SyncFailedError, remove_tree
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.disk_reserve import DiskReserve
@@ -78,7 +79,9 @@ class ClusterNode:
         store: StateStore | None = None,
         dial: Dial = socket.create_connection,
         log_file_bytes: int = FILE_BYTES,
+        prepare: Callable[[Node], None] = lambda _: None,
     ) -> None:
+        """`prepare` is called with each leader's or follower's broker before it starts."""
         check_cluster_config(config)
         assert config.data_dir is not None
         self._root = str(config.data_dir.absolute())
@@ -92,6 +95,7 @@ class ClusterNode:
             login=etcd_login(config),
         )
         self._dial = dial
+        self._prepare = prepare
         self._log_file_bytes = log_file_bytes
         self.host, self.port, self.node_id, self.cluster_id = config.host, config.port, config.node_id, ""
         self.listeners = list(config.client_listeners)
@@ -248,6 +252,7 @@ class ClusterNode:
         assert self._forwarder is not None
         self._view.leading = None
         node = self._following = FollowerNode(self.config, self._view, self._forwarder)
+        self._prepare(node)
         node.http_socket = self._http_socket
         await node.start()
         return node
@@ -266,6 +271,7 @@ class ClusterNode:
         assert self._following is not None
         await self._following.stop_following()
         loop, node = asyncio.get_running_loop(), LeaderNode(self.config, leader, self._view)
+        self._prepare(node)
         node.http_socket = self._http_socket
         self._following.pass_clients_to(node)
         self._view.leading, self._following = leader, None

@@ -1,8 +1,8 @@
 """Decides who an HTTP client is: a user with a password, the holder of a certificate, or the holder of the token."""
 
-import asyncio
 import base64
 import hmac
+from asyncio.tasks import sleep
 from collections.abc import Mapping
 from typing import Final
 
@@ -76,7 +76,7 @@ class Authenticator:
             return Identity(f"User:{user}", credential)
         known = user if user in services.access.state.users else None
         self._audit.failed_login(host, HTTP, "invalid credentials", known, **_forwarded_for(headers))
-        await asyncio.sleep(services.config.connection_failed_authentication_delay_ms / 1000)
+        await sleep(services.config.connection_failed_authentication_delay_ms / 1000)
         raise _unauthenticated(services.config)
 
     def _report_login(self, principal: str, mechanism: str, headers: Mapping[bytes, bytes], host: str) -> None:

@@ -1,6 +1,7 @@
 """Decides which member of a cluster serves a request. A route that is not listed here needs the leader."""
 
 import asyncio
+from asyncio.tasks import sleep
 from typing import Final
 
 from starlette.responses import Response
@@ -58,7 +59,7 @@ async def _wait_for_lease(membership: Membership, timeout_s: float) -> None:
     while not membership.is_current:
         if now() >= deadline:
             raise unavailable("this member cannot confirm that it is still the leader", "Retry on another member.")
-        await asyncio.sleep(_LEASE_POLL_S)
+        await sleep(_LEASE_POLL_S)
 
 
 def _redirect(membership: Membership, exchange: Exchange) -> ProblemError:

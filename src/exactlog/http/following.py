@@ -1,6 +1,7 @@
 """Reads that wait for new records: long polls and server-sent events."""
 
 import asyncio
+from asyncio.tasks import sleep
 from functools import partial
 from typing import Final
 
@@ -75,7 +76,7 @@ async def stream(exchange: Exchange, log: PartitionLog, start: ReadPosition, iso
             if readable_end(log, isolation) <= page.next_offset and log.failure is None:
                 await waits.changed(log, _HEARTBEAT_S)
             else:
-                await asyncio.sleep(0)
+                await sleep(0)
             offset = page.next_offset
             if offset < max(log.log_start_offset, log.table.removed_tombstones_end):
                 offset = resume_offset(log, replace(start, offset=offset, epoch=None))

@@ -1,6 +1,7 @@
 """Shares the event loop between long scans and the broker's other clients."""
 
 import asyncio
+from asyncio.tasks import sleep
 from collections.abc import Callable
 from time import perf_counter
 from typing import Final, TypeVar
@@ -41,7 +42,7 @@ class Pacer:
         if (writes := self._count_writes()) != self._writes:
             self._writes, self._busy_until = writes, now + _BUSY_S
         async with self._resting:
-            await asyncio.sleep(_REST_S if now < self._busy_until else 0)
+            await sleep(_REST_S if now < self._busy_until else 0)
         self._slice_end = perf_counter() + _SLICE_S
 
     async def run(self, steps: Steps[T]) -> T:

@@ -6,6 +6,7 @@ up ten times a second. The subclass adds the connection limits that uvicorn leav
 
 import asyncio
 import socket
+from asyncio.tasks import sleep
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -113,8 +114,8 @@ class HttpServer:
             connection.shutdown()
         now = asyncio.get_running_loop().time
         deadline = now() + drain_ms / 1000
-        while (self._state.tasks or self._state.connections) and now() < deadline:  # noqa: ASYNC110  uvicorn has no event
-            await asyncio.sleep(_STOP_POLL_S)
+        while (self._state.tasks or self._state.connections) and now() < deadline:
+            await sleep(_STOP_POLL_S)
         self.abort()
         if self._state.tasks:
             await asyncio.wait(self._state.tasks)

@@ -8,7 +8,7 @@ import queue
 import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import Executor, ThreadPoolExecutor
+from concurrent.futures import Executor
 from functools import partial
 from queue import SimpleQueue
 from random import Random, SystemRandom
@@ -17,6 +17,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from exactlog.client.host_process import MONOTONIC_CLOCK
+from exactlog.client.thread_pool import ThreadPool
 
 
 def _when_called(module: object, name: str) -> Callable[..., Any]:
@@ -32,7 +33,7 @@ class Runtime(Struct, frozen=True, kw_only=True):
     sleep: Callable[[float], None] = _when_called(time, "sleep")
     random: Random = SystemRandom()
     thread: Callable[..., threading.Thread] = _when_called(threading, "Thread")
-    thread_pool: Callable[..., Executor] = ThreadPoolExecutor
+    thread_pool: Callable[..., Executor] = ThreadPool
     lock: Callable[[], threading.Lock] = _when_called(threading, "Lock")
     reentrant_lock: Callable[[], threading.RLock] = threading.RLock
     condition: Callable[[], threading.Condition] = threading.Condition

@@ -13,6 +13,7 @@ from exactlog.broker.faults.response_faults import EXEMPT_CLIENT_ID
 from exactlog.broker.handling.topic_creation import check_is_not_internal, config_of_new_topic, create_topic
 from exactlog.broker.services import BrokerServices
 from exactlog.client.adapters import connect
+from exactlog.client.host_process import blocked_loop_advice
 from exactlog.client.ports import ACKS_LEADER, Client, ClientSettings
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import ConfigValue, format_config_value
@@ -24,6 +25,7 @@ from exactlog.node.clock import SystemClock
 from exactlog.node.config import load_config
 from exactlog.node.config_paths import with_absolute_paths
 from exactlog.node.node import Node
+from exactlog.testing import inherited_sockets
 from exactlog.testing.broker_description import describe
 from exactlog.testing.clock import MovableClock, RealClock
 from exactlog.testing.faults import Faults
@@ -156,6 +158,8 @@ class Broker:
             self._remove_temporary()
             raise
         self._port, self._bootstrap_servers = self._node.port, self._node.bootstrap_servers
+        if isinstance(self._node, Node):
+            inherited_sockets.register(self._thread, self._node.pinned_config)
         if isinstance(self._node, ThrowawayNode):
             self._identity = Identity(self._node.cluster_id, self._node.services.leader_epoch)
         if config.listeners:
@@ -286,7 +290,7 @@ class Broker:
         """Write one record and wait until it is acknowledged. A missing topic is created, and faults do not apply.
 
         The value, the key and the headers' values may be bytes, text, None, or anything else, which is written as JSON.
-        Without `partition`, the key selects it as in Kafka's Java client.
+        A UUID is written as text. Without `partition`, the key selects it as in Kafka's Java client.
         """
         pairs = headers.items() if isinstance(headers, Mapping) else headers
         encoded_headers = tuple((name, to_bytes(content)) for name, content in pairs)
@@ -318,7 +322,7 @@ class Broker:
         try:
             return self._call(read)
         except TimeoutError as error:
-            raise error.with_traceback(None) from None
+            raise TimeoutError(f"{error}{blocked_loop_advice('broker.records')}") from None
 
     def metrics(self) -> dict[str, float]:
         """Return the broker's metrics, keyed in Prometheus style: `name{label="value"}`."""

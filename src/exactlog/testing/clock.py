@@ -43,7 +43,7 @@ class MovableClock:
         self._offset_ms = 0
         self._moving = threading.Lock()
 
-    def advance_ms(self, duration_ms: int) -> None:
+    def advance_ms(self, duration_ms: float) -> None:
         """Move the clock forward. Timers that become due have fired when this returns.
 
         Raises:
@@ -53,7 +53,7 @@ class MovableClock:
             raise ValueError(f"the clock can only move forward, not by {duration_ms} ms")
         self._look()
         with self._moving:
-            self._offset_ms += duration_ms
+            self._offset_ms += round(duration_ms)
         self._look()
 
     def _rewind(self) -> None:

@@ -17,6 +17,7 @@ from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
 
+from exactlog.client.host_process import MONOTONIC_CLOCK
 from exactlog.cluster.admin import hand_over, init_cluster, join_cluster, read_state
 from exactlog.cluster.disk.replication_log import FILE_BYTES
 from exactlog.cluster.errors import EtcdUnavailableError
@@ -28,9 +29,13 @@ from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import format_config_value
 from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableError
 from exactlog.core.security.security_state_format import SECRET_BYTES, SecurityState
+from exactlog.node.clock import SystemClock
 from exactlog.node.config import load_config
 from exactlog.node.config_paths import with_absolute_paths
+from exactlog.node.node import Node
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog
+from exactlog.testing import inherited_sockets
+from exactlog.testing.clock import RealClock
 from exactlog.testing.loop_thread import LoopThread
 from exactlog.testing.security import Security
 
@@ -157,7 +162,7 @@ class Cluster:
         Raises:
             UnavailableError: no member took over within a minute.
         """
-        deadline = time.monotonic() + _TIMEOUT_S
+        deadline = time.clock_gettime(MONOTONIC_CLOCK) + _TIMEOUT_S
         while (leader := self._serving_leader()) is None:
             _pause(deadline, "no member is serving as the leader")
         return leader
@@ -174,7 +179,7 @@ class Cluster:
         Raises:
             UnavailableError: that did not happen within a minute.
         """
-        deadline = time.monotonic() + _TIMEOUT_S
+        deadline = time.clock_gettime(MONOTONIC_CLOCK) + _TIMEOUT_S
         while self._serving_leader() is None or not all(map(self._is_serving, set(self._running) - self._isolated)):
             _pause(deadline, f"the in-sync set is {self.in_sync}, or there is no leader")
 
@@ -194,6 +199,7 @@ class Cluster:
             store=_IsolatableStore(self._store, lambda: node_id in self._isolated),
             dial=partial(self._dial, node_id),
             log_file_bytes=self._log_file_bytes,
+            prepare=_use_real_time,
         )
         thread = LoopThread(f"exactlog-node-{node_id}", on_death=node.kill)
         try:
@@ -203,6 +209,8 @@ class Cluster:
             raise
         self._configs[node_id], self._http_urls[node_id] = node.config, node.http_url
         self._running[node_id] = node, thread
+        replication_port = int(node.config.cluster_listen.rpartition(":")[2])
+        inherited_sockets.register(thread, node.config, replication_port)
 
     def handover(self, node_id: int) -> None:
         """Make an in-sync member the leader, as `exactlog cluster handover` does, and wait until it serves."""
@@ -306,11 +314,17 @@ def _add_users(data_dir: Path, security: Security) -> None:
         catalog.set_security_state(security.add_users(SecurityState(os.urandom(SECRET_BYTES))))
 
 
+def _use_real_time(node: Node) -> None:
+    """Ignore a frozen clock, but accept the timestamps of clients that follow it."""
+    node.clock = RealClock()
+    node.client_clock = SystemClock()
+
+
 async def _kill(node: ClusterNode) -> None:
     node.kill()
 
 
 def _pause(deadline: float, problem: str) -> None:
-    if time.monotonic() > deadline:
+    if time.clock_gettime(MONOTONIC_CLOCK) > deadline:
         raise UnavailableError(f"after {_TIMEOUT_S:g} s, {problem}")
     time.sleep(_POLL_S)

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from exactlog.core.model.errors import ExactlogError, InvariantError
 from exactlog.node.event_loop import new_event_loop
+from exactlog.testing import inherited_sockets
 from exactlog.testing.native_thread import start_native_thread
 
 Result = TypeVar("Result")
@@ -99,6 +100,7 @@ class LoopThread:
             if not self._ending.is_set() and self._loop is not None:
                 self._loop.call_soon_threadsafe(self._end.set)
         self._thread.join(_END_WAIT_S)
+        inherited_sockets.unregister(self)
 
     def _run(self) -> None:
         self._ident = threading.get_ident()

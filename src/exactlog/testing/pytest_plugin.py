@@ -67,6 +67,14 @@ def exactlog_clock(exactlog_own_broker: "Broker") -> "MovableClock":
     return exactlog_own_broker.clock
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_call(item: pytest.Item) -> None:
+    """Restart the shared broker after a test that leaves it killed. An outage that a fixture began continues."""
+    broker = item.config.stash.get(_running, {}).get("exactlog_broker")
+    if broker is not None and broker._thread is not None:  # noqa: SLF001  it is running
+        item.addfinalizer(broker.start)
+
+
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> "Generator[None, Any, None]":
     """Add a summary of the brokers' topics and groups to the report of a failed test."""

@@ -1,8 +1,10 @@
 """Encodes the records of `Broker.produce`, and reads those of `Broker.records`."""
 
 import asyncio
+from asyncio.tasks import sleep
 from datetime import date
 from typing import Final
+from uuid import UUID
 
 import msgspec
 
@@ -26,13 +28,15 @@ class TopicRecord(msgspec.Struct, frozen=True):
 
 
 def to_bytes(value: object) -> bytes | None:
-    """Keep bytes and None, encode text as UTF-8, and encode anything else as JSON."""
+    """Keep bytes and None, encode text and UUIDs as UTF-8, and encode anything else as JSON."""
     if value is None:
         return None
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
     if isinstance(value, str):
         return value.encode()
+    if isinstance(value, UUID):
+        return str(value).encode()
     return msgspec.json.encode(value, enc_hook=_to_json_value)
 
 
@@ -63,7 +67,7 @@ async def wait_for_records(client: Client, topic: str, *, count: int, timeout_s:
             if topic not in counts:
                 lines.append(f"It does not exist. The topics are {list(counts)}.")
             raise TimeoutError("\n  ".join(lines))
-        await asyncio.sleep(_POLL_S)
+        await sleep(_POLL_S)
 
 
 async def _read_new(

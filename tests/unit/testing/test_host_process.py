@@ -1,15 +1,22 @@
 """Embedded brokers and blocking APIs in a process that changes its directory, its clock or its threads."""
 
+import asyncio
 import os
 import subprocess
 import sys
+import time
+from datetime import timedelta
 from pathlib import Path
+from unittest import mock
+from uuid import UUID
 
 import pytest
+import time_machine
+from confluent_kafka import Producer
 
 from exactlog.errors import DirectoryLockedError, JournalError
 from exactlog.journal import Journals
-from exactlog.testing import Broker
+from exactlog.testing import Broker, Cluster
 from exactlog.user_paths import user_path
 from exactlog.wal import Wal
 
@@ -150,3 +157,92 @@ print(journal.append([1]).seq_nr)
         assert (
             subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, stderr=subprocess.STDOUT) == expected
         )
+
+
+@pytest.mark.slow
+def test_embedded_journal_works_while_the_program_exits(tmp_path):
+    program = """
+import atexit
+from exactlog.journal import Journals
+journals = Journals.open_sync("embedded:events", store="sqlite:///store.db", replicate=("orders",))
+atexit.register(lambda: print(journals["orders", "b"].append([1]).seq_nr))
+"""
+    command = [sys.executable, "-c", program]
+
+    assert subprocess.check_output(command, cwd=tmp_path, stderr=subprocess.STDOUT, timeout=60) == b"1\n"
+
+
+@pytest.mark.slow
+def test_forked_worker_keeps_no_socket_of_a_killed_broker():
+    program = """
+import multiprocessing, socket, time
+from exactlog.testing import Broker
+
+def work():
+    started.set()
+    time.sleep(60)
+
+forking = multiprocessing.get_context("fork")
+started = forking.Event()
+with Broker(http=True) as broker, socket.create_connection(("127.0.0.1", broker.port), timeout=10) as client:
+    broker.produce("orders", "a")
+    forking.Process(target=work, daemon=True).start()
+    assert started.wait(30)
+    broker.produce("orders", "b")
+    broker.kill()
+    broker.restart()
+    print(client.recv(1), [record.value for record in broker.records("orders")])
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "b'' [b'a', b'b']\n"
+
+
+def test_broker_does_not_call_the_applications_mock_of_sleep():
+    with mock.patch("asyncio.sleep", wraps=asyncio.sleep) as sleep, Broker() as broker:
+        broker.produce("orders", "a")
+        with pytest.raises(TimeoutError):
+            broker.records("orders", count=2, timeout_s=0.05)
+
+    assert sleep.call_args_list == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("frozen_s", [1_500_000_000, 4_000_000_000])
+def test_cluster_accepts_real_and_frozen_timestamps(frozen_s):
+    real_s = int(time.time())
+    errors = []
+    with time_machine.travel(frozen_s, tick=False), Cluster(size=1) as cluster:
+        producer = Producer(cluster.client_config())
+        for seconds in (real_s, frozen_s):
+            producer.produce("orders", timestamp=seconds * 1000, on_delivery=lambda error, _: errors.append(error))
+            producer.flush(30)
+
+    assert errors == [None, None]
+
+
+def test_clock_advanced_by_a_float_stays_in_whole_milliseconds(exactlog_own_broker, exactlog_clock):
+    exactlog_clock.advance_ms(timedelta(days=30).total_seconds() * 1000)
+
+    assert isinstance(exactlog_clock.now_ms(), int)
+    exactlog_own_broker.produce("orders", "a")
+    assert [record.value for record in exactlog_own_broker.records("orders")] == [b"a"]
+
+
+def test_uuid_key_is_written_without_quotes(exactlog_broker, exactlog_topic):
+    exactlog_broker.produce(exactlog_topic, "a", key=UUID(int=7))
+
+    assert exactlog_broker.records(exactlog_topic)[0].key == b"00000000-0000-0000-0000-000000000007"
+
+
+def test_timeout_names_the_event_loop_that_the_wait_blocked(exactlog_broker, exactlog_topic, exactlog_faults):
+    def messages():
+        with pytest.raises(TimeoutError) as records:
+            exactlog_broker.records(exactlog_topic, count=1, timeout_s=0)
+        with pytest.raises(TimeoutError) as hits:
+            exactlog_faults.drop("EndTxn").wait_for_hits(timeout_s=0)
+        return f"{records.value} {hits.value}"
+
+    async def in_a_loop():
+        return messages()
+
+    assert "to_thread" not in messages()
+    assert asyncio.run(in_a_loop()).count("to_thread") == 2

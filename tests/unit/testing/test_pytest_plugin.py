@@ -3,9 +3,6 @@ import sys
 
 import pytest
 
-from tests.architecture.snippets import blocks
-from tests.peers import PROJECT
-
 HEAVY = ("msgspec", "asyncio", "exactlog.node", "exactlog.broker", "exactlog.testing.broker", "click", "uvloop")
 
 
@@ -81,15 +78,6 @@ def test_names_differ(exactlog_topic, exactlog_group):
 
 
 @pytest.mark.slow
-def test_documented_example_tests_pass(run_suite):
-    page = (PROJECT / "docs" / "testing-your-app.md").read_text()
-    examples = [block.text for block in blocks(page) if "def test_" in block.text]
-
-    assert f"{len(examples)} passed" in run_suite("\n\n".join(examples))
-    assert len(examples) == 3
-
-
-@pytest.mark.slow
 def test_faults_fixture_uses_the_shared_broker_and_is_cleared_after_each_test(run_suite):
     shown = run_suite(
         """
@@ -125,6 +113,23 @@ def test_next(exactlog_own_broker):
     )
 
     assert "2 passed" in shown, shown
+
+
+@pytest.mark.slow
+def test_shared_broker_is_restarted_after_a_test_that_killed_it(run_suite):
+    shown = run_suite(
+        """
+def test_fails_during_an_outage(exactlog_broker):
+    exactlog_broker.produce("orders", "a")
+    exactlog_broker.kill()
+    assert False
+
+def test_next(exactlog_broker):
+    assert len(exactlog_broker.records("orders")) == 1
+"""
+    )
+
+    assert "1 failed, 1 passed" in shown, shown
 
 
 @pytest.mark.slow

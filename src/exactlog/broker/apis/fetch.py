@@ -32,7 +32,7 @@ In a cluster, the leader sends a consumer to an in-sync follower of its rack (KI
 OFFSET_NOT_AVAILABLE beyond its own end, and leaves every other error but TOPIC_AUTHORIZATION_FAILED to the leader.
 """
 
-import asyncio
+from asyncio.tasks import sleep
 from collections.abc import Callable, Coroutine, Hashable, Sequence
 from functools import partial
 from typing import TypeGuard
@@ -302,7 +302,7 @@ class _Fetch:
                 self.bytes_max = min(bytes_read, self.request.max_bytes)  # so `_read` keeps an oversized first batch
                 break
             if number % READS_PER_TURN == 0 or not self.batches_left:
-                await asyncio.sleep(TURN_PAUSE_S)
+                await sleep(TURN_PAUSE_S)
                 self.batches_left = VERIFIED_PER_TURN_MAX
 
     async def _read_one_ahead(

@@ -6,7 +6,7 @@ They can be filtered by state, producer id, minimum age (KIP-994) and a pattern 
 Errors: INVALID_REGULAR_EXPRESSION, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS, NOT_COORDINATOR.
 """
 
-import asyncio
+from asyncio.tasks import sleep
 
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
@@ -47,7 +47,7 @@ async def handle(request: ListTransactionsRequest, context: RequestContext) -> L
             return ListTransactionsResponse(error_code=error)
         for number, found in enumerate(runner.machine.transactions()):
             if number % IDS_PER_TURN == IDS_PER_TURN - 1:
-                await asyncio.sleep(0)
+                await sleep(0)
             if filters.match(found) and context.would_allow(
                 Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID, found.transactional_id
             ):

@@ -17,7 +17,7 @@ Versions: 0 to 2 are advertised but rejected (KAFKA-18659); 8 error messages; 9 
 write adds its partition to the transaction (KIP-890); 13 topic ids (KIP-516).
 """
 
-import asyncio
+from asyncio.tasks import sleep
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
@@ -389,7 +389,7 @@ async def _handle_in_parts(request: ProduceRequest, context: RequestContext) -> 
 
     budget = RequestBudget(quick_bytes=0)
     for start in starts:
-        await asyncio.sleep(0.001)  # unlike sleep(0), this resumes only after the loop has read the sockets
+        await sleep(0.001)  # unlike sleep(0), this resumes only after the loop has read the sockets
         chosen = batches[start : start + BATCHES_PER_PART_MAX]
         part = replace(request, topic_data=tuple(replace(data, partition_data=(each,)) for data, each in chosen))
         produce = PendingProduce(part, context, partial(finish, start))

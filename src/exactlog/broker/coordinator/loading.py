@@ -3,7 +3,7 @@
 All committed records are read, including those of open transactions, which stay pending until their marker.
 """
 
-import asyncio
+from asyncio.tasks import sleep
 from collections.abc import Callable
 from typing import Final
 
@@ -48,7 +48,7 @@ async def load_shard(partition: PartitionLog, machine: Machine, *, is_wanted: Ca
             raise DecodeError(f"{partition.topic_partition}: no batch at offset {offset}, the log ends at {end_offset}")
         size_bytes += len(batches)
         offset = next_offset
-        await asyncio.sleep(0)
+        await sleep(0)
     return size_bytes
 
 

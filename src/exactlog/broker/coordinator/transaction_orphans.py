@@ -10,6 +10,7 @@ and the partition rejects that producer's writes, until a newly loaded shard res
 
 import asyncio
 import logging
+from asyncio.tasks import sleep
 from collections.abc import Awaitable, Callable, Sequence
 from enum import Enum, auto
 from typing import TypeAlias
@@ -113,7 +114,7 @@ class Orphans:
             if not orphaned or partition.failure is not None or self._topics.by_name(key.topic) is None:
                 return
             if partition.open_transactions():
-                await asyncio.sleep(_RETRY_S)
+                await sleep(_RETRY_S)
 
     def _leave_undecided(self, partition: PartitionLog, producers: Sequence[ProducerEntry], shards: _Shards) -> None:
         missing = [f"{TRANSACTION_STATE}-{index} ({error.name})" for index, error in shards.missing.items()]
@@ -158,7 +159,7 @@ class Orphans:
                     then(each)
             left = [each for each, status in statuses if status is not _Status.COORDINATED]
             if any(status is _Status.ORPHANED for _, status in statuses):
-                await asyncio.sleep(delay_s)
+                await sleep(delay_s)
                 delay_s = min(2 * delay_s, _RETRY_S_MAX)
             elif left:
                 await shard_loaded.wait()
@@ -213,7 +214,7 @@ class Orphans:
             return not partition.has_open_transaction(producer.producer_id, producer.producer_epoch)
 
         waiting = asyncio.ensure_future(self._markers.end_while_opening(partition, producer.producer_id, is_ended))
-        await asyncio.sleep(0)  # Let the task register the partition before the marker is written.
+        await sleep(0)  # Let the task register the partition before the marker is written.
         error = await _request_abort(runner, producer, partition.topic_partition)
         if error is ErrorCode.NONE:
             await waiting

@@ -20,6 +20,7 @@ from exactlog.broker.faults.request_names import TopicKey, names_of
 from exactlog.broker.rejection import Rejection, reject
 from exactlog.broker.request_context import RequestContext, ResponseFormat, ResponseSlot
 from exactlog.broker.services import BrokerServices
+from exactlog.client.host_process import blocked_loop_advice
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.config.definition import nearest_name_hint
 from exactlog.core.model.error_code import ErrorCode
@@ -134,7 +135,8 @@ class Fault:
         """
         with self._hit:
             if not self._hit.wait_for(lambda: self.hits >= count, timeout_s):
-                raise TimeoutError(f"the fault matched {self.hits} requests in {timeout_s} s; expected {count}")
+                problem = f"the fault matched {self.hits} requests in {timeout_s} s; expected {count}"
+                raise TimeoutError(problem + blocked_loop_advice("fault.wait_for_hits"))
 
     def remove(self) -> None:
         """Remove the fault and release any responses that it delays. This is idempotent."""

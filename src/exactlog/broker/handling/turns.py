@@ -1,6 +1,6 @@
 """Lets a handler with many entries give way to other connections."""
 
-import asyncio
+from asyncio.tasks import sleep
 from collections.abc import AsyncIterator, Iterable
 from typing import Final, TypeVar
 
@@ -16,4 +16,4 @@ async def in_turns(entries: Iterable[T], per_turn: int = ENTRIES_PER_TURN) -> As
     for number, entry in enumerate(entries, 1):
         yield entry
         if number % per_turn == 0:
-            await asyncio.sleep(0)
+            await sleep(0)

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from asyncio.tasks import sleep
 from collections.abc import Callable, Sequence
 from typing import Final
 from uuid import UUID
@@ -95,7 +96,7 @@ class SchemaLog:
                     self._log, self._state, self._position, self.loaded = log, RegistryState(), 0, None
                 while (start := max(self._position, log.log_start_offset)) < log.last_stable_offset:
                     self._replay(log, start)
-                    await asyncio.sleep(0)
+                    await sleep(0)
                 if log.last_stable_offset < log.high_watermark:  # it began while the registry was off
                     raise UnavailableError(f"{SCHEMAS_TOPIC} has an open transaction, which must end first")
                 if self._state.keys_with_rules:  # Without its rules, a producer would stop encrypting its fields.

@@ -7,6 +7,7 @@ connection, as in Kafka. The broker's own handler responds to ApiVersions.
 
 import asyncio
 import secrets
+from asyncio.tasks import sleep
 from typing import Final
 
 from exactlog.broker.security.access import AccessControl
@@ -97,7 +98,7 @@ class SaslLogin:
             reason = str(error) if users else "the broker has no users; see `exactlog user add --help`"
             known = self._user if self._user in users else None
             self._access.audit.failed_login(connection.peer.host, connection.listener, reason, known)
-            await asyncio.sleep(self._config.connection_failed_authentication_delay_ms / 1000)
+            await sleep(self._config.connection_failed_authentication_delay_ms / 1000)
             if header is not None:
                 failure = SaslAuthenticateResponse(
                     error_code=ErrorCode.SASL_AUTHENTICATION_FAILED, error_message=f"Authentication failed: {error}"

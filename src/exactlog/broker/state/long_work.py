@@ -1,6 +1,7 @@
 """Runs long work for requests without stalling the event loop."""
 
 import asyncio
+from asyncio.tasks import sleep
 from typing import Final, TypeVar
 
 from exactlog.core.model.limits import LONG_WORK_BYTES_MAX
@@ -31,12 +32,12 @@ class LongWork:
 
     async def run(self, steps: Steps[T]) -> T:
         async with self._slots:
-            await asyncio.sleep(0)  # a request may consist of many jobs that never pause
+            await sleep(0)  # a request may consist of many jobs that never pause
             try:
                 step = next(steps)
                 while True:
                     try:
-                        result = await (asyncio.sleep(0) if step is None else asyncio.to_thread(step))
+                        result = await (sleep(0) if step is None else asyncio.to_thread(step))
                     except Exception as error:  # noqa: BLE001  the generator handles it or raises it again
                         step = steps.throw(error)
                     else:

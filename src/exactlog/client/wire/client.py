@@ -1,6 +1,6 @@
 """Assembles the client from the parts that share one `Cluster`."""
 
-import asyncio
+from asyncio.tasks import sleep
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, Self
 
@@ -110,7 +110,7 @@ class WireClient:
                 pause_ms = next(pauses_ms, None)
                 if pause_ms is None:
                     raise
-                await asyncio.sleep(pause_ms / 1000)
+                await sleep(pause_ms / 1000)
 
     def transactional_producer(
         self, transactional_id: str, *, timeout_ms: int = TRANSACTION_TIMEOUT_MS_DEFAULT

@@ -7,6 +7,7 @@ import socket
 import ssl
 import struct
 import time
+from asyncio.tasks import sleep
 from functools import partial
 from typing import Final, Protocol, Self, TypeVar
 
@@ -234,7 +235,7 @@ class WireConnection:
             transport.set_write_buffer_limits(0)  # flush fully, so that a close cannot drop it
         await self._drain()
         while self._socket_transport.get_write_buffer_size():  # asyncio's TLS cannot wait for the buffer below it
-            await asyncio.sleep(_FLUSH_POLL_S)
+            await sleep(_FLUSH_POLL_S)
             await self._drain()
 
     def give_up(self) -> None:

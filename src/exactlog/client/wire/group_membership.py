@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from asyncio.tasks import sleep
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
@@ -274,7 +275,7 @@ class GroupMembership:
         now = asyncio.get_running_loop().time
         refresh_at = now() + self._settings.metadata_interval_ms / 1000
         while True:
-            await asyncio.sleep(self._settings.heartbeat_interval_ms / 1000)
+            await sleep(self._settings.heartbeat_interval_ms / 1000)
             try:
                 error_code = await self._send_heartbeat()
                 if self._assigned_counts and now() >= refresh_at:

@@ -1,6 +1,7 @@
 """Retries transient failures until a deadline."""
 
 import asyncio
+from asyncio.tasks import sleep
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Final, TypeVar
 
@@ -37,7 +38,7 @@ async def retry(what: str, attempt: Callable[[], Awaitable[Result]], settings: C
                     if not error.retryable or isinstance(error, NoBrokerError):
                         raise
                     errors.add(error)
-                await asyncio.sleep(next(pauses_s))
+                await sleep(next(pauses_s))
     except TimeoutError as timeout:
         raise errors.gave_up(what, settings) from (errors.last or timeout)
 
@@ -60,7 +61,7 @@ async def retry_from_first_failure(
             failing_since = now() if failing_since is None else failing_since
             if now() - failing_since >= settings.deadline_ms / 1000:
                 raise errors.gave_up(what, settings) from error
-        await asyncio.sleep(next(pauses_s))
+        await sleep(next(pauses_s))
 
 
 def _pauses_s(settings: ClientSettings) -> Iterator[float]:

@@ -10,6 +10,7 @@ request, because aiokafka treats a close during FindCoordinator as fatal.
 """
 
 import asyncio
+from asyncio.tasks import sleep
 from collections.abc import Coroutine
 from functools import partial
 from typing import Final
@@ -149,7 +150,7 @@ class FollowerFront:
                     break  # its outcome is unknown, and only a closed connection says so
             if now() >= deadline:  # after the attempt, because a takeover can block the loop beyond the deadline
                 break
-            await asyncio.sleep(POLL_S)
+            await sleep(POLL_S)
         return self._give_up(request, context)
 
     def _give_up(self, request: Message, context: RequestContext) -> Response:

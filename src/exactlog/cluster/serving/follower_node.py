@@ -5,6 +5,7 @@ It lives until the member takes over or stops, so it may follow several leaders.
 
 import asyncio
 import logging
+from asyncio.tasks import sleep
 from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
 from typing import Final
@@ -154,7 +155,7 @@ class FollowerNode(Node):
     async def _watch_membership(self) -> None:
         """End the reads that wait for new records while none can arrive, so that their clients try another member."""
         while True:
-            await asyncio.sleep(_CHECK_INTERVAL_S)
+            await sleep(_CHECK_INTERVAL_S)
             if not self._membership.is_current:
                 self._followed.close_partitions(_NOT_CURRENT)
 

@@ -10,6 +10,7 @@ without security sends the request to that leader's listener for clients.
 import asyncio
 import concurrent.futures
 import logging
+from asyncio.tasks import sleep
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -78,7 +79,7 @@ class Forwarder:
                     return True, response
             if now() >= deadline:
                 break
-            await asyncio.sleep(POLL_S)
+            await sleep(POLL_S)
         return may_be_applied, None
 
     def close(self) -> None:

@@ -1,6 +1,6 @@
 """Describes, resets and deletes consumer groups."""
 
-import asyncio
+from asyncio.tasks import sleep
 from collections.abc import Iterable, Sequence
 from time import monotonic
 from typing import Final
@@ -67,7 +67,7 @@ async def describe_groups(
         except KafkaError as error:
             if error.kafka_error is not ErrorCode.TOPIC_AUTHORIZATION_FAILED:  # it reads a topic that is hidden
                 raise
-        await asyncio.sleep(0)
+        await sleep(0)
     return described
 
 
@@ -82,7 +82,7 @@ async def consumers_of(caller: Caller, topic: str) -> list[Group]:
             keys = [TopicPartition(topic, offset.partition) for each in described for offset in each.offsets]
         if any(key.topic == topic for key in keys):
             found.append(group)
-        await asyncio.sleep(0)
+        await sleep(0)
     return found
 
 
@@ -106,7 +106,7 @@ async def reset_group(caller: Caller, group_id: str, offsets: Sequence[NewOffset
         log_ids[key] = log_id_of(log, log.high_watermark)
         if key in previewed:
             check_log_id(log, previewed[key], hint="Preview the reset again.")
-        await asyncio.sleep(0)
+        await sleep(0)
     if is_applied:
         async with caller.changing() as client:
             resets = await reset_offsets(client, group_id, targets, is_applied=True)
@@ -186,7 +186,7 @@ class _Describer:
         )
 
     async def _offset(self, key: TopicPartition, committed: CommittedOffset | None, reader: str | None) -> GroupOffset:
-        await asyncio.sleep(0)
+        await sleep(0)
         log = self._caller.open_log(key)
         unread = offset_lag = None
         is_exact = True

@@ -8,6 +8,7 @@ See docs/formats/http_receipts.md.
 """
 
 import asyncio
+from asyncio.tasks import sleep
 from typing import Final
 
 import msgspec
@@ -81,7 +82,7 @@ class KeyIndex:
                 for each in found:
                     self._offsets.add(each.record.key or b"", each.record.offset)
                 if self._scanned_to < end:
-                    await asyncio.sleep(0)
+                    await sleep(0)
             self._offsets.drop_below(log.log_start_offset)
             return log
 

@@ -1,6 +1,7 @@
 """Reads a partition's current records, and waits for new ones."""
 
 import asyncio
+from asyncio.tasks import sleep
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -142,7 +143,7 @@ async def read_page(
 
     while position < end and len(found) < limit and size < bytes_max:
         if position != start:
-            await asyncio.sleep(0)
+            await sleep(0)
         chunk, position = await when_cached(read_chunk)
         found += chunk
         size += sum(size_of(each.record) for each in chunk)

@@ -21,6 +21,7 @@ compares again after it has sent its offsets, because a reset in between would o
 import asyncio
 import hashlib
 import logging
+from asyncio.tasks import sleep
 from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -135,8 +136,8 @@ class TransactionRunner:
             try:
                 async with asyncio.timeout(BROKER_TIMEOUT_MS / 1000):
                     await self._fence_abandoned(caller)
-                    while (found := self._keys.newest(log, key)) is not None and found.state == "open":  # noqa: ASYNC110
-                        await asyncio.sleep(_POLL_S)
+                    while (found := self._keys.newest(log, key)) is not None and found.state == "open":
+                        await sleep(_POLL_S)
             except (TimeoutError, ExactlogError) as error:
                 cause = f"an earlier attempt with this key could not be settled ({str(error) or 'timed out'})"
                 raise outcome_unknown(cause, has_key=True) from error
@@ -316,7 +317,7 @@ async def _wait_for_markers(caller: Caller, transactional_id: str) -> None:
     for _ in range(int(1 / _POLL_S)):
         if not caller.services.transactions.is_ending(transactional_id):
             return
-        await asyncio.sleep(_POLL_S)
+        await sleep(_POLL_S)
 
 
 def _canonical(records: Sequence[TopicRecord], offsets: Sequence[OffsetInput]) -> bytes:

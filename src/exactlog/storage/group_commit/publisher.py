@@ -7,6 +7,7 @@ for, because the next round publishes that version.
 """
 
 import asyncio
+from asyncio.tasks import sleep
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
@@ -130,7 +131,7 @@ class Publisher:
                         del ends[partition]
                 if ends:
                     self._queued.hurry(now_s=self._loop.time())
-                    await asyncio.sleep(PUBLICATION_DELAY_MS / 1000)
+                    await sleep(PUBLICATION_DELAY_MS / 1000)
             return None if self._writer.is_stopped else list(stalled)
         finally:
             self._unconfirmed.update(dict.fromkeys((*ends, *stalled)))

@@ -12,6 +12,7 @@ if one partition were left out, the outcome of a transaction could be acknowledg
 import asyncio
 import logging
 import sys
+from asyncio.tasks import sleep
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
 from operator import attrgetter
@@ -241,10 +242,10 @@ class CommitScheduler:
             self.expedite_deferred()
             if self._state is _IDLE:
                 self._publisher.publish_if_unscheduled()
-            await asyncio.sleep(_FLUSH_POLL_S)
+            await sleep(_FLUSH_POLL_S)
         while not self._writer.is_stopped and self._syncer.has_work:
             self._syncer.sync()
-            await asyncio.sleep(_FLUSH_POLL_S)
+            await sleep(_FLUSH_POLL_S)
 
     async def between_rounds(self, work: Callable[[], T]) -> T:
         """Run a function on the I/O thread, between two writes. Return its result or raise its exception.

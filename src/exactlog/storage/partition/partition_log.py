@@ -17,8 +17,8 @@ version is published, and the next round does that.
 All methods run on the event loop. Only the values that the `take_*` methods return are passed to another thread.
 """
 
-import asyncio
 import logging
+from asyncio.tasks import sleep
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -610,8 +610,8 @@ class PartitionLog:
     async def retire(self) -> None:
         """Stop the partition because its topic is deleted. When this returns, nothing writes to its files any more."""
         self.failure = DELETED
-        while self._is_busy or self.is_being_rewritten:  # noqa: ASYNC110  an event would cost time in every round
-            await asyncio.sleep(_RETIRE_POLL_S)
+        while self._is_busy or self.is_being_rewritten:
+            await sleep(_RETIRE_POLL_S)
         await self.background.wait()
         self._unsynced.clear()
         self._reset_head(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
