@@ -21,10 +21,13 @@ from exactlog.cluster.protocol.state_store import MemoryStateStore
 from exactlog.cluster.serving.forwarding import ForwardedRequests
 from exactlog.cluster.serving.leader_node import LeaderNode
 from exactlog.core.cluster.cluster_state_format import decode_state
+from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, DecodeError, NotFoundError, UnavailableError
+from exactlog.core.protocol.consumer_protocol_format import encode_subscription
 from exactlog.core.protocol.messages.metadata import MetadataRequest
 from exactlog.testing import Cluster
 from tests.cluster.support import FAST, new_producer, numbered, produce, values_of
+from tests.support import raw_consumers, raw_groups
 from tests.support.raw_client import RawClient
 from tests.support.waiting import wait_until
 
@@ -98,6 +101,25 @@ def test_upgrade_raises_the_format_only_when_every_member_knows_it():
     assert upgrade_cluster(store).format == 3
     with pytest.raises(DecodeError, match="format 4"):
         decode_state(json.dumps({**STATE_OF_FORMAT_1, "format": 4}).encode())
+
+
+def test_group_with_both_protocols_waits_for_the_upgrade():
+    with Cluster(size=1, config={"group.consumer.migration.policy": "BIDIRECTIONAL"}) as cluster:
+        update_state(cluster._store, lambda record: replace(record, format=2))
+        cluster.restart(1)
+        with RawClient(int(cluster.address(1).rpartition(":")[2])) as raw:
+            protocols = (("range", encode_subscription(["orders"])),)
+            late = raw_groups.Member(raw, "new", protocols=protocols)
+            wait_until(lambda: raw_consumers.join(raw, "new", "orders").error_code == ErrorCode.NONE)
+            raw_groups.form_group(raw_groups.Member(raw, "old", protocols=protocols), assignments={})
+
+            assert "exactlog cluster upgrade" in raw_consumers.join(raw, "old", "orders").error_message
+            assert late.join(version=3).error_code == ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+
+            upgrade_cluster(cluster._store)
+
+            wait_until(lambda: raw_consumers.join(raw, "old", "orders").error_code == ErrorCode.NONE)
+            assert late.join(version=3).error_code == ErrorCode.NONE
 
 
 @pytest.mark.parametrize("key", ["partitions.fixed", "delta.publish.before.ack"])

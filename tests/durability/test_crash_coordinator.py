@@ -26,7 +26,7 @@ from exactlog.storage.settings import FlushMode
 from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from exactlog.testing.fs.ordered_failures import Crashed
 from tests.support.fake_scheduler import RoundsByHand
-from tests.support.group_runtime import Marker, Waiting
+from tests.support.group_runtime import Marker, Topics, Waiting
 from tests.support.partitions import DataDirectory
 
 CONFIG = TopicConfig(segment_bytes=900, file_delete_delay_ms=0)
@@ -114,7 +114,7 @@ class Life:
 
     async def load(self):
         self.rounds = RoundsByHand(self.disk)
-        self.shard = GroupShard(GroupLimits(), new_id=lambda: "id")
+        self.shard = GroupShard(GroupLimits(), Topics(), new_id=lambda: "id")
         timers = Timers(asyncio.get_running_loop(), self.disk.clock)
         self.runner = ShardRunner(
             self.partition, self.shard, scheduler=self.rounds, timers=timers, clock=self.disk.clock

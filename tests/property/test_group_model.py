@@ -25,6 +25,7 @@ from exactlog.core.group.shard import GroupLimits, GroupShard
 from exactlog.core.model.decisions import SetTimer
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import Offset, TopicPartition
+from tests.support.group_runtime import Topics
 
 SESSION_MS = 10_000
 REBALANCE_MS = 20_000
@@ -65,7 +66,7 @@ class Runtime:
         self.log = []
         self.ids = itertools.count(1)
         self.waiters = []
-        self._begin(GroupShard(self._limits(), new_id=self._new_id))
+        self._begin(GroupShard(self._limits(), Topics(), new_id=self._new_id))
 
     def _limits(self):
         return GroupLimits(session_timeout_ms_min=1)
@@ -125,7 +126,7 @@ class Runtime:
 
     def restored(self):
         """Return a new shard loaded from the log."""
-        shard = GroupShard(self._limits(), new_id=self._new_id)
+        shard = GroupShard(self._limits(), Topics(), new_id=self._new_id)
         for key, value in self.log:
             shard.restore(key, value)
         return shard
@@ -407,7 +408,7 @@ class Groups(RuleBasedStateMachine):
     @invariant()
     def live_records_restore_the_state(self):
         shard = self.runtime.shard
-        rewritten = GroupShard(GroupLimits(), new_id=lambda: "none")
+        rewritten = GroupShard(GroupLimits(), Topics(), new_id=lambda: "none")
         for record in shard.live_records():
             rewritten.restore(record.encode_key(), record.encode_value())
         assert tables_of(rewritten._latest) == tables_of(shard._latest)

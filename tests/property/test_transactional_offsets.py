@@ -31,7 +31,7 @@ from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.storage.engines.port import WriteFailed
 from exactlog.storage.settings import FlushMode
 from tests.support.fake_scheduler import RoundsByHand
-from tests.support.group_runtime import Waiting
+from tests.support.group_runtime import Topics, Waiting
 from tests.support.partitions import DataDirectory
 
 GROUPS = st.sampled_from(["g", "h"])
@@ -134,7 +134,7 @@ class OffsetsMachine(RuleBasedStateMachine):
         self.partition = partition
         self.taken = None
         self.rounds = RoundsByHand(self.directory)
-        self.shard = GroupShard(GroupLimits(), new_id=lambda: "id")
+        self.shard = GroupShard(GroupLimits(), Topics(), new_id=lambda: "id")
         clock = self.directory.clock
         timers = Timers(self.loop, clock)
         self.runner = ShardRunner(partition, self.shard, scheduler=self.rounds, timers=timers, clock=clock)

@@ -1,39 +1,8 @@
 """Runs the consumer protocol on `GroupRuntime`, with topics that a test can change."""
 
-import re
-from itertools import count
-from uuid import UUID
-
-from exactlog.core.group.assignors import TopicShape
 from exactlog.core.group.requests import Client, ConsumerHeartbeat, NewOffset
 from exactlog.core.model.ids import TopicPartition
 from tests.support.group_runtime import REBALANCE_MS, GroupRuntime
-
-
-class Topics:
-    """A `TopicView`. The sender of a heartbeat may not describe the topics in `denied`."""
-
-    def __init__(self):
-        self.shapes = {}
-        self.version = 0
-        self.denied = frozenset()
-        self._ids = count(1)
-
-    def put(self, name, partition_count):
-        """Create or grow a topic, or delete it if the count is 0."""
-        old = self.shapes.pop(name, None)
-        if partition_count:
-            self.shapes[name] = TopicShape(old.topic_id if old else UUID(int=next(self._ids)), partition_count)
-        self.version += 1
-
-    def find(self, name):
-        return self.shapes.get(name)
-
-    def matching(self, regex):
-        return frozenset(name for name in self.shapes if re.fullmatch(regex, name))
-
-    def hidden(self, names):
-        return names & self.denied
 
 
 class ConsumerRuntime(GroupRuntime):
@@ -41,7 +10,6 @@ class ConsumerRuntime(GroupRuntime):
 
     def __init__(self, **limits):
         super().__init__(**limits)
-        self.topics = Topics()
         self.topics.put("cal", 4)
 
     def send(self, member_id, epoch, **fields):

@@ -1,9 +1,12 @@
 """A test runtime for the group coordinator: an in-memory log, virtual time, and group commits that can fail."""
 
+import re
 from itertools import count
+from uuid import UUID
 
 from msgspec import Struct
 
+from exactlog.core.group.assignors import TopicShape
 from exactlog.core.group.group_record import decode_record
 from exactlog.core.group.requests import (
     Client,
@@ -26,6 +29,35 @@ REBALANCE_MS = 30_000
 RANGE = (("range", b"\x00\x01\x00\x00\x00\x01\x00\x03cal"),)
 """A subscription to the topic "cal", version 1."""
 START_MS = 1_700_000_000_000
+
+
+class Topics:
+    """A `TopicView`. The sender of a heartbeat may not describe the topics in `denied`."""
+
+    def __init__(self):
+        self.shapes = {}
+        self.version = 0
+        self.denied = frozenset()
+        self._ids = count(1)
+
+    def put(self, name, partition_count):
+        """Create or grow a topic, or delete it if the count is 0."""
+        old = self.shapes.pop(name, None)
+        if partition_count:
+            self.shapes[name] = TopicShape(old.topic_id if old else UUID(int=next(self._ids)), partition_count)
+        self.version += 1
+
+    def find(self, name):
+        return self.shapes.get(name)
+
+    def name_of(self, topic_id):
+        return next((name for name, shape in self.shapes.items() if shape.topic_id == topic_id), None)
+
+    def matching(self, regex):
+        return frozenset(name for name in self.shapes if re.fullmatch(regex, name))
+
+    def hidden(self, names):
+        return names & self.denied
 
 
 class Waiting:
@@ -74,6 +106,7 @@ class GroupRuntime:
         self.limits = GroupLimits(**limits)
         self.commits_at_once = commits_at_once
         self.now_ms = START_MS
+        self.topics = Topics()
         self.log = []
         self.undecided = []
         self.unsent = []
@@ -82,7 +115,7 @@ class GroupRuntime:
         self.shard = self._empty_shard()
 
     def _empty_shard(self):
-        return GroupShard(self.limits, new_id=lambda: f"id{next(self._ids)}")
+        return GroupShard(self.limits, self.topics, new_id=lambda: f"id{next(self._ids)}")
 
     # --- execution ----------------------------------------------------------------------------------------------
 

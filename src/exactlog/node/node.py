@@ -376,6 +376,7 @@ class _Parts:
         self.topics = self._load_topics(leader_epoch)
         self.running.when_changed(lambda config: self.topics.set_defaults(config.topic_defaults))
         self.groups = GroupCoordinator(
+            may_mix_protocols=lambda: allows_format(node.membership, 3),
             restored_epoch=self.catalog.restored_epoch(),
             config=config,
             topics=self.topics,

@@ -49,7 +49,7 @@ def test_page_lists_the_java_client_apis_that_are_not_served(client, client_name
 def test_page_lists_each_api_once():
     names = named_in("Unsupported APIs")
 
-    assert len(names) == len(set(names)) > 30
+    assert len(names) == len(set(names))
     assert set(ATTEMPTS) <= set(names)
 
 

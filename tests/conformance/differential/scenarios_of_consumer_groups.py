@@ -5,7 +5,9 @@ Members use the range assignor where partitions are shared, because the uniform 
 
 from msgspec.structs import replace
 
+from exactlog.core.model.ids import TopicPartition
 from exactlog.core.protocol.api_keys import ApiKey
+from exactlog.core.protocol.consumer_protocol_format import encode_assignment
 from exactlog.core.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
 from exactlog.core.protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
@@ -14,7 +16,9 @@ from exactlog.core.protocol.messages.consumer_group_heartbeat import (
 from exactlog.core.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest
 from exactlog.core.protocol.messages.describe_groups import DescribeGroupsRequest
+from exactlog.core.protocol.messages.heartbeat import HeartbeatRequest
 from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest
+from exactlog.core.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
 from exactlog.core.protocol.messages.leave_group import LeaveGroupRequest
 from exactlog.core.protocol.messages.list_groups import ListGroupsRequest
 from exactlog.core.protocol.messages.offset_commit import (
@@ -28,12 +32,15 @@ from exactlog.core.protocol.messages.offset_delete import (
     OffsetDeleteRequestTopic,
 )
 from exactlog.core.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
+from exactlog.core.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from exactlog.core.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
+from tests.conformance.differential.peer import MEMBER_ID_REQUIRED
 from tests.conformance.differential.scenario import scenario
+from tests.support.subscriptions import subscription
 
 HEARTBEAT = ApiKey.CONSUMER_GROUP_HEARTBEAT
 
@@ -260,3 +267,100 @@ def an_empty_group_changes_its_protocol(peer):
     peer.member(group.name)
     peer.ask(ListGroupsRequest())
     group.fetch()
+
+
+class _Classic:
+    """A classic member of a `_Group`. Each method records its responses."""
+
+    def __init__(self, group, instance_id=None):
+        self.peer = group.peer
+        self.topic = group.topic.name
+        self.identity = {"group_id": group.name, "group_instance_id": instance_id}
+        self.member_id = ""
+        self.generation = -1
+
+    def join(self, *owned, name="range", **fields):
+        protocol = JoinGroupRequestProtocol(name=name, metadata=subscription(self.topic, owned))
+        usual = {"member_id": self.member_id, "protocol_type": "consumer", "protocols": (protocol,), **self.identity}
+        request = JoinGroupRequest(session_timeout_ms=30_000, rebalance_timeout_ms=30_000, **usual | fields)
+        joined = self.peer.ask(request)
+        if joined.error_code == MEMBER_ID_REQUIRED:
+            joined = self.peer.ask(replace(request, member_id=joined.member_id))
+        if not joined.error_code:
+            self.member_id = joined.member_id
+            self.generation = joined.generation_id
+
+    def sync(self, *assigned, **fields):
+        encoded = encode_assignment(TopicPartition(self.topic, index) for index in assigned)
+        assignments = (SyncGroupRequestAssignment(member_id=self.member_id, assignment=encoded),)
+        usual = {"protocol_type": "consumer", "protocol_name": "range", "assignments": assignments}
+        self.peer.ask(SyncGroupRequest(**self._fields() | usual | fields))
+
+    def beat(self, **fields):
+        self.peer.ask(HeartbeatRequest(**self._fields() | fields))
+
+    def _fields(self):
+        return {"member_id": self.member_id, "generation_id": self.generation, **self.identity}
+
+
+@scenario(HEARTBEAT)
+def a_running_group_is_upgraded_and_downgraded(peer):
+    group = _Group(peer)
+    classic = _Classic(group)
+    classic.join()
+    classic.sync(0, 1, 2, 3)
+    epoch = group.join("a")
+    group.describe()
+    group.commit(classic.member_id, classic.generation, 0, version=8)
+    for owned in ((0, 1, 2, 3), (2, 3)):
+        classic.beat()
+        classic.join(*owned)
+        classic.sync()
+        group.beat("a", epoch)
+    classic.beat()
+    group.describe()
+    group.commit(classic.member_id, classic.generation - 1, 0)
+    group.beat("a", -1)
+    peer.ask(ListGroupsRequest())
+    classic.beat()
+    classic.join(2, 3)
+    classic.sync(0, 1, 2, 3)
+    group.fetch()
+
+
+@scenario(ApiKey.JOIN_GROUP)
+def a_classic_member_joins_consumers(peer):
+    group = _Group(peer)
+    epoch = group.join("a", instance_id="first")  # a static member gets the first range, whatever the other id is
+    classic = _Classic(group)
+    classic.join(protocol_type="connect")
+    classic.join(protocols=())
+    classic.join()
+    classic.sync()
+    classic.beat()
+    group.beat("a", epoch, (0, 1))
+    classic.beat()
+    classic.join()
+    for wrong in ({"member_id": "a"}, {"member_id": "nobody"}, {"generation_id": 9}, {"group_instance_id": "i"}, {}):
+        classic.sync(**wrong)
+        classic.beat(**wrong)
+    classic.sync(protocol_name="other")
+    _Classic(group).join(name="other")
+    peer.ask(LeaveGroupRequest(group_id=group.name, member_id=classic.member_id), 2)
+    group.describe()
+
+
+@scenario(HEARTBEAT)
+def a_static_member_changes_its_protocol(peer):
+    group = _Group(peer)
+    group.join("other", subscribed_topic_names=(peer.name("missing"),))
+    classic = _Classic(group, "one")
+    classic.join()
+    classic.sync()
+    epoch = group.join("a", instance_id="one")
+    classic.beat()
+    classic.join()
+    classic.join(member_id="")
+    classic.sync()
+    group.beat("a", epoch, instance_id="one")
+    group.describe()

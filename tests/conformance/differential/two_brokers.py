@@ -21,10 +21,9 @@ THEIR_SETTINGS = {
     "transaction.abort.timed.out.transaction.cleanup.interval.ms": "100",
     "group.consumer.assignment.interval.ms": "0",
     "group.consumer.assignor.offload.enable": "false",
-    "group.consumer.migration.policy": "disabled",
 }
-"""Both brokers map groups to the same partitions, abort timed-out transactions quickly, compute an assignment
-within the heartbeat that needs it, and convert only empty groups to the other protocol."""
+"""Both brokers map groups to the same partitions, abort timed-out transactions quickly, and compute an assignment
+within the heartbeat that needs it."""
 
 
 @contextmanager

@@ -55,7 +55,6 @@ import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Optional;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.CompletableFuture;
@@ -459,7 +458,6 @@ public class ClientCases {
 
     /** Makes an admin call for which the test only checks whether it is rejected. */
     private Object attempt(JsonNode asked) throws Exception {
-        Set<TopicPartition> partition = Set.of(new TopicPartition(topic(asked), 0));
         ClientQuotaAlteration quota = new ClientQuotaAlteration(
             new ClientQuotaEntity(Map.of("client-id", "x")), List.of(new ClientQuotaAlteration.Op("producer_byte_rate", 1e6)));
         return switch (asked.get("call").asText()) {

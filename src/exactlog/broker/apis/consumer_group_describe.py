@@ -32,6 +32,7 @@ from exactlog.core.protocol.messages.consumer_group_describe import (
     DescribedTopicPartitions,
 )
 
+_CLASSIC_MEMBER: Final = 0
 _CONSUMER_MEMBER: Final = 1
 
 
@@ -111,7 +112,7 @@ def _member(member: ConsumerDescription, names: Mapping[UUID, str]) -> Described
         subscribed_topic_regex=metadata.subscribed_topic_regex,
         assignment=_assignment(member.assignment.owned, names),
         target_assignment=_assignment(member.target, names),
-        member_type=_CONSUMER_MEMBER,
+        member_type=_CONSUMER_MEMBER if metadata.classic is None else _CLASSIC_MEMBER,
     )
 
 

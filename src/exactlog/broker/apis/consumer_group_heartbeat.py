@@ -7,23 +7,23 @@ Errors:
 - GROUP_AUTHORIZATION_FAILED and TOPIC_AUTHORIZATION_FAILED.
 - INVALID_REQUEST, INVALID_REGULAR_EXPRESSION, UNSUPPORTED_ASSIGNOR and GROUP_MAX_SIZE_REACHED.
 - UNKNOWN_MEMBER_ID, FENCED_MEMBER_EPOCH, FENCED_INSTANCE_ID and UNRELEASED_INSTANCE_ID.
-- GROUP_ID_NOT_FOUND: the group does not exist, or it has members of the classic protocol.
+- GROUP_ID_NOT_FOUND: the group does not exist, or it is a classic group that cannot be upgraded.
 - UNSUPPORTED_VERSION: `group.coordinator.rebalance.protocols` does not include `consumer`.
 - NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE and COORDINATOR_LOAD_IN_PROGRESS.
-
-Not done: groups that mix members of both protocols (online migration).
 """
 
 import asyncio
 import uuid
 from collections.abc import Iterable
+from functools import partial
 from typing import Final
 
+from exactlog.broker.coordinator.assignable_topics import AssignableTopics
 from exactlog.broker.coordinator.groups import Runner
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
-from exactlog.core.group.assignors import Partitions, TopicShape
+from exactlog.core.group.assignors import Partitions
 from exactlog.core.group.reconciliation import JOIN_EPOCH
 from exactlog.core.group.requests import Client, ConsumerHeartbeat, ConsumerHeartbeatOutcome
 from exactlog.core.model.authorization import Operation, ResourceType
@@ -42,39 +42,12 @@ _MATCH_WAIT_S: Final = 0.5
 _LOGGED: Final = frozenset({ErrorCode.GROUP_MAX_SIZE_REACHED, ErrorCode.GROUP_ID_NOT_FOUND})
 
 
-class _Topics:
-    """Implements `TopicView` for one request."""
-
-    def __init__(self, context: RequestContext) -> None:
-        self._context = context
-        self._registry = context.broker.topics
-
-    @property
-    def version(self) -> int:
-        return self._registry.version
-
-    def find(self, name: str) -> TopicShape | None:
-        topic = self._registry.by_name(name)
-        return None if topic is None else TopicShape(topic.topic_id, topic.partition_count)
-
-    def matching(self, regex: str) -> frozenset[str] | None:
-        return self._context.broker.groups.regex_matches.matching(regex)
-
-    def hidden(self, names: Iterable[str]) -> frozenset[str]:
-        context = self._context
-        if context.broker.allows_everything:
-            return frozenset()
-        return frozenset(
-            name for name in names if not context.would_allow(Operation.DESCRIBE, ResourceType.TOPIC, name)
-        )
-
-
 def handle(request: ConsumerGroupHeartbeatRequest, context: RequestContext) -> ConsumerGroupHeartbeatResponse | Later:
     if not context.broker.config.has_consumer_protocol:
         return _reject(ErrorCode.UNSUPPORTED_VERSION)
     if not context.allows(Operation.READ, ResourceType.GROUP, request.group_id):
         return _reject(ErrorCode.GROUP_AUTHORIZATION_FAILED)
-    if _Topics(context).hidden(request.subscribed_topic_names or ()):
+    if _topics_of(context).hidden(request.subscribed_topic_names or ()):
         return _reject(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
     if request.subscribed_topic_regex:
         pattern = LinearPattern.compile(request.subscribed_topic_regex)
@@ -86,6 +59,14 @@ def handle(request: ConsumerGroupHeartbeatRequest, context: RequestContext) -> C
         return _submit_when_ready(heartbeat, context)
     _submit(runner, heartbeat, context)
     return None
+
+
+def _topics_of(context: RequestContext) -> AssignableTopics:
+    broker = context.broker
+    may_describe = None
+    if not broker.allows_everything:
+        may_describe = partial(context.would_allow, Operation.DESCRIBE, ResourceType.TOPIC)
+    return AssignableTopics(broker.topics, broker.groups.regex_matches, may_describe)
 
 
 def _refresh_matches(
@@ -119,7 +100,7 @@ def _submit(runner: Runner, heartbeat: ConsumerHeartbeat, context: RequestContex
             assignment=None if outcome.assignment is None else _assignment(outcome.assignment),
         )
 
-    waiter, topics = RequestWaiter(context, respond, _reject), _Topics(context)
+    waiter, topics = RequestWaiter(context, respond, _reject), _topics_of(context)
     runner.decide(
         lambda shard, now_ms: shard.consumer_heartbeat(heartbeat, topics, waiter, now_ms=now_ms), request_waiter=waiter
     )

@@ -1,7 +1,8 @@
 """JoinGroup (key 11), versions 0 to 9.
 
 Adds the client to a group of the classic protocol. The response is sent when the join phase of the rebalance completes.
-It carries the generation and, for the leader, every member's subscription. See `core.group.joining`.
+It carries the generation and, for the leader, every member's subscription. See `core.group.joining`, and
+`core.group.classic_members` for a group of the consumer protocol.
 
 Errors: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, INVALID_SESSION_TIMEOUT, INCONSISTENT_GROUP_PROTOCOL,
 UNKNOWN_MEMBER_ID, MEMBER_ID_REQUIRED, FENCED_INSTANCE_ID, GROUP_MAX_SIZE_REACHED, REBALANCE_IN_PROGRESS,

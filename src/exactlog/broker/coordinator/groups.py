@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final
 from uuid import UUID
 
+from exactlog.broker.coordinator.assignable_topics import AssignableTopics
 from exactlog.broker.coordinator.regex_matches import RegexMatches
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.coordinator.shards import Shards
@@ -56,13 +57,16 @@ class GroupCoordinator(Shards[GroupShard]):
         new_topic_id: Callable[[], UUID],
         new_id: Callable[[], str] = lambda: str(uuid.uuid4()),
         restored_epoch: int = 0,
+        may_mix_protocols: Callable[[], bool],
     ) -> None:
         limits = _limits(config)
+        regex_matches = RegexMatches(topics)
+        assignable = AssignableTopics(topics, regex_matches)
         super().__init__(
             topic=CONSUMER_OFFSETS,
             partition_count=config.offsets_topic_num_partitions,
             config=lambda: _offsets_topic_config(config),
-            make_machine=lambda _: GroupShard(limits, new_id=new_id),
+            make_machine=lambda _: GroupShard(limits, assignable, new_id=new_id, may_mix_protocols=may_mix_protocols),
             topics=topics,
             scheduler=scheduler,
             timers=timers,
@@ -73,7 +77,7 @@ class GroupCoordinator(Shards[GroupShard]):
             trim_delay_ms=READER_GRACE_MS,
         )
         self._restored_epoch = restored_epoch
-        self.regex_matches = RegexMatches(topics)
+        self.regex_matches = regex_matches
         self._expiry_interval_ms = config.offsets_retention_check_interval_ms
         self._tasks: set[asyncio.Task[None]] = set()
         topics.when_deleted(self._on_any_topic_deleted)
@@ -164,6 +168,7 @@ def _limits(config: BrokerConfig) -> GroupLimits:
         consumer_session_timeout_ms=config.group_consumer_session_timeout_ms,
         consumer_heartbeat_interval_ms=config.group_consumer_heartbeat_interval_ms,
         consumer_members_max=config.group_consumer_max_size,
+        migration_policy=config.group_consumer_migration_policy.lower(),
         assignors=config.group_consumer_assignors,
         assignment_interval_ms=config.group_consumer_assignment_interval_ms,
     )

@@ -257,6 +257,11 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
         "The time between heartbeats in the consumer protocol. A rebalance takes up to three of them.",
         Between(1),
     )
+    group_consumer_migration_policy: str = setting(
+        "bidirectional",
+        "How a group with members may change its protocol.",
+        OneOf(("bidirectional", "upgrade", "downgrade", "disabled"), ignores_case=True),
+    )
     group_consumer_max_size: int = setting(
         limits.GROUP_MEMBERS_MAX, "The maximum number of members in a group of the consumer protocol.", Between(1)
     )

@@ -77,6 +77,7 @@ class OneOf(Struct, frozen=True):
     """A set of allowed strings. For a list value, every element must be in the set."""
 
     choices: tuple[str, ...]
+    ignores_case: bool = False
 
     def __str__(self) -> str:
         return ", ".join(self.choices)
@@ -268,6 +269,8 @@ def _find_fault(valid: ValidValues | None, value: ConfigValue) -> str | None:
             return f"Value must be no more than {most}" if most is not None and value > most else None
         case OneOf(choices=choices):
             members = value if isinstance(value, tuple) else (value,)
+            if valid.ignores_case:
+                members = tuple(str(member).lower() for member in members)
             if not all(member in choices for member in members):
                 return f"String must be one of: {', '.join(choices)}"
             return None if len(set(members)) == len(members) else "Values must not be duplicated"

@@ -75,7 +75,6 @@ INERT_BROKER_KEYS: Final[Mapping[str, Inert]] = {
     "group.consumer.max.assignment.interval.ms": Inert(_INT, "15000"),
     "group.consumer.max.heartbeat.interval.ms": Inert(_INT, "15000"),
     "group.consumer.max.session.timeout.ms": Inert(_INT, "60000"),
-    "group.consumer.migration.policy": Inert(_STRING, "bidirectional"),
     "group.consumer.min.assignment.interval.ms": Inert(_INT, "0"),
     "group.consumer.min.heartbeat.interval.ms": Inert(_INT, "5000"),
     "group.consumer.min.session.timeout.ms": Inert(_INT, "45000"),

@@ -226,6 +226,8 @@ class ClassicGroup:
     def replay(self, metadata: GroupMetadata) -> None:
         """Apply a stored generation. The group becomes Stable, or Empty if it has no members.
 
+        Members without a leader have just returned from the consumer protocol, and must rebalance.
+
         Raises:
             InvariantError: a JoinGroup or SyncGroup is still waiting and would never get a response.
         """
@@ -247,6 +249,8 @@ class ClassicGroup:
         self.protocol_type = metadata.protocol_type or None
         self.protocol_name = metadata.protocol
         self.state = GroupState.STABLE if self.members else GroupState.EMPTY
+        if self.members and metadata.leader is None:
+            self.state = GroupState.PREPARING_REBALANCE
         self.state_timestamp_ms = metadata.current_state_timestamp
         self.initial_wait_left_ms = None
 

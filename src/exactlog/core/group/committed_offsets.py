@@ -194,9 +194,11 @@ def _check_consumer(group: ConsumerGroup, request: CommitRequest | Transactional
         return ErrorCode.NONE
     if request.member_id not in group.members:
         return ErrorCode.UNKNOWN_MEMBER_ID
+    current = group.assignment(request.member_id)
+    if request.member_id in group.classic_members:  # it may have returned to its committed offsets when it rejoined
+        return ErrorCode.NONE if epoch == current.epoch else ErrorCode.ILLEGAL_GENERATION
     if isinstance(request, CommitRequest) and not request.understands_missing_group:
         return ErrorCode.UNSUPPORTED_VERSION
-    current = group.assignment(request.member_id)
     owns_all = (current.has_owned_since(epoch, new.topic_id, new.topic_partition.partition) for new in request.offsets)
     if epoch == current.epoch or (epoch < current.epoch and all(owns_all)):
         return ErrorCode.NONE

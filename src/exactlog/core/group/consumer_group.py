@@ -14,6 +14,7 @@ from uuid import UUID
 
 from exactlog.core.group.assignors import Partitions
 from exactlog.core.group.consumer_group_format import (
+    ClassicMetadata,
     ConsumerGroupRecord,
     GroupEpoch,
     MemberAssignment,
@@ -62,7 +63,9 @@ def member_size_bytes(member_id: str, member: MemberMetadata) -> int:
     """Estimate the memory that a member takes."""
     texts = (member_id, member.instance_id, member.rack_id, member.client_id, member.subscribed_topic_regex)
     names = (*filter(None, texts), *member.subscribed_topic_names, *member.hidden_topics)
-    return _MEMBER_BYTES + names_size_bytes(names)
+    protocols = () if member.classic is None else member.classic.protocols
+    protocol_bytes = sum(_NAME_BYTES + len(each.name) + len(each.metadata) for each in protocols)
+    return _MEMBER_BYTES + names_size_bytes(names) + protocol_bytes
 
 
 class ConsumerGroup:
@@ -73,6 +76,8 @@ class ConsumerGroup:
         subscribers: the ids of the members that have each subscription.
         static_members: maps each instance id to its member id.
         votes: how many members prefer each assignor.
+        classic_members: the members that use the classic protocol.
+        rejoining: not state. These classic members were told to rejoin, and their rebalance timer is running.
         size_bytes: the estimated size of the members and the matches.
         topics_version: a cache, not state. The topics had this version when `epoch.metadata_hash` was last found to be
             current.
@@ -89,6 +94,9 @@ class ConsumerGroup:
         self.subscribers: dict[Subscription, dict[str, None]] = {}
         self.static_members: dict[str, str] = {}
         self.votes: Counter[str] = Counter()
+        self.classic_members: dict[str, ClassicMetadata] = {}
+        self.rejoining: set[str] = set()
+        self._classic_support: Counter[str] = Counter()
         self.size_bytes = 0
         self.topics_version: int | None = None
         self._owners: dict[UUID, dict[int, str]] = {}
@@ -102,6 +110,10 @@ class ConsumerGroup:
     def assignment(self, member_id: str) -> Assignment:
         """Return a member's current assignment."""
         return self.assignments.get(member_id, UNASSIGNED)
+
+    def is_supported_by_classic_members(self, protocol_name: str) -> bool:
+        """Return whether all classic members support an assignor, so that the group could return to their protocol."""
+        return self._classic_support[protocol_name] == len(self.classic_members)
 
     def topics_in_use(self, topics: Iterable[str]) -> set[str]:
         """Return those of `topics` that a member subscribes to."""
@@ -159,7 +171,7 @@ class ConsumerGroup:
         return (self.tombstone(kind, member_id) for kind in (MemberAssignment, MemberTarget, MemberMetadata))
 
     def tombstones(self) -> Iterator[ConsumerGroupRecord]:
-        """Yield the records that delete the group, which must be empty."""
+        """Yield the records that delete the group, apart from its members."""
         yield from (self.tombstone(RegexTopics, regex) for regex in self.matches)
         yield self.tombstone(TargetEpoch)
         yield self.tombstone(GroupEpoch)
@@ -206,6 +218,9 @@ class ConsumerGroup:
         self.size_bytes += member_size_bytes(member_id, member)
         self.subscribers.setdefault(Subscription.of(member), {})[member_id] = None
         self.votes += vote_of(member)
+        if member.classic is not None:
+            self.classic_members[member_id] = member.classic
+            self._classic_support += Counter({each.name for each in member.classic.protocols})
         if member.instance_id is not None:
             self.static_members[member.instance_id] = member_id
 
@@ -217,6 +232,10 @@ class ConsumerGroup:
         if not self.subscribers[subscription]:
             del self.subscribers[subscription]
         self.votes -= vote_of(member)
+        if member.classic is not None:
+            del self.classic_members[member_id]
+            self.rejoining.discard(member_id)
+            self._classic_support -= Counter({each.name for each in member.classic.protocols})
         if member.instance_id is not None and self.static_members.get(member.instance_id) == member_id:
             del self.static_members[member.instance_id]
 

@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from exactlog.core.codec.message_codec import decode, encode_bytes
 from exactlog.core.codec.message_schema import Message, Structure
-from exactlog.core.codec.wire_types import Field, Int8, Int32, Int64, String, Uuid
+from exactlog.core.codec.wire_types import Bytes, Field, Int8, Int32, Int64, String, Uuid
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import ZERO_UUID
 
@@ -53,6 +53,20 @@ class GroupEpoch(Message):
     timestamp: Annotated[Int64, Field(tag=_OWN_TAG)] = 0
 
 
+class ClassicProtocol(Structure):
+    """An assignor that a classic member supports, and its encoded subscription."""
+
+    name: String = ""
+    metadata: Bytes = b""
+
+
+class ClassicMetadata(Structure):
+    """The JoinGroup fields of a member that uses the classic protocol."""
+
+    session_timeout_ms: Int32 = 0
+    protocols: tuple[ClassicProtocol, ...] = ()
+
+
 class MemberMetadata(Message):
     """A member. `hidden_topics` match its regex, but it may not describe them."""
 
@@ -67,6 +81,7 @@ class MemberMetadata(Message):
     subscribed_topic_regex: String | None = ""
     rebalance_timeout_ms: Int32 = -1
     server_assignor: String | None = None
+    classic: Annotated[ClassicMetadata | None, Field(tag=0)] = None
     hidden_topics: Annotated[tuple[String, ...], Field(tag=_OWN_TAG)] = ()
 
 

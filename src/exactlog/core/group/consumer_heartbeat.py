@@ -10,10 +10,10 @@ A heartbeat does up to four things, and each writes records only if something ch
 The group is not modified here. Each step therefore works on the group plus the results of the earlier steps.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import cached_property
 from hashlib import blake2b
-from typing import Final, Protocol
+from typing import Final
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -30,16 +30,23 @@ from exactlog.core.group.consumer_group import (
 from exactlog.core.group.consumer_group_format import (
     GroupEpoch,
     MemberMetadata,
-    MemberTarget,
     RegexTopics,
     TargetEpoch,
-    TopicPartitions,
 )
 from exactlog.core.group.draft import Draft
 from exactlog.core.group.limits import GroupLimits
-from exactlog.core.group.reconciliation import JOIN_EPOCH, LEAVE_EPOCH, STATIC_LEAVE_EPOCH, Assignment, reconcile
+from exactlog.core.group.migration import may_downgrade, record_classic_group
+from exactlog.core.group.reconciliation import (
+    JOIN_EPOCH,
+    LEAVE_EPOCH,
+    STATIC_LEAVE_EPOCH,
+    Assignment,
+    reconcile,
+    stored_target,
+)
 from exactlog.core.group.requests import UNCHANGED_TIMEOUT, ConsumerHeartbeat, ConsumerHeartbeatOutcome, LeaveRequest
 from exactlog.core.group.timer_keys import ConsumerSessionTimer, RevocationTimer
+from exactlog.core.group.topic_view import TopicView
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.limits import GROUP_METADATA_BYTES_MAX
 
@@ -50,23 +57,6 @@ IMMEDIATE_ASSIGNMENT_MEMBERS_MAX: Final = 100
 """A larger group waits for the assignment interval, so that N joins do not cost N assignments."""
 
 _NEW_MEMBER: Final = MemberMetadata()
-
-
-class TopicView(Protocol):
-    """The broker's topics, as the sender of one heartbeat sees them."""
-
-    @property
-    def version(self) -> int:
-        """A number that changes whenever a topic is created, grown or deleted."""
-
-    def find(self, name: str) -> TopicShape | None:
-        """Return a topic if it exists, regardless of authorization."""
-
-    def matching(self, regex: str) -> frozenset[str] | None:
-        """Return all topics that match, regardless of authorization, or None if they are not known yet."""
-
-    def hidden(self, names: frozenset[str]) -> frozenset[str]:
-        """Return those of `names` that the sender may not describe."""
 
 
 def check_heartbeat(request: ConsumerHeartbeat, limits: GroupLimits) -> ConsumerHeartbeatOutcome | None:
@@ -107,13 +97,21 @@ def consumer_heartbeat(
     if rejection is not None:
         return rejection
     if request.member_epoch in {LEAVE_EPOCH, STATIC_LEAVE_EPOCH}:
-        _leave(group, request, draft)
+        _leave(group, request, topics, draft)
         return ConsumerHeartbeatOutcome(member_id=request.member_id, member_epoch=request.member_epoch)
     return _Heartbeat(group, request, topics, draft).handle()
 
 
-def remove_consumers(group: ConsumerGroup, member_ids: Collection[str], draft: Draft) -> None:
-    """Remove members, which frees their partitions. The next heartbeat of another member reassigns them."""
+def remove_consumers(group: ConsumerGroup, member_ids: Collection[str], topics: TopicView, draft: Draft) -> None:
+    """Remove members, which frees their partitions. The next heartbeat of another member reassigns them.
+
+    If only classic members remain, the group returns to their protocol.
+    """
+    if may_downgrade(group, member_ids, draft.limits):
+        for member_id in group.members:
+            _delete_member(group, member_id, draft)
+        record_classic_group(group, member_ids, topics, draft)
+        return
     for member_id in member_ids:
         _delete_member(group, member_id, draft)
     raise_group_epoch(group, draft)
@@ -121,8 +119,10 @@ def remove_consumers(group: ConsumerGroup, member_ids: Collection[str], draft: D
         draft.record(group.record(replace(group.target_epoch, assignment_epoch=group.epoch.epoch + 1)))
 
 
-def evict_consumers(group: ConsumerGroup, request: LeaveRequest, draft: Draft) -> tuple[ErrorCode, ...]:
-    """Remove the members that an operator names with LeaveGroup, by member id or instance id, with one result each."""
+def evict_consumers(
+    group: ConsumerGroup, request: LeaveRequest, topics: TopicView, draft: Draft
+) -> tuple[ErrorCode, ...]:
+    """Remove the members that a LeaveGroup names, by member id or instance id, with one result each."""
     leaving: dict[str, None] = {}
     errors = []
     for member_id, instance_id in request.members:
@@ -135,7 +135,7 @@ def evict_consumers(group: ConsumerGroup, request: LeaveRequest, draft: Draft) -
             errors.append(ErrorCode.NONE)
             leaving[found] = None
     if leaving:
-        remove_consumers(group, leaving, draft)
+        remove_consumers(group, leaving, topics, draft)
     return tuple(errors)
 
 
@@ -145,11 +145,30 @@ def raise_group_epoch(group: ConsumerGroup, draft: Draft) -> None:
 
 
 def start_timers(group: ConsumerGroup, draft: Draft) -> None:
-    """Start the timers of all members of a group that was just loaded."""
+    """Start the timers of all members of a group that was just loaded or converted."""
     for member_id, member in group.members.items():
-        draft.set_timer(ConsumerSessionTimer(group.group_id, member_id), draft.limits.consumer_session_timeout_ms)
+        extend_session(group, member_id, member, draft)
         if group.assignment(member_id).revoking:
             draft.set_timer(RevocationTimer(group.group_id, member_id), member.rebalance_timeout_ms)
+
+
+def extend_session(group: ConsumerGroup, member_id: str, member: MemberMetadata, draft: Draft) -> None:
+    """Restart a member's session timer. Only a classic member chooses its timeout."""
+    timeout_ms = draft.limits.consumer_session_timeout_ms
+    if member.classic is not None:
+        timeout_ms = member.classic.session_timeout_ms
+    draft.set_timer(ConsumerSessionTimer(group.group_id, member_id), timeout_ms)
+
+
+def have_topics_changed(group: ConsumerGroup, topics: TopicView) -> bool:
+    """Return whether a subscribed topic was created, grown or deleted since the group epoch began."""
+    if group.topics_version == topics.version:
+        return False
+    subscribed = (subscription.topics(group.matches) for subscription in group.subscribers)
+    if _hash_of(_shapes_of(subscribed, topics)) != group.epoch.metadata_hash:
+        return True
+    group.topics_version = topics.version
+    return False
 
 
 def cancel_timers(group: ConsumerGroup, member_id: str, draft: Draft) -> None:
@@ -170,7 +189,10 @@ def _check_member(group: ConsumerGroup, request: ConsumerHeartbeat) -> ConsumerH
     if epoch == JOIN_EPOCH:
         if holder is None or holder == member_id:
             return None
-        if group.assignment(holder).epoch == STATIC_LEAVE_EPOCH and member_id not in group.members:
+        # The classic protocol has no way to release an instance id. The newer member always wins.
+        involves_classic = request.classic is not None or holder in group.classic_members
+        is_released = involves_classic or group.assignment(holder).epoch == STATIC_LEAVE_EPOCH
+        if is_released and member_id not in group.members:
             return None
         message = "Another member holds this instance id. Stop it, or wait for its session to expire."
         return ConsumerHeartbeatOutcome(ErrorCode.UNRELEASED_INSTANCE_ID, message)
@@ -192,9 +214,9 @@ def _missed_last_response(current: Assignment, request: ConsumerHeartbeat) -> bo
     return all(partitions.issubset(current.assigned.get(topic, ())) for topic, partitions in request.owned.items())
 
 
-def _leave(group: ConsumerGroup, request: ConsumerHeartbeat, draft: Draft) -> None:
+def _leave(group: ConsumerGroup, request: ConsumerHeartbeat, topics: TopicView, draft: Draft) -> None:
     if request.member_epoch == LEAVE_EPOCH:
-        remove_consumers(group, [request.member_id], draft)
+        remove_consumers(group, [request.member_id], topics, draft)
         return
     current = group.assignment(request.member_id)
     assigned = {topic_id: dict.fromkeys(epochs, JOIN_EPOCH) for topic_id, epochs in current.assigned.items()}
@@ -234,8 +256,10 @@ class _Heartbeat:
         self._record_member()
         target_epoch, target = self._target(self._group_epoch())
         before = group.assignment(self._old_id)
+        if self._old_id != self._member_id:  # the new epoch makes step 4 record the assignment under the new id
+            before = replace(before, epoch=JOIN_EPOCH)
         after = self._reconcile(before, target_epoch, target)
-        draft.set_timer(ConsumerSessionTimer(group.group_id, self._member_id), draft.limits.consumer_session_timeout_ms)
+        extend_session(group, self._member_id, self._member, draft)
         has_changed = after is not before and after.partitions != before.partitions
         return ConsumerHeartbeatOutcome(
             member_id=self._member_id,
@@ -264,7 +288,7 @@ class _Heartbeat:
         is_replacing = self._old_id != self._member_id
         if is_replacing:
             _delete_member(group, self._old_id, draft)
-            draft.record(group.record(_stored_target(group.targets.get(self._old_id, {})), self._member_id))
+            draft.record(group.record(stored_target(group.targets.get(self._old_id, {})), self._member_id))
         if is_replacing or self._member != self._old:
             draft.record(group.record(self._member, self._member_id))
         if self._has_new_matches:
@@ -290,8 +314,7 @@ class _Heartbeat:
     @cached_property
     def _shapes(self) -> Mapping[str, TopicShape]:
         """The subscribed topics that exist."""
-        names = set[str]().union(*(alike.topics for alike in self._subscribers))
-        return {name: shape for name in sorted(names) if (shape := self._topics.find(name)) is not None}
+        return _shapes_of((alike.topics for alike in self._subscribers), self._topics)
 
     @cached_property
     def _assignor(self) -> str:
@@ -329,7 +352,7 @@ class _Heartbeat:
         targets = ASSIGNORS[self._assignor](pools_of(self._subscribers, self._shapes, rank=self._rank), previous)
         for member_id in previous | dict(targets):
             if (target := targets.get(member_id, {})) != previous.get(member_id, {}):
-                draft.record(group.record(_stored_target(target), member_id))
+                draft.record(group.record(stored_target(target), member_id))
         draft.record(group.record(TargetEpoch(assignment_epoch=group_epoch, assignment_timestamp=draft.now_ms)))
         for regex in sorted(group.matches.keys() - {subscription.regex for subscription in self._subscriptions}):
             draft.record(group.tombstone(RegexTopics, regex))
@@ -379,17 +402,14 @@ def _updated(old: MemberMetadata, request: ConsumerHeartbeat, *, regex: str, hid
         subscribed_topic_regex=regex,
         rebalance_timeout_ms=old.rebalance_timeout_ms if timeout_ms == UNCHANGED_TIMEOUT else timeout_ms,
         server_assignor=request.assignor or old.server_assignor,
+        classic=request.classic,
         hidden_topics=tuple(sorted(hidden)),
     )
 
 
-def _stored_target(target: Partitions) -> MemberTarget:
-    return MemberTarget(
-        topic_partitions=tuple(
-            TopicPartitions(topic_id=topic_id, partitions=tuple(sorted(partitions)))
-            for topic_id, partitions in target.items()
-        )
-    )
+def _shapes_of(subscribed: Iterable[Iterable[str]], topics: TopicView) -> Mapping[str, TopicShape]:
+    names = set[str]().union(*subscribed)
+    return {name: shape for name in sorted(names) if (shape := topics.find(name)) is not None}
 
 
 def _hash_of(shapes: Mapping[str, TopicShape]) -> int:

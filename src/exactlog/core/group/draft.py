@@ -47,6 +47,12 @@ class Draft:
     def cancel_timer(self, key: Hashable) -> None:
         self._timers[key] = CancelTimer(key)
 
+    def include(self, other: Decision) -> None:
+        """Add a decision that was built separately, because it might have been discarded."""
+        self._records += other.records
+        self._responses += other.responses
+        self._timers |= {change.key: change for change in other.timers}
+
     def decision(self) -> Decision:
         return Decision(
             tuple(self._records), tuple(self._responses), tuple(self._timers.values()), producer=self._producer

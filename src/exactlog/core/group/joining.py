@@ -39,7 +39,7 @@ def join(
     draft: Draft,
 ) -> None:
     """Handle a JoinGroup: respond immediately, or make the request wait for a rebalance."""
-    error = _check_request(request, draft.limits)
+    error = check_join(request, draft.limits)
     group = groups.get(request.group_id)
     if error is ErrorCode.NONE and group is None and request.member_id:
         error = ErrorCode.UNKNOWN_MEMBER_ID
@@ -60,7 +60,8 @@ def join(
         _join_first(group, request, waiter, _new_member_id(request, new_id), draft)
 
 
-def _check_request(request: JoinRequest, limits: GroupLimits) -> ErrorCode:
+def check_join(request: JoinRequest, limits: GroupLimits) -> ErrorCode:
+    """Return the error of a JoinGroup that is invalid in any group."""
     if not request.group_id:
         return ErrorCode.INVALID_GROUP_ID
     if not limits.session_timeout_ms_min <= request.session_timeout_ms <= limits.session_timeout_ms_max:

@@ -23,3 +23,5 @@ class GroupLimits(Struct, frozen=True):
     assignors: tuple[str, ...] = ("uniform", "range")
     """The assignors that members may choose. The first is the default."""
     assignment_interval_ms: int = 1_000
+    migration_policy: str = "bidirectional"
+    """The directions in which a group with members may change its protocol."""

@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.core.group.assignors import Partitions
-from exactlog.core.group.consumer_group_format import MemberAssignment, TopicPartitions
+from exactlog.core.group.consumer_group_format import MemberAssignment, MemberTarget, TopicPartitions
 
 Owned: TypeAlias = Mapping[UUID, Mapping[int, int]]
 """The member epoch in which each partition was assigned, by topic id and index. No topic is empty."""
@@ -157,4 +157,14 @@ def _overlaps(owned: Owned, reported: Partitions | None) -> bool:
     return any(
         reported is None or not reported.get(topic_id, frozenset()).isdisjoint(epochs)
         for topic_id, epochs in owned.items()
+    )
+
+
+def stored_target(target: Partitions) -> MemberTarget:
+    """Build the value of a target's record."""
+    return MemberTarget(
+        topic_partitions=tuple(
+            TopicPartitions(topic_id=topic_id, partitions=tuple(sorted(partitions)))
+            for topic_id, partitions in target.items()
+        )
     )

@@ -6,7 +6,7 @@ from uuid import UUID
 from msgspec import Struct
 
 from exactlog.core.group.assignors import Partitions
-from exactlog.core.group.consumer_group_format import MemberMetadata
+from exactlog.core.group.consumer_group_format import ClassicMetadata, MemberMetadata
 from exactlog.core.group.reconciliation import Assignment
 from exactlog.core.model.decisions import ProducerIdentity
 from exactlog.core.model.error_code import ErrorCode
@@ -232,6 +232,8 @@ class ConsumerHeartbeat(Struct, frozen=True, kw_only=True):
     regex: str | None = None
     assignor: str | None = None
     owned: Partitions | None = None
+    classic: ClassicMetadata | None = None
+    """Set if the heartbeat stands for a JoinGroup."""
 
     @property
     def is_full(self) -> bool:

@@ -1,8 +1,10 @@
 """The group coordinator's state machine for one partition of `__consumer_offsets`.
 
 A group uses either the classic protocol or the consumer protocol (KIP-848). An empty group takes the protocol of the
-next member that joins, and keeps its offsets. In a classic group, membership changes apply immediately and are lost on
-restart; only completed generations and empty groups are persisted. A consumer group persists every change.
+next member that joins, and keeps its offsets. `migration.py` converts a group that has members.
+
+In a classic group, membership changes apply immediately and are lost on restart.
+Only completed generations and empty groups are persisted. A consumer group persists every change.
 
 The shard runner must `replay` a decision's records before it requests the next decision. When they are committed, it
 calls `replay_committed` and sends the responses. If the group commit fails, `reset` restores the committed state.
@@ -15,6 +17,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from uuid import UUID
 
 from exactlog.core.group.classic_group import ClassicGroup, GroupState
+from exactlog.core.group.classic_members import heartbeat_classic_member, join_classic_member, sync_classic_member
 from exactlog.core.group.committed_offsets import (
     Group,
     check_fetcher,
@@ -29,7 +32,6 @@ from exactlog.core.group.committed_offsets import (
 from exactlog.core.group.consumer_group import ConsumerGroup
 from exactlog.core.group.consumer_group_format import ConsumerGroupRecord
 from exactlog.core.group.consumer_heartbeat import (
-    TopicView,
     cancel_timers,
     check_heartbeat,
     consumer_heartbeat,
@@ -44,6 +46,7 @@ from exactlog.core.group.group_table import GroupTable
 from exactlog.core.group.joining import join
 from exactlog.core.group.limits import GroupLimits
 from exactlog.core.group.membership import heartbeat, leave, sync
+from exactlog.core.group.migration import reason_against_upgrade, record_consumer_group
 from exactlog.core.group.rebalancing import (
     advance_rebalance,
     join_timed_out,
@@ -75,6 +78,7 @@ from exactlog.core.group.requests import (
     TransactionalCommitRequest,
 )
 from exactlog.core.group.timer_keys import ConsumerSessionTimer, JoinTimer, RevocationTimer, SessionTimer, SyncTimer
+from exactlog.core.group.topic_view import TopicView
 from exactlog.core.model.decisions import CoordinatorRecord, Decision, UnknownRecord, Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import InvariantError
@@ -82,11 +86,27 @@ from exactlog.core.model.ids import ZERO_UUID, ProducerId, TopicPartition
 
 __all__ = ["GroupLimits", "GroupShard"]
 
+_NOT_UPGRADED = "`exactlog cluster upgrade` has not run yet"
+
 
 class GroupShard:
-    """Makes decisions from the latest state, including uncommitted records, but serves only committed offsets."""
+    """Makes decisions from the latest state, including uncommitted records, but serves only committed offsets.
 
-    def __init__(self, limits: GroupLimits, *, new_id: Callable[[], str]) -> None:
+    Args:
+        topics: the broker's topics, regardless of authorization.
+        may_mix_protocols: whether every broker that could load this log knows groups with members of both protocols.
+    """
+
+    def __init__(
+        self,
+        limits: GroupLimits,
+        topics: TopicView,
+        *,
+        new_id: Callable[[], str],
+        may_mix_protocols: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self._topics = topics
+        self._may_mix_protocols = may_mix_protocols
         self._limits = limits
         self._new_id = new_id
         self._latest = GroupTable()
@@ -102,17 +122,24 @@ class GroupShard:
         draft = Draft(self._limits, now_ms=now_ms)
         other = self._consumer_groups.get(request.group_id)
         if other is not None and other.members:
-            rejected = JoinOutcome(
-                error_code=ErrorCode.INCONSISTENT_GROUP_PROTOCOL,
-                member_id=request.member_id,
-                exceeded_limit="it has members of the consumer protocol; stop them before classic members join",
-            )
-            draft.respond(waiter, rejected)
+            draft.respond(waiter, self._join_consumer_group(other, request, draft))
             return draft.decision()
         join(self._groups, request, waiter, new_id=self._new_id, draft=draft)
         if other is not None and request.group_id in self._groups:
             delete_membership(other, draft)
         return draft.decision()
+
+    def _join_consumer_group(self, group: ConsumerGroup, request: JoinRequest, draft: Draft) -> JoinOutcome:
+        if self._limits.migration_policy == "disabled" and not group.classic_members:
+            reason = "group.consumer.migration.policy is disabled"
+        elif not self._may_mix_protocols():
+            reason = _NOT_UPGRADED
+        else:
+            return join_classic_member(group, request, self._topics, draft, new_id=self._new_id)
+        limit = f"it has members of the consumer protocol, and {reason}"
+        return JoinOutcome(
+            error_code=ErrorCode.INCONSISTENT_GROUP_PROTOCOL, member_id=request.member_id, exceeded_limit=limit
+        )
 
     def consumer_heartbeat(
         self, request: ConsumerHeartbeat, topics: TopicView, waiter: Waiter, *, now_ms: int
@@ -135,18 +162,42 @@ class GroupShard:
                 ErrorCode.GROUP_ID_NOT_FOUND, "No group of the consumer protocol has this id."
             )
         if group is not None and not is_empty(group):
-            message = "The group has members of the classic protocol. Stop them before members of this protocol join."
-            return ConsumerHeartbeatOutcome(ErrorCode.GROUP_ID_NOT_FOUND, message)
+            return self._upgrade(group, request, topics, draft)
         outcome = consumer_heartbeat(ConsumerGroup(request.group_id), request, topics, draft)
         if group is not None and outcome.error_code is ErrorCode.NONE:
             delete_membership(group, draft)
+        return outcome
+
+    def _upgrade(
+        self, classic: ClassicGroup, request: ConsumerHeartbeat, topics: TopicView, draft: Draft
+    ) -> ConsumerHeartbeatOutcome:
+        """Convert a classic group with members, but only if the new member can then join it."""
+        reason = reason_against_upgrade(classic, self._limits) if self._may_mix_protocols() else _NOT_UPGRADED
+        if reason is not None:
+            message = f"The group's members of the classic protocol must stop first, because {reason}."
+            return ConsumerHeartbeatOutcome(ErrorCode.GROUP_ID_NOT_FOUND, message)
+        attempt = Draft(self._limits, now_ms=draft.now_ms)
+        group = record_consumer_group(classic, topics, attempt)
+        start_timers(group, attempt)
+        outcome = consumer_heartbeat(group, request, topics, attempt)
+        if outcome.error_code is ErrorCode.NONE:
+            draft.include(attempt.decision())
+            # Kafka also fails a JoinGroup with REBALANCE_IN_PROGRESS, but that is fatal in aiokafka.
+            _abandon(
+                classic,
+                draft,
+                join_error=ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+                sync_error=ErrorCode.REBALANCE_IN_PROGRESS,
+            )
         return outcome
 
     def sync(self, request: SyncRequest, waiter: Waiter, *, now_ms: int) -> Decision:
         """Handle SyncGroup. The waiter gets a `SyncOutcome` immediately or when the leader has assigned."""
         draft = Draft(self._limits, now_ms=now_ms)
         group, missing = self._member_group(request.group_id)
-        if group is None:
+        if (consumers := self._consumer_groups.get(request.group_id)) is not None:
+            draft.respond(waiter, sync_classic_member(consumers, request, self._topics, draft))
+        elif group is None:
             draft.respond(waiter, SyncOutcome(error_code=missing))
         else:
             sync(group, request, waiter, draft)
@@ -155,8 +206,12 @@ class GroupShard:
     def heartbeat(self, request: HeartbeatRequest, waiter: Waiter, *, now_ms: int) -> Decision:
         """Handle Heartbeat. The waiter gets an `ErrorOutcome`."""
         draft = Draft(self._limits, now_ms=now_ms)
-        group, missing = self._member_group(request.group_id)
-        draft.respond(waiter, ErrorOutcome(missing if group is None else heartbeat(group, request, draft)))
+        group, error = self._member_group(request.group_id)
+        if group is not None:
+            error = heartbeat(group, request, draft)
+        elif (consumers := self._consumer_groups.get(request.group_id)) is not None:
+            error = heartbeat_classic_member(consumers, request, self._topics, draft)
+        draft.respond(waiter, ErrorOutcome(error))
         return draft.decision()
 
     def leave(self, request: LeaveRequest, waiter: Waiter, *, now_ms: int) -> Decision:
@@ -166,7 +221,7 @@ class GroupShard:
         if missing is ErrorCode.INVALID_GROUP_ID:
             draft.respond(waiter, LeaveOutcome(error_code=missing))
         elif (consumers := self._consumer_groups.get(request.group_id)) is not None:
-            draft.respond(waiter, LeaveOutcome(members=evict_consumers(consumers, request, draft)))
+            draft.respond(waiter, LeaveOutcome(members=evict_consumers(consumers, request, self._topics, draft)))
         elif group is None:
             draft.respond(waiter, LeaveOutcome(members=(missing,) * len(request.members)))
         else:
@@ -233,7 +288,7 @@ class GroupShard:
             case ConsumerSessionTimer(group_id, member_id) | RevocationTimer(group_id, member_id) if (
                 group := self._consumer_groups.get(group_id)
             ) and member_id in group.members:
-                remove_consumers(group, [member_id], draft)
+                remove_consumers(group, [member_id], self._topics, draft)
         return draft.decision()
 
     def group_slices(self, *, offsets_max: int) -> Iterator[list[str]]:
@@ -395,8 +450,7 @@ class GroupShard:
         """
         draft = Draft(self._limits, now_ms=now_ms)
         for group in self._groups.values():
-            for member in group.members.values():
-                restart_session(group, member, draft)
+            _start_classic_timers(group, draft)
             if len(group.members) > self._limits.members_max:
                 start_rebalance(group, draft)
         for consumer_group in self._consumer_groups.values():
@@ -413,14 +467,14 @@ class GroupShard:
                 advance_rebalance(group, draft)
         for consumer_group in self._consumer_groups.values():
             if consumer_group.members:
-                remove_consumers(consumer_group, list(consumer_group.members), draft)
+                remove_consumers(consumer_group, list(consumer_group.members), self._topics, draft)
         return draft.decision()
 
     def reset(self, *, now_ms: int) -> Decision:
         """Discard all uncommitted state. Waiting requests get NOT_COORDINATOR, so clients look it up again."""
         draft = Draft(self._limits, now_ms=now_ms)
         for group in self._groups.values():
-            _abandon(group, draft)
+            _abandon(group, draft, join_error=ErrorCode.NOT_COORDINATOR, sync_error=ErrorCode.NOT_COORDINATOR)
         for consumer_group in self._consumer_groups.values():
             for member_id in consumer_group.members:
                 cancel_timers(consumer_group, member_id, draft)
@@ -432,8 +486,7 @@ class GroupShard:
         for consumer_group in self._consumer_groups.values():
             start_timers(consumer_group, draft)
         for group in self._groups.values():
-            for member in group.members.values():
-                restart_session(group, member, draft)
+            _start_classic_timers(group, draft)
         return draft.decision()
 
     def resign(self) -> list[Waiter]:
@@ -503,11 +556,21 @@ def _group_record(record: CoordinatorRecord) -> GroupRecord:
     return record
 
 
-def _abandon(group: ClassicGroup, draft: Draft) -> None:
+def _start_classic_timers(group: ClassicGroup, draft: Draft) -> None:
+    for member in group.members.values():
+        restart_session(group, member, draft)
+    if group.state is GroupState.PREPARING_REBALANCE:
+        draft.set_timer(JoinTimer(group.group_id), group.rebalance_timeout_ms)
+
+
+def _abandon(group: ClassicGroup, draft: Draft, *, join_error: ErrorCode, sync_error: ErrorCode) -> None:
+    """Fail a group's waiting requests, and cancel its timers."""
     for member_id, waiter in group.joins.items():
-        draft.respond(waiter, JoinOutcome(error_code=ErrorCode.NOT_COORDINATOR, member_id=member_id))
+        draft.respond(waiter, JoinOutcome(error_code=join_error, member_id=member_id))
     for waiter in group.syncs.values():
-        draft.respond(waiter, SyncOutcome(error_code=ErrorCode.NOT_COORDINATOR))
+        draft.respond(waiter, SyncOutcome(error_code=sync_error))
+    group.joins.clear()
+    group.syncs.clear()
     for member_id in (*group.members, *group.pending):
         draft.cancel_timer(SessionTimer(group.group_id, member_id))
     draft.cancel_timer(JoinTimer(group.group_id))

@@ -23,14 +23,14 @@ class SyncTimer(Struct, frozen=True):
 
 
 class ConsumerSessionTimer(Struct, frozen=True):
-    """The session timeout of a member of the consumer protocol."""
+    """The session timeout of a member of a `ConsumerGroup`."""
 
     group_id: str
     member_id: str
 
 
 class RevocationTimer(Struct, frozen=True):
-    """The deadline for a member of the consumer protocol to revoke partitions: its rebalance timeout."""
+    """The deadline for a member of a `ConsumerGroup` to revoke partitions, or for a classic one to join or sync."""
 
     group_id: str
     member_id: str

@@ -84,6 +84,7 @@ class Subscription(msgspec.Struct, frozen=True):
 
     topics: tuple[str, ...]
     owned: tuple[TopicPartition, ...] | None = None
+    rack_id: str | None = None
 
 
 _AnyMessage = TypeVar("_AnyMessage", bound=Message)
@@ -101,7 +102,7 @@ def decode_subscription(metadata: bytes) -> Subscription:
         DecodeError: the bytes are not a subscription.
     """
     message, version = _decode(_SubscriptionMessage, metadata, "subscription")
-    return Subscription(message.topics, None if version < 1 else _flatten(message.owned_partitions))
+    return Subscription(message.topics, None if version < 1 else _flatten(message.owned_partitions), message.rack_id)
 
 
 def decode_subscribed_topics(metadata: bytes) -> frozenset[str]:
@@ -117,14 +118,17 @@ def decode_subscribed_topics(metadata: bytes) -> frozenset[str]:
     return frozenset(decode(_SubscriptionPrefix, 0, metadata, _VERSION.size).topics)
 
 
-def encode_assignment(partitions: Iterable[TopicPartition]) -> bytes:
-    """Encode the assignment that the leader sends to one member."""
+def encode_assignment(partitions: Iterable[TopicPartition], *, subscription: bytes | None = None) -> bytes:
+    """Encode one member's assignment, in the version of its valid `subscription` if that is given."""
+    version = WRITTEN_VERSION
+    if subscription is not None:
+        version = min(_VERSION.unpack_from(subscription)[0], versions_of(_AssignmentMessage).highest)
     by_topic: defaultdict[str, list[int]] = defaultdict(list)
     for topic_partition in partitions:
         by_topic[topic_partition.topic].append(topic_partition.partition)
     assigned = tuple(_PartitionsOfTopic(topic=topic, partitions=tuple(found)) for topic, found in by_topic.items())
     message = _AssignmentMessage(assigned_partitions=assigned)
-    return _VERSION.pack(WRITTEN_VERSION) + encode_bytes(message, WRITTEN_VERSION)
+    return _VERSION.pack(version) + encode_bytes(message, version)
 
 
 def decode_assignment(assignment: bytes) -> tuple[TopicPartition, ...]:
@@ -137,6 +141,11 @@ def decode_assignment(assignment: bytes) -> tuple[TopicPartition, ...]:
         return ()
     message, _ = _decode(_AssignmentMessage, assignment, "assignment")
     return _flatten(message.assigned_partitions)
+
+
+def has_user_data(assignment: bytes) -> bool:
+    """Return whether a valid assignment has data of its assignor besides the partitions."""
+    return bool(assignment and _decode(_AssignmentMessage, assignment, "assignment")[0].user_data)
 
 
 def _decode(kind: type[_AnyMessage], blob: bytes, what: str) -> tuple[_AnyMessage, int]:

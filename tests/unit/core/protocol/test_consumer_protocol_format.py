@@ -45,7 +45,7 @@ def test_encoding_matches_the_format_page_example():
 def test_every_version_of_a_subscription_is_read(version, rest, owned):
     metadata = version.to_bytes(2) + ORDERS + NO_USER_DATA + bytes.fromhex(rest)
 
-    assert decode_subscription(metadata) == Subscription(("orders",), owned)
+    assert decode_subscription(metadata) == Subscription(("orders",), owned, "a" if version == 3 else None)
 
 
 @pytest.mark.parametrize("version", [0, 1, 2, 3, 4])

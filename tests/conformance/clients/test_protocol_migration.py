@@ -1,0 +1,58 @@
+"""Real clients move a running group to the consumer protocol and back, one member at a time."""
+
+from contextlib import closing
+
+import aiokafka
+import pytest
+from confluent_kafka import Consumer
+
+from exactlog.testing import Broker
+from tests.support.raw_client import RawClient
+from tests.support.raw_groups import list_groups
+from tests.support.recorded_copies import GROUP, checked_copies
+from tests.support.waiting import async_wait_until
+
+pytestmark = pytest.mark.slow
+
+CONFIG = {"group.consumer.heartbeat.interval.ms": 200}
+
+
+@pytest.mark.parametrize("assignor", ["range", "cooperative-sticky"])
+def test_history_stays_clean_through_a_rolling_change_of_the_protocol(assignor, tmp_path):
+    classic = {"group.protocol": "classic", "partition.assignment.strategy": assignor, "heartbeat.interval.ms": 200}
+    consumer = {"group.protocol": "consumer"}
+    types = []
+    with (
+        Broker(config=CONFIG) as broker,
+        checked_copies(broker, tmp_path / "history", plaintext_port=broker.port) as copies,
+        RawClient(broker.port) as raw,
+    ):
+        copies.add(classic)
+        copies.add(classic)
+        for options in (consumer, consumer, classic, classic):
+            copies.add(options)
+            copies.remove_oldest()
+            copies.wait_for_commits()
+            types.append(list_groups(raw)[GROUP].group_type)
+
+    assert types == ["consumer", "consumer", "consumer", "classic"]
+
+
+async def test_aiokafka_shares_a_topic_with_a_member_of_the_consumer_protocol():
+    async def is_shared():
+        new.poll(0)
+        return len(old.assignment()) == len(new.assignment()) == 2
+
+    async def has_everything():
+        return len(old.assignment()) == 4
+
+    with Broker(config=CONFIG) as broker:
+        broker.create_topic("orders", 4)
+        options = {"bootstrap_servers": broker.bootstrap_servers, "group_id": "g", "heartbeat_interval_ms": 200}
+        async with aiokafka.AIOKafkaConsumer("orders", **options) as old:
+            with closing(Consumer(broker.client_config() | {"group.id": "g", "group.protocol": "consumer"})) as new:
+                new.subscribe(["orders"])
+                await async_wait_until(is_shared)
+
+                assert {each.partition for each in (*old.assignment(), *new.assignment())} == {0, 1, 2, 3}
+            await async_wait_until(has_everything)
