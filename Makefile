@@ -61,7 +61,7 @@ spark-jars: $(VENV)/.spark ## download Spark's Kafka and Delta connectors into .
 .PHONY: test
 test: ## static checks and the quick tier; under 15 minutes on two cores (Spark cases need JDK 17+)
 	@$(MAKE) --silent -j3 $(VENV)/.dev
-	@$(MAKE) -j2 static $(VENV)/.collected check-compiled
+	@$(MAKE) -j2 static $(VENV)/.collected
 	$(PYTEST) -q -n $(JOBS) $(ARGS)
 
 .PHONY: test-fast
@@ -82,7 +82,7 @@ fuzz: $(VENV)/.fuzz compile ## fuzz each of the six parser targets with atheris 
 	@$(BIN)/python -m tests.fuzz $(ARGS)
 
 .PHONY: check
-check: static ## static checks and coverage floors
+check: static check-compiled ## static checks and coverage floors
 	EXACTLOG_INTERPRETED=1 $(PYTEST) -n $(JOBS) -q -m "not peer and not slow" --cov --cov-report= $(ARGS)
 	@$(BIN)/python tools/coverage_floors.py
 

@@ -11,6 +11,7 @@ import pytest
 from _pytest._code.code import ExceptionChainRepr
 from hypothesis import HealthCheck, settings
 
+from exactlog import compiled
 from tests.peers import PROJECT
 from tests.peers.apache_cassandra import ApacheCassandra, cassandra_jars
 from tests.peers.apache_kafka import ApacheKafka, kafka_jars
@@ -20,6 +21,7 @@ from tests.peers.java_options import QUICK_START, start_spark_quickly
 from tests.peers.postgresql import PostgreSQL, postgresql_programs
 from tests.support.broker_fixtures import CHECKS_REPLICAS
 from tests.support.commit_engine import ENGINES, use_engine
+from tests.support.compiled_broker import skip_tests_that_patch_compiled_code
 from tests.support.parts import PARTS_BY_NAME, is_outside, select_part
 from tests.support.scheduling import GroupScheduling, offer_groups_file, write_groups
 from tests.support.shared_brokers import SharedBrokers
@@ -50,6 +52,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("--engine"):
         use_engine(config.getoption("--engine"))
+    if os.environ.get(compiled.CHOOSE_BUILD) == "broker":
+        if not compiled.is_broker_compiled():
+            raise pytest.UsageError(compiled.describe_broker_form())
+        skip_tests_that_patch_compiled_code()
     config.pluginmanager.register(SharedBrokers())
     start_spark_quickly()
     ApacheKafka.java_options = QUICK_START

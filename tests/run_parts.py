@@ -16,8 +16,11 @@ from tests.support.parts import PARTS, TESTS
 
 REPORTS = CACHE / "test-results"
 BUDGET_SECONDS = 20 * 60
-STATIC, FILES_ENGINE = "static", "files-engine"
-NAMES = (STATIC, *(part.name for part in PARTS), FILES_ENGINE)
+STATIC = "static"
+FILES_ENGINE = "files-engine"
+COMPILED = "compiled"
+BROKER_FOLDERS = ("backup", "bad_input", "cluster", "conformance/protocol", "durability", "http", "security")
+NAMES = (STATIC, *(part.name for part in PARTS), FILES_ENGINE, COMPILED)
 
 
 class Result(NamedTuple):
@@ -29,13 +32,16 @@ class Result(NamedTuple):
 
 def command_of(name: str, *, jobs: int, arguments: Sequence[str], report: Path) -> list[str]:
     if name == STATIC:
-        return ["make", "static"]
+        return ["make", "-j2", "static", "check-compiled"]
     run = [sys.executable, "-m", "pytest", "-q", f"--junit-xml={report}"]
     if name == FILES_ENGINE:
         # Naming the files saves each worker the import of all the others.
         files = [str(path) for path in sorted(TESTS.rglob("test_*.py")) if "mark.both_engines" in path.read_text()]
         selection = ["--full", "--engine=files", "-m", "both_engines and not same_on_either", *files]
         return [*run, f"-n{jobs}", *selection, *arguments]
+    if name == COMPILED:
+        folders = [str(TESTS / folder) for folder in BROKER_FOLDERS]
+        return ["env", "EXACTLOG_COMPILED=broker", *run, f"-n{jobs}", "-m", "not peer", *folders, *arguments]
     part = next(part for part in PARTS if part.name == name)
     return [*run, f"-n{0 if part.is_serial else jobs}", f"--part={name}", *arguments]
 

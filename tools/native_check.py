@@ -15,7 +15,20 @@ from typing import Final
 
 from mypy import build
 from mypy.main import process_options
-from mypy.nodes import CallExpr, ClassDef, Expression, MypyFile, NameExpr, TypeInfo, Var
+from mypy.nodes import (
+    CallExpr,
+    ClassDef,
+    DictExpr,
+    Expression,
+    ListExpr,
+    MemberExpr,
+    MypyFile,
+    NameExpr,
+    RefExpr,
+    TupleExpr,
+    TypeInfo,
+    Var,
+)
 from mypy.server.subexpr import get_subexpressions
 from mypy.types import CallableType, Instance, TupleType, Type, UnionType, get_proper_type
 
@@ -76,17 +89,39 @@ class _Checker:
         if isinstance(result, Instance) and result.type.name in _WEAK_ARGUMENTS:
             yield from _classes(result.args[_WEAK_ARGUMENTS[result.type.name]])
             return
-        callee = get_proper_type(self._types.get(call.callee))
-        if not isinstance(callee, CallableType) or callee.definition is None or not call.args:
+        if not call.args:
             return
-        function = callee.definition.fullname
+        function = self._name_of(call.callee)
         argument = call.args[0]
         if function == "copy.copy" and isinstance(argument, NameExpr) and argument.name == "self":
             return  # `native_structs` makes such a class copyable
         if function.startswith(_DEEP_FUNCTIONS):
-            yield from _reachable_classes(self._types.get(argument))
+            for value in _elements(argument):
+                yield from _reachable_classes(self._types.get(value))
         elif function.startswith(_SHALLOW_FUNCTIONS):
             yield from _classes(self._types.get(argument))
+
+    def _name_of(self, callee: Expression) -> str:
+        """Return the full name of a function or method, also if a variable holds it."""
+        kind = get_proper_type(self._types.get(callee))
+        if isinstance(kind, CallableType) and kind.definition is not None:
+            return kind.definition.fullname
+        if isinstance(callee, MemberExpr) and not callee.fullname:
+            for owner in _classes(self._types.get(callee.expr)):
+                return f"{owner.fullname}.{callee.name}"
+        return callee.fullname if isinstance(callee, RefExpr) else ""
+
+
+def _elements(expression: Expression) -> Iterator[Expression]:
+    """Yield the values in a literal collection, whose own type may be `list[Any]`, or else the expression."""
+    if isinstance(expression, ListExpr | TupleExpr):
+        for item in expression.items:
+            yield from _elements(item)
+    elif isinstance(expression, DictExpr):
+        for _, value in expression.items:
+            yield from _elements(value)
+    else:
+        yield expression
 
 
 def _classes(declared: Type | None) -> Iterator[TypeInfo]:

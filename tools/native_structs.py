@@ -16,6 +16,8 @@ _ROOTS: Final = frozenset({"Struct", "msgspec.Struct"})
 _OPTIONS: Final = frozenset({"frozen", "kw_only", "eq", "gc"})
 _COPIED_DEFAULTS: Final = frozenset({"[]", "{}", "set()", "bytearray()"})
 """`msgspec` gives each instance its own copy of these."""
+_LIMITS: Final = "exactlog.core.model.limits"
+"""mypyc inlines the final numbers of this module by itself, and tests change the others."""
 _IMPORTS: Final = (
     "from typing import TYPE_CHECKING, Any, ClassVar, Final; from exactlog._native_value import NativeValue"
 )
@@ -244,7 +246,7 @@ def _constructor(fields: list[_Field]) -> str:
 def _bind_constants(tree: ast.Module, compiled: Collection[str]) -> Iterator[_Edit]:
     """Declare the constants from interpreted modules as final. Otherwise each use is a lookup in a dictionary."""
     for node in tree.body:
-        if not isinstance(node, ast.ImportFrom) or node.module in compiled:
+        if not isinstance(node, ast.ImportFrom) or node.module in {*compiled, _LIMITS}:
             continue
         constants = [each for each in node.names if each.name.isupper() and each.asname is None]
         if not constants or not str(node.module).startswith("exactlog"):

@@ -62,11 +62,14 @@ jobs:
           - libraries
           - core
           - files-engine
+          - compiled
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version: |
+            3.13
+            3.11
       - uses: actions/setup-java@v4
         with:
           distribution: temurin

@@ -27,10 +27,12 @@ MODULES: Final = (
 )
 """The loops over records. Each compiled module must behave the same when it is interpreted."""
 REQUEST_PATH: Final = (
+    "exactlog.broker.apis.add_offsets_to_txn",
     "exactlog.broker.apis.add_partitions_to_txn",
     "exactlog.broker.apis.end_txn",
     "exactlog.broker.apis.fetch",
     "exactlog.broker.apis.produce",
+    "exactlog.broker.apis.txn_offset_commit",
     "exactlog.broker.coordinator.end_txn_strategy",
     "exactlog.broker.coordinator.groups",
     "exactlog.broker.coordinator.pending_records",
@@ -42,6 +44,7 @@ REQUEST_PATH: Final = (
     "exactlog.broker.coordinator.waiters",
     "exactlog.broker.dispatch",
     "exactlog.broker.handling.delayed_fetch",
+    "exactlog.broker.handling.offset_lookup",
     "exactlog.broker.handling.pending_produce",
     "exactlog.broker.handling.transactional_produce",
     "exactlog.broker.producer_ids",
@@ -50,6 +53,8 @@ REQUEST_PATH: Final = (
     "exactlog.broker.state.first_sequences",
     "exactlog.broker.state.idle_partitions",
     "exactlog.broker.topics.partition_lookup",
+    "exactlog.core.group.committed_offsets",
+    "exactlog.core.group.pending_offsets",
     "exactlog.core.log.producer_state",
     "exactlog.core.model.decisions",
     "exactlog.core.model.sequences",

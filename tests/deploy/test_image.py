@@ -54,6 +54,7 @@ def test_image_runs_the_compiled_modules_as_an_ordinary_user(in_container):
     checks = subprocess.run([*in_container, "exactlog", "doctor", "--json"], capture_output=True, check=True).stdout
 
     assert {each["check"]: each["verdict"] for each in json.loads(checks)}["record scanner"] == "ok"
+    assert b"runs it compiled" in checks
     assert run_tool([*in_container, "id", "-u"]).split()[-1] == "10001"
 
 

@@ -2,18 +2,22 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
 import sysconfig
+from pathlib import Path
 
 import pytest
 
+from demo.served_broker import ServedBroker
 from tests.architecture.snippets import blocks
 from tests.architecture.tree import PROJECT, project_files
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
+CLAIMED_PYTHONS = re.findall(r"Python :: (3\.\d+)", (PROJECT / "pyproject.toml").read_text())
 MAIN_JOB = """
 import json, subprocess, sys
 from pathlib import Path
@@ -76,6 +80,46 @@ def test_installed_package_runs_a_transaction_through_a_restart(tmp_path, clone,
     assert location.startswith(str(tmp_path / "venv"))
     assert values == ["UA1545", "AA1141"]
     assert scanner == ("ok" if has_compiler else "warn")
+
+
+def test_required_compilation_fails_without_a_compiler(tmp_path, clone):
+    variables = {"EXACTLOG_COMPILE_BROKER": "1", "CC": str(tmp_path / "no-such-compiler")}
+
+    with pytest.raises(AssertionError, match="Compiling needs a C compiler"):
+        run(sys.executable, "-m", "hatchling", "build", "--target", "wheel", cwd=clone, **variables)
+
+    assert list(clone.glob("dist/*")) == []
+
+
+def find_python(version):
+    """Return a working Python of this version, from the PATH or from pyenv."""
+    name = f"python{version}"
+    for program in filter(None, [shutil.which(name), *Path.home().glob(f".pyenv/versions/*/bin/{name}")]):
+        if subprocess.run([program, "--version"], capture_output=True, check=False).returncode == 0:
+            return program
+    return pytest.skip(f"{name} is not installed")
+
+
+@pytest.mark.parametrize("version", [CLAIMED_PYTHONS[0], CLAIMED_PYTHONS[-1]])
+def test_compiled_wheel_serves_a_transaction_through_a_kill(tmp_path, clone, version):
+    programs = tmp_path / "venv" / "bin"
+    run(find_python(version), "-m", "venv", programs.parent, cwd=tmp_path)
+    run(programs / "pip", "wheel", "--no-deps", clone, cwd=tmp_path, EXACTLOG_COMPILE_BROKER="1")
+    shutil.rmtree(clone)
+    run(programs / "pip", "install", *tmp_path.glob("exactlog-*.whl"), cwd=tmp_path)
+    exactlog = str(programs / "exactlog")
+    log = tmp_path / "broker.log"
+
+    with ServedBroker(tmp_path / "data", log=log, command=(exactlog,)) as broker:
+        run(exactlog, "-b", broker.address, "produce", "flights", "UA1545", "--txn", "loader", cwd=tmp_path)
+        broker.kill()
+        broker.start()
+        record = run(exactlog, "-b", broker.address, "consume", "flights", "-o", "jsonl", cwd=tmp_path)
+        checks = run(exactlog, "-b", broker.address, "doctor", "-o", "json", cwd=tmp_path)
+
+    assert json.loads(record)["value"] == "UA1545"
+    assert "the request path runs compiled" in log.read_text()
+    assert "runs it compiled" in checks
 
 
 def test_example_suite_and_readme_run_from_a_wheel_with_only_the_kafka_extra(tmp_path, clone):

@@ -39,5 +39,12 @@ def tell_standstill(broker: Broker) -> str:
 
 def _plain_state(part: object) -> dict[str, object]:
     """Return an object's integer and boolean attributes, and the sizes of its collections."""
-    sizes = {name: len(value) for name, value in vars(part).items() if isinstance(value, dict | set | list)}
-    return {**sizes, **{name: value for name, value in vars(part).items() if isinstance(value, bool | int)}}
+    sizes = {name: len(value) for name, value in _attributes(part).items() if isinstance(value, dict | set | list)}
+    return {**sizes, **{name: value for name, value in _attributes(part).items() if isinstance(value, bool | int)}}
+
+
+def _attributes(part: object) -> dict[str, object]:
+    """Like `vars`, but also for an instance of a compiled class."""
+    if hasattr(part, "__dict__"):
+        return vars(part)
+    return {name: getattr(part, name) for name in dir(part) if not name.startswith("__")}

@@ -24,24 +24,31 @@ from exactlog.core.transaction.shard import TransactionShard
 FENCED_SINCE = 2
 
 
-async def handle(request: AddOffsetsToTxnRequest, context: RequestContext) -> AddOffsetsToTxnResponse | None:
+def handle(request: AddOffsetsToTxnRequest, context: RequestContext) -> AddOffsetsToTxnResponse | Later:
     if not context.allows(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, request.transactional_id):
         return AddOffsetsToTxnResponse(error_code=ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
     if not context.allows(Operation.READ, ResourceType.GROUP, request.group_id):
         return AddOffsetsToTxnResponse(error_code=ErrorCode.GROUP_AUTHORIZATION_FAILED)
     if not request.transactional_id:
         return AddOffsetsToTxnResponse(error_code=ErrorCode.INVALID_REQUEST)
+    runner = context.broker.groups.find(request.group_id)
+    if runner is None:
+        return _submit_when_open(request, context)
+    return _submit(request, runner.partition.topic_partition, context)
+
+
+async def _submit_when_open(request: AddOffsetsToTxnRequest, context: RequestContext) -> None:
     try:
         # Open the partition first, to discover any transaction that was left open in it.
         partition = await context.broker.groups.open_partition_of(request.group_id)
     except KafkaError as error:
         reason = f"cannot open the offsets partition of group {request.group_id!r}: {error}"
         log_rejection("AddOffsetsToTxn", ErrorCode.COORDINATOR_NOT_AVAILABLE, reason)
-        return AddOffsetsToTxnResponse(error_code=ErrorCode.COORDINATOR_NOT_AVAILABLE)
+        context.respond_after_wait(AddOffsetsToTxnResponse(error_code=ErrorCode.COORDINATOR_NOT_AVAILABLE))
+        return
     later = _submit(request, partition, context)
     if later is not None:
         await later
-    return None
 
 
 def _submit(request: AddOffsetsToTxnRequest, partition: TopicPartition, context: RequestContext) -> Later:

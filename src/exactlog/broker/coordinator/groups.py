@@ -36,7 +36,7 @@ A longer time would lengthen the next load, which replays them.
 """
 
 _EXPIRY: Final = "offsets-expiry"
-_CLEANUP_OFFSETS_MAX: Final = 2_000  # per group commit; deleting them takes about 30 ms of the event loop
+_CLEANUP_OFFSETS_MAX = 2_000  # per group commit; deleting them takes about 30 ms of the event loop
 
 
 class GroupCoordinator(Shards[GroupShard]):

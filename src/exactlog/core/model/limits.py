@@ -1,6 +1,7 @@
 """Limits that several modules share, or that supply the default of a configuration key, each with its reason.
 
 This list is not complete: other limits are defined in the module that enforces them.
+The compiler inlines a `Final` number, so those that tests of the compiled broker change are not `Final`.
 """
 
 from typing import Final
@@ -15,7 +16,7 @@ REQUESTS_IN_FLIGHT_PER_CONNECTION_MAX: Final = 64  # reading pauses above this; 
 PENDING_BYTES_PER_CONNECTION_MAX: Final = 64 * 1024 * 1024
 REQUEST_WITHOUT_RECORDS_BYTES_MAX: Final = 4 * 1024 * 1024  # decoding can expand tiny elements 60-fold
 # Array entries and tagged fields, at all depths together. A broker with many partitions or groups allows more.
-REQUEST_ENTRIES_MAX: Final = 25_000
+REQUEST_ENTRIES_MAX = 25_000
 HEADER_TAGGED_FIELDS_MAX: Final = 1_000  # Kafka defines none
 RESOURCE_MENTIONS_MAX: Final = 4  # how often one response describes the same group, topic or id
 PARTIAL_FRAME_BYTES_MAX: Final = 512 * 1024 * 1024  # the buffers of all half-received frames; five of the largest
@@ -63,9 +64,8 @@ FINDINGS_PER_TABLE_MAX: Final = 1_000  # for corruption and for notes, separatel
 PACKS_OPEN_MAX: Final = 16
 
 # --- coordinators --------------------------------------------------------------------------------------------
-COORDINATOR_LOG_BYTES_MAX: Final = (
-    8 * 1024 * 1024
-)  # after this many appended bytes the live state is rewritten, which bounds load time
+# After this many appended bytes the live state is rewritten, which bounds the load time.
+COORDINATOR_LOG_BYTES_MAX = 8 * 1024 * 1024
 COORDINATOR_SEGMENT_BYTES: Final = 16 * 1024 * 1024  # Kafka uses 100 MiB; smaller segments free rewritten data sooner
 GROUP_MEMBERS_MAX: Final = 10_000  # unlimited in Kafka; at this size the leader's JoinGroup response is 1 MB
 PENDING_MEMBERS_PER_GROUP_MAX: Final = (
@@ -89,7 +89,7 @@ TRANSACTIONAL_ID_LENGTH_MAX: Final = 1_000  # characters. An id is kept for a we
 OPEN_TRANSACTIONS_MAX: Final = 50_000  # each holds back the last stable offset of its partitions
 OPEN_TRANSACTION_PARTITIONS_MAX: Final = 500_000  # about 100 bytes each: 50 MB in total
 DEFERRED_REQUESTS_PER_TRANSACTION_MAX: Final = 1_000  # deferred requests, each with a timer; a client sends 5
-DEFERRED_REQUEST_MS_MAX: Final = 100  # as in Kafka, a deferred request then fails with CONCURRENT_TRANSACTIONS
+DEFERRED_REQUEST_MS_MAX = 100  # as in Kafka, a deferred request then fails with CONCURRENT_TRANSACTIONS
 TRANSACTIONS_PER_CHECK_MAX: Final = 1_000  # aborted or expired per event loop iteration: about 20 ms
 
 # --- compaction ------------------------------------------------------------------------------------------------
