@@ -141,6 +141,8 @@ def test_age_survives_a_restart_while_the_target_is_unreachable(tmp_path, url, m
 def test_age_ignores_the_cuts_of_another_broker(tmp_path, url, monkeypatch):
     with backed_up_broker(tmp_path / "other", url):
         pass
+    with Broker(tmp_path / "data"):
+        pass
     monkeypatch.setattr(DirectoryStore, "sizes", fail_request)
     with backed_up_broker(tmp_path / "data", url) as broker:
         monkeypatch.undo()
@@ -149,8 +151,7 @@ def test_age_ignores_the_cuts_of_another_broker(tmp_path, url, monkeypatch):
         assert age_s(broker) > 1e9
 
 
-def test_command_that_startup_advises_after_a_loss_restores_the_broker(tmp_path, url, monkeypatch, restored):
-    monkeypatch.setattr(continuous, "STARTUP_CHECK_S", 60)
+def test_command_that_startup_advises_after_a_loss_restores_the_broker(tmp_path, url, restored):
     data_dir = tmp_path / "my data"
     with backed_up_broker(data_dir, url) as broker:
         write(broker, b"a")

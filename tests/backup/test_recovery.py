@@ -1,21 +1,25 @@
 """Recovery in one step, and the reports of a backup that has stopped."""
 
 import json
+import re
+import shlex
 import shutil
+import threading
 
 import pytest
 from confluent_kafka import Consumer
 
-from exactlog.backup import BackupUnavailableError, restore_backup
+from exactlog.backup import BackupConflictError, BackupUnavailableError, create_backup, restore_backup
 from exactlog.backup.directory_store import DirectoryStore
 from exactlog.backup.location import open_store
 from exactlog.backup.reader import BackupReader
+from exactlog.backup.writer import BackupWriter
 from exactlog.cli.main import main
 from exactlog.cluster.admin import detach_directory, init_cluster
 from exactlog.cluster.protocol.state_store import MemoryStateStore
 from exactlog.errors import UnavailableError
 from exactlog.journal import NO_STREAM, Journals
-from exactlog.testing import Broker
+from exactlog.testing import Broker, Cluster
 from tests.backup.support import back_up_now, backed_up_broker, delete_topic, producer_of, records, values
 from tests.support.raw_client import RawClient, batch_of
 from tests.support.raw_transactions import ABORT
@@ -165,3 +169,90 @@ def test_doctor_reports_each_way_in_which_a_backup_stops(tmp_path, url, run, mon
     with Broker(tmp_path / "data") as broker:
         assert verdict(broker) == "warn"
         assert run(broker, "backup", "now")[0] == 2
+
+
+def test_lost_directory_does_not_start_empty_while_its_backup_is_unreadable(tmp_path, url, monkeypatch):
+    with backed_up_broker(tmp_path / "lost", url) as broker:
+        broker.create_topic("orders")
+    with monkeypatch.context() as patch:
+        patch.setattr(DirectoryStore, "sizes", deny)
+        with pytest.raises(BackupUnavailableError, match="AccessDenied"), backed_up_broker(tmp_path / "new", url):
+            pass
+
+    assert restore_backup(url, tmp_path / "new", take_over=True).topics == 1
+
+
+def test_command_that_a_conflict_with_another_cluster_advises_restores_the_broker(tmp_path, url):
+    with backed_up_broker(tmp_path / "lost", url) as broker:
+        broker.create_topic("orders")
+    with Broker(tmp_path / "other"):
+        pass
+    with pytest.raises(BackupConflictError) as raised:
+        create_backup(url, tmp_path / "other")
+
+    (command,) = re.findall(r"`exactlog (.*?)`", raised.value.hint)
+    values_of = {"URL": str(url), "DIR": str(tmp_path / "new")}
+    assert main([values_of.get(word, word) for word in shlex.split(command)]) == 0
+    with backed_up_broker(tmp_path / "new", url) as broker:
+        assert "orders" in broker.describe()
+
+
+def test_restore_of_a_recreated_topic_names_the_last_cut_of_the_deleted_one(tmp_path, url, capfd):
+    with backed_up_broker(tmp_path / "data", url) as broker, RawClient(broker.port) as raw:
+        last_cuts = []
+        for count in (4, 3):
+            topic = raw.create_topic("orders")
+            for _ in range(count):
+                raw.produce(topic, batch_of(b"a"))
+                cut = back_up_now(broker.bootstrap_servers)
+            last_cuts.append(cut)
+            delete_topic(raw, "orders")
+            back_up_now(broker.bootstrap_servers)
+        restore = ["backup", "restore", str(url), "--topic", "orders", "-b", broker.bootstrap_servers]
+
+        assert main(restore) == 0
+        assert re.findall(r"--cut (\d+)", capfd.readouterr().err) == [str(last_cuts[0])]
+        assert main([*restore, "--as", "old", "--cut", str(last_cuts[0])]) == 0
+        assert "--cut" not in capfd.readouterr().err
+        assert len(broker.records("old")) == 4
+
+
+@pytest.mark.slow
+def test_topic_that_is_created_while_the_backup_opens_causes_no_warning(tmp_path, url, monkeypatch, caplog):
+    is_created = threading.Event()
+    open_writer = BackupWriter.open
+    monkeypatch.setattr(BackupWriter, "open", lambda writer: is_created.wait(60) and open_writer(writer))
+    with backed_up_broker(tmp_path / "data", url) as broker:
+        broker.produce("orders", b"a")
+        is_created.set()
+        back_up_now(broker.bootstrap_servers)
+
+    assert "not backed up" not in caplog.text
+
+
+def verdicts(findings, check):
+    return [each["verdict"] for each in findings if each["check"] == check]
+
+
+def test_doctor_fails_while_the_disk_reserve_rejects_producers(tmp_path, run):
+    with Broker(tmp_path / "data", config={"disk.reserve.bytes": 2**60}) as broker:
+        code, findings = run(broker, "doctor", "--data-dir", tmp_path / "probe")
+
+    assert (code, verdicts(findings, "broker's disk")) == (7, ["fail"])
+
+
+@pytest.mark.slow
+def test_doctor_names_a_lost_member_and_still_checks_the_backup(tmp_path, url, run):
+    with Cluster(size=3, config={"backup.url": str(url)}) as cluster:
+        _, findings = run(cluster, "doctor", "--data-dir", tmp_path / "probe")
+        assert verdicts(findings, "member") == []
+        assert len(verdicts(findings, "broker's disk")) == 1
+
+        lost = cluster.leader
+        cluster.kill(lost)
+        back_up_now(cluster.address(cluster.leader))
+        _, findings = run(cluster, "doctor", "--data-dir", tmp_path / "probe")
+
+    assert verdicts(findings, "backup") == ["ok"]
+    (member,) = (each for each in findings if each["check"] == "member")
+    assert member["message"] == f"node {lost} is unreachable"

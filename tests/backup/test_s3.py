@@ -15,6 +15,7 @@ from exactlog.backup import (
 from exactlog.backup.location import open_store
 from exactlog.cli.main import main
 from exactlog.errors import UnavailableError
+from exactlog.testing import Broker
 from tests.backup.support import back_up_now, backed_up_broker, values
 from tests.peers.s3_server import running_s3_server
 from tests.support.raw_client import RawClient, batch_of
@@ -86,6 +87,8 @@ def test_broker_starts_and_writes_while_the_bucket_hangs_and_then_catches_up(s3,
     with TcpProxy(s3.port) as proxy:
         monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://{proxy.address}")
         proxy.cut()
+        with Broker(tmp_path / "data"):  # A new directory would wait for the bucket.
+            pass
         with backed_up_broker(tmp_path / "data", url) as broker, RawClient(broker.port) as raw:
             assert raw.produce(raw.create_topic("orders"), batch_of(b"a")).error_code == 0
             assert broker.metrics()["exactlog_backup_age_seconds"] >= continuous.STARTUP_CHECK_S - 1

@@ -21,7 +21,7 @@ from exactlog.backup.cut import (
     read_transactions,
     warn_of_other_tables,
 )
-from exactlog.backup.errors import BackupConflictError, BackupUnavailableError
+from exactlog.backup.errors import BackupConflictError, BackupUnavailableError, MissingBucketError
 from exactlog.backup.object_store import ObjectStore
 from exactlog.backup.reader import BackupReader
 from exactlog.backup.writer import BackupWriter
@@ -54,6 +54,7 @@ STARTUP_CHECK_S: Final = 3.0
 LAST_CUT_S: Final = 10.0
 """The timeout for the last cut at shutdown."""
 
+_NEW_DIRECTORY_CHECK_S: Final = 30.0
 _STATUS_WAIT_S: Final = 0.5
 _CUTS_PER_ATTEMPT_MAX: Final = 20
 _PRUNE_INTERVAL_MS_MAX: Final = 600_000
@@ -70,12 +71,19 @@ _MEMBER_CONFLICT_HINT: Final = (
 async def check_new_directory(store: ObjectStore, data_dir: str) -> None:
     """Raise if a data directory without a catalog is configured with an existing backup, as after a loss.
 
+    An unreadable location raises too, because an empty broker would accept writes that a restore cannot keep.
     Call this before the catalog is created, because a restore needs an empty directory.
     """
     try:
-        numbers, _ = await asyncio.wait_for(_in_thread(BackupReader(store).page), STARTUP_CHECK_S)
-    except (TimeoutError, BackupUnavailableError):
-        return  # the first cut checks the location again, and logs the error
+        numbers, _ = await asyncio.wait_for(_in_thread(BackupReader(store).page), _NEW_DIRECTORY_CHECK_S)
+    except MissingBucketError:
+        return  # It holds no backup. The first cut logs the error.
+    except (TimeoutError, BackupUnavailableError) as error:
+        reason = str(error) or f"{store.url} did not respond within {_NEW_DIRECTORY_CHECK_S:.0f} s"
+        raise BackupUnavailableError(
+            f"data directory {data_dir} has no {CATALOG_NAME}, and its backup cannot be checked: {reason}",
+            hint="Start again when the backup is readable. If this broker is new, you can start it without backup.url.",
+        ) from error
     if numbers:
         arguments = shlex.join([store.url, "--data-dir", data_dir])
         raise BackupConflictError(
@@ -107,7 +115,7 @@ class ContinuousBackup:
         self._url = store.url
         self._writer = BackupWriter(store, filesystem, catalog)
         self._config = config
-        self._warn_of_other_tables = partial(warn_of_other_tables, filesystem, root, topics.names())
+        self._warn_of_other_tables = partial(warn_of_other_tables, filesystem, root)
         self._topics = topics
         self._transactions = transactions
         self._leader_epoch = leader_epoch
@@ -188,7 +196,7 @@ class ContinuousBackup:
         ticket = self._begun + 1
         await self._wait(ticket, timeout_s=LAST_CUT_S)
         if self._stored < ticket:
-            _logger.error("the newest writes are not in the backup at %s; the next startup adds them", self._url)
+            _logger.error("the newest writes are not in the backup at %s; the next good cut adds them", self._url)
 
     def stop(self) -> None:
         """Abandon the upload. The stored cuts stay whole."""
@@ -210,9 +218,9 @@ class ContinuousBackup:
                     await self._attempt_ended.wait()
 
     async def _run(self) -> None:
+        self._warn_of_other_tables(self._topics.names())
         if self._opening is not None:
             await asyncio.wait([self._opening])  # if it failed, the first cut repeats it
-        self._warn_of_other_tables()
         while True:
             await self._is_due.wait()
             self._is_due.clear()

@@ -15,6 +15,10 @@ class BackupUnavailableError(UnavailableError):
     code = "backup-unavailable"
 
 
+class MissingBucketError(BackupUnavailableError):
+    """The server has responded that the bucket does not exist."""
+
+
 class BackupConflictError(ExactlogError):
     """The location holds other files, or a backup that another data directory writes. Nothing was changed."""
 

@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 from obstore.exceptions import AlreadyExistsError, BaseError
 
-from exactlog.backup.errors import BackupUnavailableError
+from exactlog.backup.errors import BackupUnavailableError, MissingBucketError
 from exactlog.backup.object_store import PAGE
 from exactlog.core.model.errors import ConfigError
 from exactlog.s3 import S3_HINT, s3_settings
@@ -116,6 +116,8 @@ class S3Store:
                 result = request()
             except (BaseError, OSError, ValueError) as error:
                 problem = f"cannot {action} {self.url}/{name}: {_reason(error)}"
+                if _reason(error).startswith("NoSuchBucket:"):
+                    raise MissingBucketError(problem, hint=S3_HINT) from error
                 if attempts >= self._attempts_for(str(error)):
                     raise BackupUnavailableError(problem, hint=S3_HINT) from error
                 if attempts == _ATTEMPTS_BEFORE_WARNING:

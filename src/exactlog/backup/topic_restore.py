@@ -1,10 +1,12 @@
 """Restores one topic into a running broker, by restoring its partitions locally and producing their records."""
 
 import tempfile
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
+from uuid import UUID
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -17,7 +19,7 @@ from exactlog.client.ports import Client
 from exactlog.core.backup.backup_format import Manifest, StoredTopic
 from exactlog.core.config.definition import nearest_name_hint
 from exactlog.core.journal.event_journal_format import ACTION_HEADER
-from exactlog.core.model.errors import NotFoundError, UnsupportedError
+from exactlog.core.model.errors import DamageError, NotFoundError, UnsupportedError
 from exactlog.storage.deltalog.table_reader import TableReader, open_table
 
 _BYTES_PER_WRITE: Final = 4 * 1024 * 1024
@@ -55,6 +57,31 @@ def find_cut_with(reader: BackupReader, topic: str, numbers: Sequence[int], prog
         f"{reader.store.url} has no topic {topic} in cuts {numbers[0]} to {numbers[-1]}",
         hint=nearest_name_hint(topic, names),
     )
+
+
+def find_cut_with_predecessor(reader: BackupReader, topic: str, numbers: range) -> int | None:
+    """Return the last cut of a deleted topic whose name another topic has in the newest of these cuts.
+
+    The search doubles its step, because a backup has many thousands of cuts. So it can miss a short-lived topic.
+    """
+
+    def topic_id_in(number: int) -> UUID | None:
+        try:
+            topics = reader.catalog(reader.manifest(number)).topics
+        except (NotFoundError, DamageError):  # A pruned or corrupt cut cannot be restored, so it is not suggested.
+            return None
+        return next((each.topic_id for each in topics if each.name == topic), None)
+
+    newest_id = topic_id_in(numbers[-1])
+    for power in range(1, len(numbers).bit_length() + 1):
+        recent = numbers[-(2**power) :]
+        earlier_id = topic_id_in(recent[0])
+        if earlier_id not in (None, newest_id):
+            break
+    else:
+        return None
+    count = bisect_left(recent, 1, key=lambda number: int(topic_id_in(number) != earlier_id))
+    return recent[0] + count - 1
 
 
 @contextmanager

@@ -204,7 +204,7 @@ class BackupWriter:
             raise BackupConflictError(
                 f"{self._store.url} holds a backup of cluster {newest.cluster_id}, but this is cluster {cluster_id}",
                 hint="Give each broker or cluster its own URL. To serve that backup, stop the broker, move its data "
-                "directory away, and run `exactlog backup restore`.",
+                "directory away, and run `exactlog backup restore URL --data-dir DIR --take-over`.",
             )
         if not self._takes_over and newest.writer not in self._known_writers(newest.series):
             raise BackupConflictError(f"another data directory writes the backup at {self._store.url}", hint=_TAKE_OVER)

@@ -223,6 +223,7 @@ class LogDirectory(msgspec.Struct, frozen=True):
 
     `bytes_total` and `bytes_usable` describe the volume. They are None if the broker does not report them.
     `backup` has the `age_ms`, `error` and `warning` of an exactlog broker's backup, if there is one.
+    `is_full` is true while an exactlog broker has only `disk.reserve.bytes` left.
     """
 
     broker_id: BrokerId
@@ -231,6 +232,7 @@ class LogDirectory(msgspec.Struct, frozen=True):
     bytes_usable: int | None
     partitions: Mapping[TopicPartition, int]
     backup: BackupHealth | None = None
+    is_full: bool = False
 
 
 ConfigsWanted = Literal["required", "optional", "none"]
@@ -329,8 +331,8 @@ class Admin(Protocol):
             KafkaError: INVALID_CONFIG.
         """
 
-    async def describe_log_dirs(self) -> tuple[LogDirectory, ...]:
-        """Return the log directories of all brokers."""
+    async def describe_log_dirs(self, *, broker_id: BrokerId | None = None) -> tuple[LogDirectory, ...]:
+        """Return the log directories of one broker, or of all."""
 
     async def back_up(self, progress: Callable[[int, int], None] | None = None) -> StoredCut:
         """Wait until everything that an exactlog broker has acknowledged is in its backup, and return that cut.

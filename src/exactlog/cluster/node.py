@@ -223,7 +223,9 @@ class ClusterNode:
         if identity is None:
             raise ConfigError(
                 f"cluster.etcd is set, but data directory {root} does not belong to a cluster",
-                hint="Run `exactlog cluster init` on the first member's directory, and `cluster join` on the others.",
+                hint="If this was a member, check that its disk is mounted. If its data is lost, run `exactlog cluster "
+                "join --replace`. For a new cluster, run `exactlog cluster init` on the first member's directory, and "
+                "`cluster join` on the others.",
             )
         if identity.is_detaching:
             raise ConfigError(f"data directory {root} is partly detached", hint="Run `exactlog cluster detach` again.")

@@ -231,7 +231,10 @@ class DescribedClient:
     async def describe_cluster(self):
         return ClusterDescription("c", 1, self._brokers)
 
-    async def describe_log_dirs(self):
+    async def describe_members(self):
+        return "c", b""
+
+    async def describe_log_dirs(self, *, broker_id=None):
         if isinstance(self._directories, Exception):
             raise self._directories
         return self._directories

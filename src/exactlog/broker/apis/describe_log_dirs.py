@@ -13,7 +13,6 @@ Errors: CLUSTER_AUTHORIZATION_FAILED, KAFKA_STORAGE_ERROR.
 import shutil
 from collections import defaultdict
 from collections.abc import Coroutine, Iterable
-from pathlib import Path
 
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
@@ -81,7 +80,7 @@ def _respond(requested: Iterable[TopicPartition], context: RequestContext) -> De
     topics = tuple(
         DescribeLogDirsTopic(name=name, partitions=tuple(partitions)) for name, partitions in by_topic.items()
     )
-    directory = _directory(context.broker.config.data_dir, topics, _backup_health(context))
+    directory = _directory(topics, context)
     return DescribeLogDirsResponse(results=(directory,))
 
 
@@ -96,9 +95,9 @@ def _backup_health(context: RequestContext) -> BackupHealth | None:
     return BackupHealth(age_ms=age_ms, error=error, warning=summary.warning)
 
 
-def _directory(
-    path: Path | None, topics: tuple[DescribeLogDirsTopic, ...], backup: BackupHealth | None
-) -> DescribeLogDirsResult:
+def _directory(topics: tuple[DescribeLogDirsTopic, ...], context: RequestContext) -> DescribeLogDirsResult:
+    path = context.broker.config.data_dir
+    backup = _backup_health(context)
     if path is None:
         return DescribeLogDirsResult(
             log_dir=MEMORY, topics=topics, total_bytes=UNKNOWN_BYTES, usable_bytes=UNKNOWN_BYTES, backup=backup
@@ -109,5 +108,10 @@ def _directory(
         log_rejection("DescribeLogDirs", ErrorCode.KAFKA_STORAGE_ERROR, f"cannot read the disk usage: {error}")
         return DescribeLogDirsResult(error_code=ErrorCode.KAFKA_STORAGE_ERROR, log_dir=str(path.absolute()))
     return DescribeLogDirsResult(
-        log_dir=str(path.absolute()), topics=topics, total_bytes=disk.total, usable_bytes=disk.free, backup=backup
+        log_dir=str(path.absolute()),
+        topics=topics,
+        total_bytes=disk.total,
+        usable_bytes=disk.free,
+        backup=backup,
+        is_full=context.broker.disk_reserve.shortage is not None,
     )

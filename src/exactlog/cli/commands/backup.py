@@ -15,7 +15,13 @@ from exactlog.backup import CutSummary, create_backup, list_cuts, restore_backup
 from exactlog.backup.cut import Progress as ProgressCallback
 from exactlog.backup.location import open_store
 from exactlog.backup.reader import BackupReader
-from exactlog.backup.topic_restore import create_for_restore, downloaded_topic, find_cut_with, write_records
+from exactlog.backup.topic_restore import (
+    create_for_restore,
+    downloaded_topic,
+    find_cut_with,
+    find_cut_with_predecessor,
+    write_records,
+)
 from exactlog.cli.arguments.data_directory import DataDirectory
 from exactlog.cli.arguments.positions import parse_time
 from exactlog.cli.client import run_with_client
@@ -187,6 +193,13 @@ def _restore_topic(
     numbers = [reader.choose(cut=cut, time_ms=time_ms).number] if is_chosen else reader.require_span()
     with _progress(settings, "cuts") as progress:
         manifest = find_cut_with(reader, topic, numbers, progress)
+    if not is_chosen:
+        earlier = find_cut_with_predecessor(reader, topic, range(numbers[0], manifest.number + 1))
+        if earlier is not None:
+            settings.say(
+                f"topic {topic} was deleted and created again, and this restores the newer one; "
+                f"for the earlier one, restore with --cut {earlier}"
+            )
     with ExitStack() as files:
         with _progress(settings, "bytes") as progress:
             found = files.enter_context(downloaded_topic(reader, manifest, topic, work_dir=work_dir, progress=progress))

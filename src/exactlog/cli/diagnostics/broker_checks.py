@@ -2,7 +2,7 @@
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Iterator
 from typing import Final
 
 from exactlog.cli.diagnostics.findings import Finding, fail, ok, warn
@@ -10,9 +10,12 @@ from exactlog.client.ports import AuthenticationError, Client, ClientSettings, C
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.broker_versions import BrokerVersions
 from exactlog.client.wire.connection import WireConnection
-from exactlog.core.model.errors import DecodeError, ExactlogError, UnavailableError
+from exactlog.cluster.status import Report, report_of_leader
+from exactlog.core.model.errors import DecodeError, ExactlogError, KafkaError, UnavailableError, UnsupportedError
+from exactlog.core.model.ids import BrokerId
 from exactlog.core.protocol.api_keys import APIS
 from exactlog.core.protocol.messages.describe_log_dirs import BackupHealth
+from exactlog.storage.fs.disk_reserve import FULL_DISK_HINT
 
 _DISK_FREE_MIN: Final = 0.05
 _LOOPBACK: Final = frozenset({"127.0.0.1", "::1", "localhost", "0.0.0.0"})  # noqa: S104  compared, not bound
@@ -37,11 +40,22 @@ async def check_address(address: Address, settings: ClientSettings) -> AsyncIter
 
 
 async def check_cluster(client: Client, bootstrap: Iterable[Address]) -> AsyncIterator[Finding]:
-    """Check the cluster's metadata, its advertised addresses, its backup and its free disk space."""
+    """Check the cluster's metadata, its members and their addresses, its backup and its free disk space."""
     described = await client.describe_cluster()
     yield ok("cluster", _cluster_text(described))
+    report = await _member_report(client)
+    leader_id = None
+    down: set[int] = set()
+    if report is not None:
+        for finding in _members(report):
+            yield finding
+        down = {member.node_id for member in report.members if member.condition == "unreachable"}
+        if report.leader is not None:
+            leader_id = BrokerId(report.leader)
     reached = set(bootstrap)
     for broker in described.brokers:
+        if broker.id in down:
+            continue
         address = Address(broker.host, broker.port)
         if address not in reached and not await _is_reachable(address):
             yield fail(
@@ -50,15 +64,42 @@ async def check_cluster(client: Client, bootstrap: Iterable[Address]) -> AsyncIt
                 why="after bootstrapping, clients connect to the advertised address",
                 hint="Start the broker with --advertised HOST:PORT, using an address that this machine can reach.",
             )
+    async for finding in _check_storage(client, leader_id):
+        yield finding
+
+
+async def _check_storage(client: Client, leader_id: BrokerId | None) -> AsyncIterator[Finding]:
     try:
-        directories = await client.describe_log_dirs()
+        directories = await client.describe_log_dirs(broker_id=leader_id)  # Followers only forward this request.
         if backups := [each.backup for each in directories if each.backup is not None]:
-            yield _backup(backups[0])  # Every member reports the leader's.
+            yield _backup(backups[0])
         for directory in directories:
             if directory.bytes_total and directory.bytes_usable is not None:
-                yield _disk(directory.path, directory.bytes_usable, directory.bytes_total)
+                yield _disk(directory.path, directory.bytes_usable, directory.bytes_total, is_full=directory.is_full)
+    except UnavailableError as error:
+        why = "the disk and the backup were not checked"
+        yield warn("broker's disk", str(error), why=why, hint="Start the brokers that are down, and check again.")
     except ExactlogError as error:  # the broker may not support the request, or may not authorize it
         yield ok("broker's disk", f"the broker does not report it: {error}")
+
+
+async def _member_report(client: Client) -> Report | None:
+    """Return the state of an exactlog cluster, or None if the broker does not report one to this user."""
+    try:
+        cluster_id, content = await client.describe_members()
+    except (KafkaError, UnsupportedError):
+        return None
+    return report_of_leader(cluster_id, content) if content else None
+
+
+def _members(report: Report) -> Iterator[Finding]:
+    why = "the cluster may not tolerate another failure"
+    hint = "Run `exactlog cluster status`, and see 'Conditions of a member' in docs/reference/cluster.md."
+    for member in report.members:
+        if member.condition not in (None, "ok"):
+            yield warn("member", f"node {member.node_id} is {member.condition}", why=why, hint=hint)
+        elif not member.in_sync:
+            yield warn("member", f"node {member.node_id} is out of sync", why=why, hint=hint)
 
 
 def _no_broker_finding(address: Address, error: ExactlogError) -> Finding:
@@ -121,8 +162,11 @@ def _backup(health: BackupHealth) -> Finding:
     return ok("backup", age)
 
 
-def _disk(path: str, usable: int, total: int) -> Finding:
+def _disk(path: str, usable: int, total: int, *, is_full: bool) -> Finding:
     message = f"{usable / 1e9:.1f} of {total / 1e9:.1f} GB are free in {path}"
+    if is_full:
+        why = "only disk.reserve.bytes are left, so producers are rejected"
+        return fail("broker's disk", message, why=why, hint=FULL_DISK_HINT)
     if usable >= _DISK_FREE_MIN * total:
         return ok("broker's disk", message)
     why = "a broker rejects writes when its disk is full"

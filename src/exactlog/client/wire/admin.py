@@ -265,19 +265,24 @@ class WireAdmin:
 
         await self._retry(what, attempt)
 
-    async def describe_log_dirs(self) -> tuple[LogDirectory, ...]:
+    async def describe_log_dirs(self, *, broker_id: BrokerId | None = None) -> tuple[LogDirectory, ...]:
         """See `Admin`."""
 
         async def attempt() -> tuple[LogDirectory, ...]:
             found: list[LogDirectory] = []
-            for broker_id, connection in (await self._cluster.every_connection()).items():
+            if broker_id is None:
+                connections = await self._cluster.every_connection()
+            else:
+                await self._cluster.metadata(())
+                connections = {broker_id: await self._cluster.connection_to(broker_id)}
+            for owner_id, connection in connections.items():
                 version = connection.versions.pick(ApiKey.DESCRIBE_LOG_DIRS)
                 request = DescribeLogDirsRequest(topics=None)
                 response = await connection.request(request, DescribeLogDirsResponse, version=version)
                 check(response.error_code, "describe log directories", needs=[on_cluster(Operation.DESCRIBE)])
                 for result in response.results:
                     check(result.error_code, f"describe log directory {result.log_dir}")
-                    found.append(_log_directory(broker_id, result))
+                    found.append(_log_directory(owner_id, result))
             return tuple(found)
 
         return await self._retry("describe log directories", attempt)
@@ -484,6 +489,7 @@ def _log_directory(broker_id: BrokerId, result: DescribeLogDirsResult) -> LogDir
         broker_id=broker_id,
         path=result.log_dir,
         backup=result.backup,
+        is_full=result.is_full,
         bytes_total=None if result.total_bytes < 0 else result.total_bytes,
         bytes_usable=None if result.usable_bytes < 0 else result.usable_bytes,
         partitions={

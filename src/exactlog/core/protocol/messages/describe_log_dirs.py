@@ -64,6 +64,7 @@ class DescribeLogDirsResult(Structure):
     usable_bytes: Annotated[Int64, Field("4+", ignorable=True)] = -1
     is_cordoned: Annotated[Bool, Field("5+", ignorable=True)] = False
     backup: Annotated[BackupHealth | None, Field("3+", tag=FIRST_TAG_OF_OUR_OWN, ignorable=True)] = None
+    is_full: Annotated[Bool, Field("3+", tag=FIRST_TAG_OF_OUR_OWN + 1, ignorable=True)] = False
 
 
 class BackupStatus(Structure):
