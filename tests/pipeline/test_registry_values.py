@@ -289,5 +289,5 @@ def test_documented_examples_run(spark, tmp_path, monkeypatch):
         names = runpy.run_path("page.py")
         with names["registry"], names["producer"]:
             pass  # This closes their connections.
-        assert typed(spark, broker, "totals").agg(sf.sum("total")).first()[0] == Decimal("19.50")
-    assert Delta(tmp_path / "lake/orders").rows().num_rows == 2
+        assert typed(spark, broker, "totals").agg(sf.sum("total")).first()[0] == Decimal("12.50")
+    assert Delta(tmp_path / "lake/orders").rows()["total"].to_pylist() == [Decimal("12.50")]

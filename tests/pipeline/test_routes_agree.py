@@ -224,6 +224,27 @@ def test_types_of_a_parquet_file_are_inferred_on_every_route(spark, broker, tmp_
     assert DeltaTable(tmp_path / "flat").to_pyarrow_table()["price"].type == pa.decimal128(12, 2)
 
 
+@pytest.mark.parametrize("route", ["file", "sink", "sorted sink", "save"])
+def test_dataframe_keeps_its_types_through_a_topic(spark, broker, tmp_path, route):
+    written = [row | {"flag": None} for row in generate(random.Random(4), 0, COLUMNS)]
+    write_parquet(tmp_path / "a.parquet", written)
+    rows = spark.read.parquet(str(tmp_path / "a.parquet"))
+    where = {"bootstrap": broker.bootstrap_servers, "topic": "rows"}
+    if route == "file":
+        rows.write.parquet(str(tmp_path / "by-spark"))
+        load(broker, tmp_path / "by-spark")
+    elif route == "save":
+        rows.write.format("exactlog").options(**where, valueFormat="json").mode("append").save()
+    else:
+        order_by = ["id"] if route == "sorted sink" else []
+        pipeline.write_exactly_once(rows, **where, txn_app_id="a", txn_version=0, key_column="id", order_by=order_by)
+
+    found = pipeline.read_arrow(bootstrap=broker.bootstrap_servers, flatten=True).read_all()
+
+    assert found.sort_by("id").select(["id", *COLUMNS]).to_pylist() == written
+    assert found["flag"].type == pa.bool_()
+
+
 def test_ddl_gives_the_same_types_with_and_without_spark(spark):
     ddl = (
         "a BYTE, b Short, c integer, d LONG, e REAL, f DEC, g NUMERIC( 7 ), h TIMESTAMP_LTZ COMMENT 'x, <y', "

@@ -67,6 +67,7 @@ class TableSchema:
         self._used_schemas: set[UsedSchema] = set()
         self._scanned: dict[tuple[str, int], int] = {}  # The values before these offsets have no field to infer.
         self._scanned_fields: Fields = {}  # What those values hold, such as an empty array.
+        self._untyped: set[str] = set()
 
     @property
     def columns(self) -> ExportColumns:
@@ -164,14 +165,12 @@ class TableSchema:
     def _add_inferred_fields(self, tasks: Sequence[Sequence[Slice]]) -> None:
         """Read all values of the tasks, so that no field or digit is dropped, and widen the target to hold them."""
         from exactlog.pipeline.export.evolution import DigitsLostError, evolved  # noqa: PLC0415  only inference needs these
-        from exactlog.pipeline.read.inference import advise, scan_fields  # noqa: PLC0415
+        from exactlog.pipeline.read.inference import advise  # noqa: PLC0415
         from exactlog.pipeline.typed.shapes import merge  # noqa: PLC0415
 
         known, options = self._columns.value_type, self._settings.options
         fields, self._scanned_fields = self._scanned_fields, {}
-        merge(fields, scan_fields(self._spark, options, tasks))
-        for name in self._partition_fields():
-            fields.pop(name, None)  # A partition column keeps its type, so a value that needs a wider one is corrupt.
+        merge(fields, self._scan(tasks))
         can_widen = self._target.can_widen
         while (wider := evolved(known, fields, can_widen=can_widen)) != known:
             assert wider is not None, "no field is dropped"
@@ -188,6 +187,29 @@ class TableSchema:
             return
         if known is None:
             self._scanned_fields = fields
+
+    def _scan(self, tasks: Sequence[Sequence[Slice]]) -> "Fields":
+        """Return the shapes of the tasks' fields, as far as the stored columns can follow them."""
+        from exactlog.pipeline.read.inference import scan_fields  # noqa: PLC0415  only inference needs these
+        from exactlog.pipeline.typed.infer import has_map  # noqa: PLC0415
+        from exactlog.pipeline.typed.shapes import shape_ddl  # noqa: PLC0415
+
+        stored = {field.name: field.dataType.simpleString() for field in self._columns.value_type or ()}
+        fields = scan_fields(self._spark, self._settings.options, tasks)
+        # A map that was exported before it was declared is a struct, which needs a field for each new key.
+        structs = [name for name, ddl in stored.items() if "map<" not in ddl and has_map(fields.get(name))]
+        if structs:
+            fields = scan_fields(self._spark, self._settings.options, tasks, structs)
+        for name in stored.keys() & self._partition_fields():
+            fields.pop(name, None)  # A partition column keeps its type, so a value that needs a wider one is corrupt.
+        untyped = {name for name in fields.keys() - stored.keys() if shape_ddl(fields[name]) is None}
+        if unreported := sorted(untyped - self._untyped):
+            _log.warning(
+                "these fields have only been NULL or empty, and get columns with their first values or with DDL: %s",
+                ", ".join(map(repr, unreported)),
+            )
+        self._untyped |= untyped
+        return fields
 
     def _partition_fields(self) -> Sequence[str]:
         return self._target.layout().partition_by if self.is_open and self._settings.is_flat else ()

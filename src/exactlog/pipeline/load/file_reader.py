@@ -9,7 +9,6 @@ from typing import BinaryIO, Final, Protocol
 
 import msgspec
 import pyarrow as pa
-import pyarrow.parquet as pq
 
 from exactlog.client.registry import RegistryClient
 from exactlog.core.codec.compression import Compression
@@ -19,15 +18,15 @@ from exactlog.core.text.decoding import InputError
 from exactlog.inputs.avro import RecordEncoding, encoder_for
 from exactlog.inputs.reader import InputOptions, InputReader, Item
 from exactlog.inputs.records import ProducibleRecord, RecordOptions
+from exactlog.pipeline.load.parquet_batches import ParquetBatches
 from exactlog.pipeline.load.sources import SourceFile, open_local
 from exactlog.pipeline.typed.csv_cells import CsvTypes
 from exactlog.pipeline.typed.encode import encode_rows
 from exactlog.pipeline.typed.registry.avro_rows import avro_schema_of, with_avro_values
-from exactlog.pipeline.typed.types_header_format import HEADER_NAME, declare, header_column, types_of
+from exactlog.pipeline.typed.types_header_format import HEADER_NAME, types_header
 from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
 from exactlog.schemas.values.avro_encoder import AvroEncoder
 
-_PARQUET_ROWS: Final = 4_096
 _RECORDS: Final = pa.schema(
     [
         ("key", pa.binary()),
@@ -157,11 +156,9 @@ class LoadedFile:
     def _parquet_rows(self, progress: Progress) -> Iterator[pa.RecordBatch]:
         key_field, avro, count, encoder = self._options.key_field, self._options.avro, 0, None
         try:
-            parquet = pq.ParquetFile(self._stream)
-            added = {
-                name: text for name, text in self._folder_columns.items() if name not in parquet.schema_arrow.names
-            }
-            names = [*parquet.schema_arrow.names, *added]
+            parquet = ParquetBatches(self._stream, self._name)
+            added = {name: text for name, text in self._folder_columns.items() if name not in parquet.names}
+            names = [*parquet.names, *added]
             if len(set(names)) < len(names):
                 raise InputError(f"{self._name} has two columns with one name", hint="Rename one.")
             if key_field is not None and key_field not in names:
@@ -169,8 +166,8 @@ class LoadedFile:
                     f"{self._name} has no column {key_field!r} to use as the key",
                     hint=f"Its columns are: {', '.join(names)}.",
                 )
-            progress.total = parquet.metadata.num_rows
-            for batch in parquet.iter_batches(_PARQUET_ROWS):
+            progress.total = parquet.row_count
+            for batch in parquet:
                 columns = [
                     *batch.columns,
                     *(pa.repeat(pa.scalar(text, pa.string()), len(batch)) for text in added.values()),
@@ -178,7 +175,7 @@ class LoadedFile:
                 rows = pa.RecordBatch.from_arrays(columns, names=names)
                 records = encode_rows(rows, key_column=key_field)
                 if avro is None:
-                    yield records.append_column("headers", header_column(declare(types_of(rows)), len(rows)))
+                    yield records.append_column("headers", types_header(rows))
                 else:
                     encoder = encoder or avro.encoder(rows.schema)
                     yield with_avro_values(records, encoder)

@@ -1,6 +1,6 @@
 """Infers the type of a log's JSON values, from a sample in one process or from all values with Spark."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -48,10 +48,12 @@ def end_slices(source: Source, count: int) -> list[Slice]:
     return pieces
 
 
-def scan_fields(spark: "SparkSession", options: ReadOptions, tasks: Sequence[Sequence[Slice]]) -> Fields:
+def scan_fields(
+    spark: "SparkSession", options: ReadOptions, tasks: Sequence[Sequence[Slice]], undeclared: Collection[str] = ()
+) -> Fields:
     """Infer the fields from all records of the slices, with one Spark task for each group of slices."""
     fields: Fields = {}
-    for found in scan_tasks(spark, options, tasks, _fields_of):
+    for found in scan_tasks(spark, options, tasks, partial(_fields_of, undeclared=undeclared)):
         merge(fields, found)
     return fields
 
@@ -87,10 +89,12 @@ def _scan(
         return summarize(source, pieces, options)
 
 
-def _fields_of(source: Source, pieces: Sequence[Slice], options: ReadOptions) -> Fields:
+def _fields_of(
+    source: Source, pieces: Sequence[Slice], options: ReadOptions, undeclared: Collection[str] = ()
+) -> Fields:
     fields: Fields = {}
     for rows in tolerant_rows(source, pieces):
-        infer_fields(fields, rows["value"], rows["headers"], options.value_format)
+        infer_fields(fields, rows["value"], rows["headers"], options.value_format, undeclared)
     return fields
 
 

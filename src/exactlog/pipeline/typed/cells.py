@@ -16,6 +16,7 @@ from decimal import Context, Decimal, Inexact, InvalidOperation
 from typing import Final, TypeAlias
 from zoneinfo import ZoneInfo
 
+import numpy as np
 import pyarrow as pa
 
 from exactlog.pipeline.typed.json_objects import Json, Number, is_exact_double
@@ -36,6 +37,10 @@ COMMA_NUMBER: Final = re.compile(
 )
 GROUPED_NUMBER: Final = re.compile(r"[-+]?[1-9][0-9]{0,2}(?:,[0-9]{3})+(?:\.[0-9]+)?")
 _TO_POINT: Final = str.maketrans(",", ".", _GROUPING)
+CODE: Final = re.compile(r"\s*(\+|-?0[0-9])|.*[eE](?![-+][0-9]{1,2}\s*$)")
+"""Text such as 007, +4930 or 12E4 is more likely a code than a number."""
+_PRINTED_NUMBER: Final = re.compile(r"0|-?[1-9][0-9]*|-?(0|[1-9][0-9]*)\.[0-9]*[1-9]")
+_PRINTED_DECIMAL: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?")
 _NON_FINITE: Final = re.compile(r"NaN|nan|[-+]?(?:Infinity|inf)")
 # Python accepts more: it would read the epoch time 1701011200000 as a day in 1701, and 10.5 hours as 10:00:00.5.
 _ISO_TIME: Final = re.compile(
@@ -51,8 +56,8 @@ class CellRules:
     """Builds the converters of one format.
 
     Args:
-        is_exact: whether a DOUBLE or TIMESTAMP that would lose digits is a misfit. An inferred schema sets it, because
-            the user did not choose those types.
+        is_exact: whether a value is a misfit if its type would drop digits or reinterpret it, as BIGINT would the text
+            `01067`. An inferred schema sets it, because the user did not choose those types.
     """
 
     def __init__(self, value_format: ValueFormat, *, is_exact: bool = False) -> None:
@@ -68,6 +73,8 @@ class CellRules:
         """Return the function that converts a value for `pa.array`. Raises `ValueSchemaError` for other types."""
         convert, nulls = self._of_type(data_type, name), self._nulls
         keeps_blank = data_type in {pa.string(), pa.binary()}
+        if self.is_exact and not (self.format.has_comma or self._patterns or self._epoch_unit):
+            keeps_blank = True  # Inference reads a blank as NULL only in a stated notation.
 
         def unless_null(value: Json) -> object:
             if value is None or (type(value) is str and (value in nulls or not (keeps_blank or value.strip()))):
@@ -126,8 +133,16 @@ class CellRules:
             hint="Read it as STRING and convert it in Spark. The keys of a MAP must be strings.",
         )
 
+    def _cell_number(self, value: Json, printed: re.Pattern[str] = _PRINTED_NUMBER) -> str:
+        """Return `number_text`. An inferred type takes only text that it prints back, or in a stated notation."""
+        if self.is_exact and type(value) is str:
+            is_stated = self.format.has_comma and not CODE.match(value)
+            if not (is_stated or printed.fullmatch(value)):
+                raise ValueError(value)
+        return self.number_text(value)
+
     def _integer(self, value: Json, bits: int) -> int:
-        number = Decimal(self.number_text(value))
+        number = Decimal(self._cell_number(value))
         if not number.is_finite() or number.adjusted() >= _INTEGER_DIGITS_MAX:
             raise ValueError(value)
         whole = int(number)
@@ -138,23 +153,28 @@ class CellRules:
     def _float(self, value: Json, *, is_single: bool) -> float:
         if isinstance(value, str) and _NON_FINITE.fullmatch(value):
             return float(value)
-        text = self.number_text(value)
+        text = self._cell_number(value)
         number = float(text)
         stored = struct.unpack("<f", struct.pack("<f", number))[0] if is_single else number
         if math.isinf(stored) or (not stored and Decimal(text)) or (self.is_exact and not is_exact_double(text)):
+            raise ValueError(value)
+        is_rounded = self.is_exact and stored != number
+        if is_rounded and float(str(np.float32(stored))) != number:  # 0.1 is how the nearest float prints.
             raise ValueError(value)
         return number
 
     def _decimal(self, value: Json, data_type: pa.DataType) -> Decimal:
         context = Context(prec=data_type.precision, traps=[Inexact, InvalidOperation])
-        number = Decimal(self.number_text(value)).quantize(Decimal(1).scaleb(-data_type.scale), context=context)
+        number = Decimal(self._cell_number(value, _PRINTED_DECIMAL)).quantize(
+            Decimal(1).scaleb(-data_type.scale), context=context
+        )
         if number.is_nan():
             raise ValueError(value)
         return number
 
     def _date(self, value: Json) -> date:
         found = self._written_time(value)
-        if found.time() != time():
+        if found.time() != time() or (self.is_exact and found.utcoffset()):
             raise ValueError(value)
         return found.date()
 
@@ -162,11 +182,13 @@ class CellRules:
         if self._epoch_unit and isinstance(value, str) and _INTEGER.fullmatch(value):
             found = EPOCH + timedelta(microseconds=int(value) * self._epoch_unit // 1000)
         elif isinstance(value, Number) and not self._patterns:
-            if self.format.unwrap is not None:  # The unit of Debezium's integers depends on the source column.
+            if self.is_exact or self.format.unwrap is not None:  # Nothing states the unit.
                 raise ValueError(value)
             found = EPOCH + timedelta(seconds=int(value))  # Spark reads an integer as seconds.
         else:
             found = self._written_time(value)
+            if self.is_exact and self._changes_zone(found, has_zone=has_zone):
+                raise ValueError(value)
         if found.tzinfo is None and has_zone:
             found = found.replace(tzinfo=self._zone)
             if found.utcoffset() != found.replace(fold=1).utcoffset():  # A clock change repeats or skips this time.
@@ -175,11 +197,19 @@ class CellRules:
             return found
         return found.astimezone(UTC).replace(tzinfo=UTC if has_zone else None)
 
+    def _changes_zone(self, found: datetime, *, has_zone: bool) -> bool:
+        """Return whether a column would drop the offset of a time, or guess the zone of a time of day."""
+        if not has_zone:
+            return bool(found.utcoffset())
+        return found.tzinfo is None and self.format.time_zone is None and found.time() != time()
+
     def _written_time(self, value: Json) -> datetime:
         if not isinstance(value, str):
             raise ValueError(value)  # noqa: TRY004  a misfit
         text = value.strip()
-        found = self.by_pattern(text) or iso_time(text)
+        found = self.by_pattern(text)
+        if found is None and not (self.is_exact and text.isdigit()):  # 20240115 may be any number.
+            found = iso_time(text)
         if found is None or (self.is_exact and has_nanoseconds(text)):
             raise ValueError(value)
         return found

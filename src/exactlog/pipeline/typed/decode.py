@@ -26,15 +26,18 @@ from exactlog.pipeline.typed.json_objects import (
     parse_objects,
     reject_inexact_doubles,
     reject_large_scales,
+    reject_quoted_decimals,
     select_objects,
 )
 from exactlog.pipeline.typed.shapes import is_column_name
 from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
+from exactlog.pipeline.typed.value_schema import CORRUPT
 
 _SHORT_INTEGER: Final = re.compile(r"-?[0-9]{1,18}")
 _DECIMAL256_DIGITS: Final = 76
 _UNDERFLOW: Final = r"[eE]-[0-9]{3,}[\s,\]}]|\.0{200}"
 _MINUS_ZERO: Final = r"-0[\s,\]}]"
+_OWN_CORRUPT_FIELD: Final = rf'"{CORRUPT}"\s*:\s*[^n\s]'
 _DAY: Final = r"[1-8][0-9]{3}-[0-9]{2}-[0-9]{2}"
 _TIME: Final = _DAY + r"[T ]([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](\.[0-9]{1,6})?"
 _ZONE: Final = r"(Z|[-+][01][0-9]:[0-5][0-9])"
@@ -97,6 +100,8 @@ class ValueDecoder:
 
     def unknown_field(self, found: "dict[str, Json]") -> str | None:
         """Return the path of a field without a column that makes one object corrupt, or None."""
+        if self._rules.is_exact and _has_data(found.get(CORRUPT)):
+            return CORRUPT
         return next(_unknown_paths(found, self._row_type, ""), None) if self._marks_unknown else None
 
     def _with_python(self, values: list[bytes]) -> Decoded:
@@ -114,6 +119,10 @@ class ValueDecoder:
         self._parsed = _parsed_type(pa.struct(self._schema), load_object(objects[0].as_py()), self._parsed)
         schema = pa.schema(self._parsed)
         reject_large_scales(objects, schema)
+        if self._rules.is_exact or self._rules.format.decimal_comma:
+            reject_quoted_decimals(objects, schema)
+        if self._rules.is_exact and pc.match_substring_regex(objects, _OWN_CORRUPT_FIELD).true_count:
+            raise pa.ArrowInvalid("a field cannot have a column")
         table = parse_objects(objects, schema, unknown="error" if self._marks_unknown else "ignore")
         parsed = [chunks.combine_chunks() for chunks in table.columns]
         doubles = [leaf for column in parsed for leaf in leaves(column) if leaf.type == pa.float64()]
@@ -140,10 +149,7 @@ class ValueDecoder:
         if column.type == pa.string() and len(self._nulls):
             column = pc.if_else(pc.is_in(column, self._nulls), None, column)
         if column.type == pa.float64():
-            converted = column.cast(data_type)
-            if pc.is_inf(converted).true_count or pc.equal(converted, 0).true_count > pc.equal(column, 0).true_count:
-                raise pa.ArrowInvalid("a number is out of the range of its type")
-            return converted
+            return self._cast_doubles(column, data_type)
         if data_type in {column.type, pa.string()} or types.is_decimal(column.type):
             return column.cast(data_type)
         plain = self._cast_plain_text(column, data_type)
@@ -158,10 +164,20 @@ class ValueDecoder:
             is_corrupt |= pa.array(is_misfit).take(rest.indices).fill_null(False).to_numpy(zero_copy_only=False)  # noqa: FBT003
         return pc.coalesce(plain, pa.array(cells, data_type).take(rest.indices))
 
+    def _cast_doubles(self, column: pa.Array, data_type: pa.DataType) -> pa.Array:
+        converted = column.cast(data_type)
+        if pc.is_inf(converted).true_count or pc.equal(converted, 0).true_count > pc.equal(column, 0).true_count:
+            raise pa.ArrowInvalid("a number is out of the range of its type")
+        if self._rules.is_exact and data_type == pa.float32():
+            printed = converted.cast(pa.string()).cast(pa.float64())
+            if pc.not_equal(printed, column).true_count:
+                raise pa.ArrowInvalid("a number may have more digits than a float")
+        return converted
+
     def _cast_plain_text(self, column: pa.Array, data_type: pa.DataType) -> pa.Array:
         """Convert the cells that are in the type's plainest notation. The others are NULL."""
         converted = pa.nulls(len(column), data_type)
-        for pattern, step in _plain_notations(data_type, self._rules.format) if column.type == pa.string() else ():
+        for pattern, step in _plain_notations(data_type, self._rules) if column.type == pa.string() else ():
             if converted.null_count > column.null_count:
                 is_plain = pc.match_substring_regex(column, f"^({pattern})$")
                 with suppress(pa.ArrowInvalid):  # such as February 30; Python then finds the misfit
@@ -169,9 +185,12 @@ class ValueDecoder:
         return converted
 
 
-def _plain_notations(data_type: pa.DataType, value_format: ValueFormat) -> Iterator[tuple[str, pa.DataType]]:
+def _plain_notations(data_type: pa.DataType, rules: CellRules) -> Iterator[tuple[str, pa.DataType]]:
     """Yield the patterns of text that Arrow may cast, each with the type to cast it to first."""
     types = pa.types
+    value_format = rules.format
+    if rules.is_exact and not types.is_temporal(data_type):
+        return
     if types.is_integer(data_type):
         yield _SHORT_INTEGER.pattern, data_type
     elif types.is_floating(data_type) and not value_format.decimal_comma:
@@ -183,8 +202,9 @@ def _plain_notations(data_type: pa.DataType, value_format: ValueFormat) -> Itera
         if types.is_date(data_type):
             yield _DAY, data_type
         elif types.is_timestamp(data_type):
-            yield _TIME + _ZONE, pa.timestamp("us", "UTC")
-            if data_type.tz is None or value_format.time_zone is None:
+            if data_type.tz is not None or not rules.is_exact:
+                yield _TIME + _ZONE, pa.timestamp("us", "UTC")
+            if data_type.tz is None or (value_format.time_zone is None and not rules.is_exact):
                 yield _TIME, pa.timestamp("us")
 
 

@@ -6,7 +6,6 @@ not fit. Arrow's own inference is not used, because it turns text into timestamp
 nested values.
 """
 
-import re
 from datetime import time
 from typing import Final
 
@@ -15,7 +14,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec.structs import replace
 
-from exactlog.pipeline.typed.cells import CellRules, has_nanoseconds, iso_time
+from exactlog.pipeline.typed.cells import CODE, CellRules, has_nanoseconds, iso_time
 from exactlog.pipeline.typed.json_objects import (
     Json,
     Number,
@@ -25,6 +24,7 @@ from exactlog.pipeline.typed.json_objects import (
     parse_objects,
     reject_inexact_doubles,
     reject_large_scales,
+    reject_quoted_decimals,
     select_objects,
 )
 from exactlog.pipeline.typed.shapes import (
@@ -43,8 +43,6 @@ from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
 DEPTH_MAX: Final = 16
 """Anything nested more deeply is STRING, and holds its JSON text."""
 
-_CODE: Final = re.compile(r"\s*(\+|-?0[0-9])|.*[eE](?![-+][0-9]{1,2}\s*$)")
-"""Text such as 007, +4930 or 12E4 is more likely a code than a number."""
 _EXACT_POWER_OF_TEN_MAX: Final = 22
 _DOUBLE_DIGITS: Final = 17
 
@@ -59,11 +57,12 @@ def widen(
     """
     rules, stated = CellRules(value_format), declared or {}
     found: Fields = {} if stated else fields
-    maps = [name for name, shape in stated.items() if _has_map(shape)]  # Their keys are data, not field names.
+    maps = [name for name, shape in stated.items() if has_map(shape)]  # Their keys are data, not field names.
 
     def check(objects: pa.Array) -> Shape:
         schema = pa.schema(_arrow_type(found))
         reject_large_scales(objects, schema)
+        reject_quoted_decimals(objects, schema)
         table = parse_objects(objects, schema, unknown="error")
         columns = {name: table[name].combine_chunks() for name in schema.names}
         doubles = [leaf for column in columns.values() for leaf in leaves(column) if leaf.type == pa.float64()]
@@ -111,7 +110,7 @@ def measure(column: pa.Array, known: Shape = None) -> Shape:
 def number_in_text(text: str, rules: CellRules) -> str | None:
     """Return the number that a string spells, in the syntax of `Decimal`, or None."""
     try:
-        return None if _CODE.match(text) else rules.number_text(text)
+        return None if CODE.match(text) else rules.number_text(text)
     except ValueError:
         return None
 
@@ -181,6 +180,6 @@ def _arrow_type(shape: Shape) -> pa.DataType:
     return pa.decimal256(2 * DECIMAL_DIGITS_MAX, shape.scale) if is_decimal else pa.float64()
 
 
-def _has_map(shape: Shape) -> bool:
+def has_map(shape: Shape) -> bool:
     members = shape.values() if isinstance(shape, dict) else shape if isinstance(shape, list) else ()
-    return isinstance(shape, MapOf) or any(map(_has_map, members))
+    return isinstance(shape, MapOf) or any(map(has_map, members))

@@ -28,6 +28,8 @@ _LARGE_SCALE: Final = (
     r'[:,\["\s][-+]?[0-9.]+[eE][-+]?0*([4-9]|[1-9][0-9]+)[0-9]["\s,\]}]|\.[0-9]{38}|[0-9]{39}'
     r"|\\u00(2[bBdDeE]|3[0-9]|[46]5)"
 )
+# The rest of a member whose value is a string, or an array of numbers and nulls that has a string.
+_STRING_AFTER_NAME: Final = r'"\s*:[-+\s\[\],0-9.eEnul]*"[-+0-9.eE]+"\s*[,\]}]'
 # A double keeps any 15 digits, unless the exponent is near its limits.
 _LONG_NUMBER: Final = r"[:,\[\s](-?(?:[0-9.]{16,}(?:[eE][-+]?[0-9]+)?|[0-9.]+[eE][-+]?[0-9]{3,}))"
 _find_long_numbers: Final = re.compile(_LONG_NUMBER).findall
@@ -82,6 +84,25 @@ def reject_large_scales(objects: pa.Array, schema: pa.Schema) -> None:
     has_decimal = any("decimal" in str(data_type) for data_type in schema.types)
     if has_decimal and pc.match_substring_regex(objects, _LARGE_SCALE).true_count:
         raise pa.ArrowInvalid("a number has too many digits after the point")
+
+
+def reject_quoted_decimals(objects: pa.Array, schema: pa.Schema) -> None:
+    """Raise `pa.ArrowInvalid` if a decimal field may hold a string, which Arrow's reader would take for a number."""
+    names = {name for field in schema for name in _decimal_names(field.name, field.type)}
+    # Only the plain end of a name is compared, because JSON may escape its other characters.
+    ends = "|".join(re.split(r"[^A-Za-z0-9_]", name)[-1] for name in sorted(names))
+    if names and pc.match_substring_regex(objects, f"({ends}){_STRING_AFTER_NAME}").true_count:
+        raise pa.ArrowInvalid("a decimal is quoted")
+
+
+def _decimal_names(name: str, data_type: pa.DataType) -> Iterator[str]:
+    if pa.types.is_struct(data_type):
+        for field in data_type:
+            yield from _decimal_names(field.name, field.type)
+    elif pa.types.is_list(data_type):
+        yield from _decimal_names(name, data_type.value_type)
+    elif pa.types.is_decimal(data_type):
+        yield name
 
 
 def is_exact_double(text: str) -> bool:

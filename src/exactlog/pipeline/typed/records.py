@@ -87,8 +87,10 @@ class RecordDecoder:
         return self._framed.operations(values, headers)
 
 
-def infer_fields(fields: Fields, values: pa.Array, headers: pa.Array, value_format: ValueFormat) -> None:
-    """Widen `fields` in place so that they cover the records."""
+def infer_fields(
+    fields: Fields, values: pa.Array, headers: pa.Array, value_format: ValueFormat, undeclared: Collection[str] = ()
+) -> None:
+    """Widen `fields` in place so that they cover the records. The `undeclared` fields are inferred from JSON alone."""
     if value_format.unwrap is None:
         declarations = declarations_in(headers)
     else:
@@ -97,7 +99,8 @@ def infer_fields(fields: Fields, values: pa.Array, headers: pa.Array, value_form
     for declaration in pc.unique(declarations).to_pylist():
         mask = declarations.is_null() if declaration is None else pc.equal(declarations, declaration)
         some = values if mask.true_count == len(values) else values.filter(mask)
-        widen(fields, some, value_format, declared=parse_declaration(declaration or b""))
+        stated = parse_declaration(declaration or b"")
+        widen(fields, some, value_format, declared={name: stated[name] for name in stated if name not in undeclared})
 
 
 def advise_fields(fields: Fields, sample: pa.Array, value_format: ValueFormat) -> Iterator[str]:

@@ -24,18 +24,19 @@ _HEADERS: Final = pa.list_(pa.struct([("name", pa.string()), ("value", pa.binary
 
 
 def declare(types: Mapping[str, object]) -> bytes | None:
-    """Encode the types that inference would not find. Return None if there are none."""
-    hidden = {name: declared for name, declared in types.items() if not _is_evident(declared)}
-    return msgspec.json.encode({"v": _FORMAT_VERSION, "fields": hidden}) if hidden else None
+    """Encode types. Return None if there are none."""
+    return msgspec.json.encode({"v": _FORMAT_VERSION, "fields": types}) if types else None
 
 
-def types_of(rows: pa.RecordBatch) -> dict[str, object]:
-    """Return the types of Arrow rows in the notation of the header."""
+def types_header(rows: pa.RecordBatch) -> pa.Array:
+    """Build the column `headers`, which declares the types that inference would not find in the JSON of these rows."""
     types = {}
     for name, column in zip(rows.schema.names, rows.columns, strict=True):
-        has_nanos = any(map(_has_nanos, leaves(column)))
-        types[name] = _declared(column.type, has_nanos=has_nanos)
-    return types
+        scalars = list(leaves(column))
+        declared = _declared(column.type, has_nanos=any(map(_has_nanos, scalars)))
+        if not _is_evident(declared) or any(map(_has_type_but_no_value, scalars)):
+            types[name] = declared
+    return header_column(declare(types), len(rows))
 
 
 def header_column(declaration: bytes | None, count: int) -> pa.Array:
@@ -116,6 +117,10 @@ def _has_nanos(column: pa.Array) -> bool:
     if not pa.types.is_timestamp(column.type) or column.type.unit != "ns":
         return False
     return bool((column.drop_null().cast(pa.int64()).to_numpy() % 1000).any())
+
+
+def _has_type_but_no_value(column: pa.Array) -> bool:
+    return column.null_count == len(column) and not pa.types.is_null(column.type)
 
 
 def _is_evident(declared: object) -> bool:

@@ -44,9 +44,13 @@ def record_columns(rows: "Iterable[pa.RecordBatch]", options: WriteOptions) -> "
     """Yield batches that have only writable columns. It needs `check_input_schema` and `with_registered_schema`."""
     if options.is_typed:
         from exactlog.pipeline.typed.encode import encode_rows  # noqa: PLC0415  only typed writes need it
+        from exactlog.pipeline.typed.types_header_format import types_header  # noqa: PLC0415
 
-        records = (encode_rows(batch, key_column=options.key_column) for batch in rows)
-        yield from records if options.avro is None else _as_avro(records, options.avro)
+        if options.avro is None:
+            for batch in rows:
+                yield encode_rows(batch, key_column=options.key_column).append_column("headers", types_header(batch))
+        else:
+            yield from _as_avro((encode_rows(batch, key_column=options.key_column) for batch in rows), options.avro)
         return
     for batch in rows:
         names = [column_name(name, options) for name in batch.schema.names]

@@ -17,7 +17,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as sf
-from pyspark.sql.types import StructType
+from pyspark.sql.types import ArrayType, StructType
 
 from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.tasks import freeze_modules
@@ -53,6 +53,8 @@ class Routing:
         rows = df.select("*", *(sf.col(column).alias(name) for name, column in self._sort_columns.items()))
         if self._options.is_typed:
             schema = StructType().add("key", "binary").add("value", "binary")
+            if self._options.avro is None:
+                schema.add("headers", ArrayType(StructType().add("name", "string").add("value", "binary")))
         else:
             schema = StructType([field for field in df.schema if field.name != "partition"])
         schema.add("partition", "integer").add(_OWNER, "integer")

@@ -19,6 +19,7 @@ from exactlog.pipeline.locations import StorageError
 from exactlog.testing import Broker
 from tests.support.export_targets import Delta, Iceberg, Parquet
 from tests.support.local_session import LocalSession
+from tests.support.tcp_proxy import TcpProxy
 
 
 @pytest.fixture
@@ -102,6 +103,46 @@ def test_outage_is_logged_once_and_loses_no_row(broker, follow, tmp_path, caplog
 
     assert numbers(Delta(tmp_path)) == [1, 2]
     assert caplog.text.count("keeps trying") == 1
+
+
+@pytest.mark.slow  # waits for the clients' own retries
+@pytest.mark.parametrize("table_class", [Delta, Iceberg])
+def test_export_outlasts_an_outage_of_the_bucket(broker, follow, s3, tmp_path, *, monkeypatch, caplog, table_class):
+    (closed_port,) = reserve_ports(1)
+    s3.export(monkeypatch)
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    monkeypatch.setenv("AWS_MAX_ATTEMPTS", "1")
+
+    def steps():
+        broker.produce("orders", {"n": 2})
+        proxy.target_port = closed_port
+        yield
+        yield
+        proxy.target_port = s3.port
+        yield
+
+    with TcpProxy(s3.port) as proxy:
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://{proxy.address}")
+        table = table_class(f"s3://{s3.create_bucket()}/orders")
+        follow(table.run, steps(), target=table.address)
+
+        assert numbers(table) == [1, 2]
+    assert caplog.text.count("has resumed") == 1
+
+
+@pytest.mark.slow  # waits for the client's timeout
+def test_export_outlasts_a_killed_broker(broker, follow, tmp_path, caplog):
+    def steps():
+        broker.kill()
+        yield
+        broker.start()
+        broker.produce("orders", {"n": 2})
+        yield
+
+    follow(export_delta, steps(), target=tmp_path)
+
+    assert numbers(Delta(tmp_path)) == [1, 2]
+    assert caplog.text.count("has resumed") == 1
 
 
 def test_commit_without_a_response_is_not_repeated(broker, follow, tmp_path, monkeypatch):

@@ -1,0 +1,91 @@
+"""Reads a Parquet file with the true values of the times that Spark, Hive and Impala write.
+
+An INT96 time has nanoseconds in any year. Arrow's nanoseconds wrap around outside the years 1677 to 2262, and its
+microseconds drop digits. So such a file is read in both units, and their difference gives the last three digits.
+"""
+
+from collections.abc import Iterator
+from datetime import date
+from typing import BinaryIO, Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+
+from exactlog.core.text.decoding import InputError
+from exactlog.pipeline.typed.json_objects import leaves
+
+_ROWS: Final = 4_096
+_GREGORIAN_START: Final = date(1582, 10, 15)
+
+
+class ParquetBatches:
+    """The rows of one file. Its methods raise Arrow's errors if the file is not valid Parquet."""
+
+    def __init__(self, stream: BinaryIO, name: str) -> None:
+        self._name = name
+        file = pa.PythonFile(stream, mode="r")  # Its lock keeps the seeks of the two readers apart.
+        self._in_micros = pq.ParquetFile(file, coerce_int96_timestamp_unit="us")
+        self._in_nanos = pq.ParquetFile(file, metadata=self._in_micros.metadata)
+        self.names: list[str] = self._in_micros.schema_arrow.names
+        self.row_count: int = self._in_micros.metadata.num_rows
+        self._notes = self._in_micros.metadata.metadata or {}
+        self._is_from_spark = b"org.apache.spark.sql.parquet.row.metadata" in self._notes
+
+    def __iter__(self) -> Iterator[pa.RecordBatch]:
+        """Yield the rows. Raises `InputError` at a date in the Julian calendar."""
+        has_int96 = self._in_nanos.schema_arrow != self._in_micros.schema_arrow
+        in_nanos = self._in_nanos.iter_batches(_ROWS)
+        for micros in self._in_micros.iter_batches(_ROWS):
+            nanos = next(in_nanos) if has_int96 else micros
+            columns = []
+            for name in self.names:
+                self._reject_julian_dates(name, micros[name], nanos[name])
+                columns.append(self._exact(micros[name], nanos[name]))
+            yield pa.RecordBatch.from_arrays(columns, names=self.names)
+
+    def _exact(self, micros: pa.Array, nanos: pa.Array) -> pa.Array:
+        """Combine the two readings of a column. Their types differ only where the file has INT96."""
+        if micros.type == nanos.type:
+            return micros
+        if pa.types.is_timestamp(micros.type):
+            return self._exact_times(micros, nanos)
+        mask = micros.is_null()
+        if pa.types.is_struct(micros.type):
+            members = list(map(self._exact, micros.flatten(), nanos.flatten()))
+            return pa.StructArray.from_arrays(members, names=micros.type.names, mask=mask)
+        items = self._exact(micros.values, nanos.values)
+        if pa.types.is_map(micros.type):
+            return pa.MapArray.from_arrays(micros.offsets, *items.flatten(), mask=mask)
+        if pa.types.is_fixed_size_list(micros.type):
+            return pa.FixedSizeListArray.from_arrays(items, micros.type.list_size, mask=mask)
+        return type(micros).from_arrays(micros.offsets, items, mask=mask)
+
+    def _exact_times(self, micros: pa.Array, nanos: pa.Array) -> pa.Array:
+        """Return timestamps, or ISO 8601 text if a time has digits below a microsecond."""
+        is_instant = self._is_from_spark or micros.type.tz is not None  # Spark uses INT96 only for times in UTC.
+        rest = pc.subtract(nanos.cast(pa.int64()), pc.multiply(micros.cast(pa.int64()), 1_000))  # Both wrap alike.
+        if not pc.not_equal(rest, 0).true_count:
+            return micros.cast(pa.timestamp("us", "UTC" if is_instant else None))
+        text = pc.replace_substring(micros.cast(pa.timestamp("us")).cast(pa.string()), " ", "T")
+        digits = pc.utf8_lpad(rest.cast(pa.string()), 3, "0")
+        return pc.binary_join_element_wise(text, digits, "Z" if is_instant else "", "")
+
+    def _reject_julian_dates(self, name: str, micros: pa.Array, nanos: pa.Array) -> None:
+        """Reject a date that would be off by days, because Spark 2 and its legacy mode use another calendar."""
+        if not self._is_from_spark:
+            return
+        is_spark_2 = self._notes.get(b"org.apache.spark.version", b"2.").startswith(b"2.")
+        for leaf, other in zip(leaves(micros), leaves(nanos), strict=True):
+            if leaf.type != other.type:
+                legacy_mark = b"org.apache.spark.legacyINT96"
+            elif pa.types.is_date(leaf.type) or (pa.types.is_timestamp(leaf.type) and leaf.type.tz is not None):
+                legacy_mark = b"org.apache.spark.legacyDateTime"
+            else:
+                continue
+            is_legacy = is_spark_2 or legacy_mark in self._notes
+            if is_legacy and pc.less(leaf.cast(pa.date32()), _GREGORIAN_START).true_count:
+                raise InputError(
+                    f"column {name} of {self._name} has a date before {_GREGORIAN_START} in Spark's legacy calendar",
+                    hint="Read the file with Spark 4 and write it again, which converts such dates.",
+                )
