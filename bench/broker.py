@@ -63,7 +63,7 @@ def _warm_kafka(session: Session, load: Load, name: str) -> str:
     _set_syncs(address, is_synced=False)
     deadline = time.monotonic() + session.options.warm_up_s
     while not is_level(rates) and time.monotonic() < deadline:
-        rates.append(load(address, 1.5 * session.options.seconds)[VALUE])
+        rates.append(load(address, session.options.seconds / 2)[VALUE])
     print(f"Kafka's warm-up for {name}: {', '.join(f'{rate:,.0f}' for rate in rates)}", file=sys.stderr)
     if not is_level(rates):
         session.remarks.append(f"Kafka's rate was not level at the end of its warm-up for `{name}`.")

@@ -50,5 +50,13 @@ SECTIONS: Final = (
     Section("Spark", (*spark.ROWS, *spark_writes.ROWS)),  # last, because its JVM lives until this process ends
 )
 ROWS: Final = tuple(row for section in SECTIONS for row in section.rows)
-HEADLINES: Final = ("startup", "memory-idle", "txn-many-2-default", "produce-default", "produce-synced")
+HEADLINES: Final = (
+    "startup",
+    "memory-idle",
+    "txn-many-2-default",
+    "txn-interpreted",
+    "txn-workers-default",
+    "produce-default",
+    "produce-synced",
+)
 """The rows that the README repeats."""

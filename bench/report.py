@@ -16,9 +16,10 @@ BEGIN: Final = "<!-- headlines: `make bench ARGS=--markdown` writes them -->"
 END: Final = "<!-- end of headlines -->"
 SMOKE_RUN: Final = "**These figures are from a smoke run, and say nothing about speed.**"
 LEGEND: Final = """\
-Each figure is the median of the rounds. A ratio is exactlog's figure divided by the peer's in the same round, and the
-range is that of the ratios, or of the figure if there is no peer. More is better for a rate, and less is better for
-every other unit. [Performance](../docs/performance.md) describes the work and explains the weak ratios."""
+Each figure is the median of the rounds. A ratio above 1 means that exactlog is better: it is exactlog's figure divided
+by the peer's for a rate, and the peer's divided by exactlog's for every other unit. The range is that of the single
+rounds' ratios, or of the figure if there is no peer.
+[Performance](../docs/performance.md) describes the work and explains the weak ratios."""
 
 
 class Line(NamedTuple):
@@ -45,28 +46,36 @@ def number(value: float) -> str:
     return f"{value:,.{0 if value >= 100 else 1 if value >= 10 else 2}f}"
 
 
-def ratios(result: Result) -> list[float]:
-    """Return the ratio of each round, or nothing if the peer was not measured."""
+def compare(row: Row, result: Result) -> Bar | None:
+    """Return the ratio of the medians and the range of the rounds' ratios, unless a side was not measured."""
     if result.ours is None or result.peer is None:
-        return []
-    return [ours / peer for ours, peer in zip(result.ours.values, result.peer.values, strict=True)]
+        return None
+    rounds = [_ratio(row, *pair) for pair in zip(result.ours.values, result.peer.values, strict=True)]
+    ratio = _ratio(row, median(result.ours.values), median(result.peer.values))
+    return Bar(row.work, row.peer_name, ratio, min(rounds), max(rounds))
+
+
+def _ratio(row: Row, ours: float, peer: float) -> float:
+    return ours / peer if row.is_rate else peer / ours
 
 
 def line(row: Row, result: Result) -> Line:
     if result.ours is None:
         return Line(row.name, row.work, row.peer_name, row.unit, "failed", "", "", "", "", "")
-    ranged = ratios(result) or result.ours.values
+    values = result.ours.values
+    bar = compare(row, result)
+    ranged = (bar.lowest, bar.highest) if bar else values
     return Line(
         row.name,
         row.work,
         row.peer_name,
         row.unit,
-        ours=number(median(result.ours.values)),
+        ours=number(median(values)),
         peer=number(median(result.peer.values)) if result.peer else "",
-        ratio=f"{number(median(ranged))}x" if result.peer else "",
-        spread=f"{number(min(ranged))} to {number(max(ranged))}" if len(ranged) > 1 else "",
+        ratio=f"{number(bar.ratio)}x" if bar else "",
+        spread=f"{number(min(ranged))} to {number(max(ranged))}" if len(values) > 1 else "",
         p99=" and ".join(number(median(side.p99_ms)) for side in (result.ours, result.peer) if side and side.p99_ms),
-        rounds=str(len(ranged)),
+        rounds=str(len(values)),
     )
 
 
@@ -106,8 +115,8 @@ def publish(project: Path, sections: Sequence[Section], headlines: Sequence[str]
             blocks += [f"## {title}", _markdown([HEADING, *lines], text_columns=4), *_remarks(shown, results)]
     (project / PAGE).write_text("\n\n".join(blocks) + "\n", encoding="utf-8")
 
-    rates = [(row, ratios(results.rows[row.name])) for row in measured.values() if row.unit.endswith("/s")]
-    bars = [Bar(row.work, row.peer_name, median(each), min(each), max(each)) for row, each in rates if each]
+    rates = [compare(row, results.rows[row.name]) for row in measured.values() if row.is_rate]
+    bars = [bar for bar in rates if bar is not None]
     (project / CHART).write_text(bar_chart(bars, warning=" ".join(warning).strip("*")), encoding="utf-8")
 
 
@@ -118,7 +127,7 @@ def _circumstances(rows: Sequence[Row], results: Results) -> str:
         "Measured": f"on {results.date}, by `make bench ARGS=--markdown`, which writes this page",
         "Source": results.source,
         "Machine": results.machine,
-        "Rounds": f"the sides alternate, and timed work lasts {' or '.join(f'{each:g}' for each in lengths)} s",
+        "Rounds": f"the sides alternate, and a rate is timed for {' or '.join(f'{each:g}' for each in lengths)} s",
         "Failed": ", ".join(f"`{name}`" for name, result in known.items() if result.error),
         "Not run": ", ".join(f"`{row.name}`" for row in rows if row.name not in known),
     }

@@ -27,7 +27,7 @@ class Options:
     """The settings of a run. `python -m bench --help` describes them."""
 
     rounds: int = 3
-    seconds: float = 1
+    seconds: float = 3
     warm_up_s: float = 30
     is_quick: bool = False
     has_peers: bool = True
@@ -93,6 +93,10 @@ class Row:
     rounds_max: int = 1_000
     timeout_s: int = 300
     """The limit for preparing a side and for each round, in addition to the times in the options. 0 means none."""
+
+    @property
+    def is_rate(self) -> bool:
+        return self.unit.endswith("/s")
 
 
 @dataclass(frozen=True)

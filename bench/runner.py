@@ -7,6 +7,7 @@ import time
 import traceback
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
+from statistics import median
 from types import FrameType
 
 from bench.results import Result, Series
@@ -70,6 +71,7 @@ def _measure_batch(rows: Sequence[Row], session: Session) -> list[Result]:
     runs: dict[Side, Run] = {}
     rounds: dict[Side, list[Figures]] = {side: [] for side in sides}
     errors: dict[Side, str] = {}
+    has_rate = any(row.is_rate for row in rows)
     session.remarks.clear()
     for side in sides:
         with _guarded(side, errors, timeout_s):
@@ -79,7 +81,7 @@ def _measure_batch(rows: Sequence[Row], session: Session) -> list[Result]:
             if side not in errors:
                 os.sync()  # one side's dirty pages must not slow the next
                 with _guarded(side, errors, timeout_s):
-                    rounds[side].append(runs[side](options.seconds))
+                    rounds[side].append(_round(runs[side], options.seconds, is_repeated=has_rate))
 
     def result(row: Row) -> Result:
         if error := next((errors[side] for side in _sides([row]) if side in errors), None):
@@ -91,6 +93,15 @@ def _measure_batch(rows: Sequence[Row], session: Session) -> list[Result]:
         return Result(ours, peer, options.seconds, tuple(session.remarks))
 
     return [result(row) for row in rows]
+
+
+def _round(run: Run, seconds: float, *, is_repeated: bool) -> Figures:
+    """Measure one round. Work of a fixed size can be repeated until the time is over, which gives its medians."""
+    end = time.monotonic() + seconds
+    passes = [run(seconds)]
+    while is_repeated and time.monotonic() < end:
+        passes.append(run(seconds))
+    return {key: median(figures[key] for figures in passes) for key in passes[0]}
 
 
 def _series(rounds: Sequence[Figures], key: str) -> Series:

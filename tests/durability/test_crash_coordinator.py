@@ -15,6 +15,7 @@ from exactlog.broker.coordinator import log_rewrite, shard_runner
 from exactlog.broker.coordinator.loading import load_shard
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.timers import Timers
+from exactlog.compiled import is_broker_compiled
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.group.requests import CommitRequest, ErrorOutcome, NewOffset, TransactionalCommitRequest
 from exactlog.core.group.shard import GroupLimits, GroupShard
@@ -28,6 +29,8 @@ from exactlog.testing.fs.ordered_failures import Crashed
 from tests.support.fake_scheduler import RoundsByHand
 from tests.support.group_runtime import Marker, Topics, Waiting
 from tests.support.partitions import DataDirectory
+
+pytestmark = pytest.mark.skipif(is_broker_compiled(), reason="a compiled shard runner accepts no fake scheduler")
 
 CONFIG = TopicConfig(segment_bytes=900, file_delete_delay_ms=0)
 SETTINGS = {"checkpoint_interval": 3, "versions_keep": 2, "pack_versions": 3}

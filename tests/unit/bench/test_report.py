@@ -1,5 +1,6 @@
 """The statistics of a row, the saved results, and the published pages."""
 
+from dataclasses import replace
 from xml.etree import ElementTree as ET
 
 import pytest
@@ -24,8 +25,12 @@ def project(tmp_path):
     return tmp_path
 
 
-def test_ratio_is_the_median_of_the_ratios_of_the_rounds():
-    assert line(row("a"), MEASURED)[4:] == ("600", "200", "12.0x", "0.50 to 30.0", "2.00 and 50.0", "3")
+def test_ratio_of_a_time_is_inverted_so_that_more_is_better():
+    assert line(replace(row("a"), unit="ms"), MEASURED)[4:8] == ("600", "200", "0.33x", "0.03 to 2.00")
+
+
+def test_ratio_follows_from_its_columns():
+    assert line(row("a"), MEASURED)[4:] == ("600", "200", "3.00x", "0.50 to 30.0", "2.00 and 50.0", "3")
 
 
 def test_row_without_a_peer_shows_the_range_of_its_own_figure():
@@ -48,8 +53,8 @@ def test_pages_have_the_default_rows_and_name_those_without_figures(project):
     for fact in ("commit 1234", "2 cores", "lasts 2 s", "**Failed:** `fails`.", "**Not run:** `skipped`."):
         assert fact in page
     assert readme.startswith(f"before\n\n{BEGIN}\n\n| Work |")
-    assert readme.endswith(f"--: |\n| <b> | Kafka | txn/s | 600 | 200 | 12.0x |\n\n{END}\n\nafter\n")
-    assert {"<a>", "<b>", "12.00x"} <= set(ET.fromstring((project / CHART).read_text()).itertext())
+    assert readme.endswith(f"--: |\n| <b> | Kafka | txn/s | 600 | 200 | 3.00x |\n\n{END}\n\nafter\n")
+    assert {"<a>", "<b>", "3.00x"} <= set(ET.fromstring((project / CHART).read_text()).itertext())
 
 
 def test_smoke_run_is_marked_on_every_page(project):

@@ -1,6 +1,7 @@
 """The selection of rows, their alternating rounds, and failures."""
 
 import signal
+from types import SimpleNamespace
 
 import pytest
 
@@ -42,6 +43,15 @@ def test_rows_with_a_common_side_share_rounds_whose_order_reverses():
 
     assert "".join(calls) == "oabbaooab"
     assert results["a"].ours == results["b"].ours == Series([1, 2, 3], [7, 7, 7])
+
+
+def test_rate_of_short_work_is_the_median_of_the_passes_that_fill_the_round(monkeypatch):
+    calls = []
+    monkeypatch.setattr("bench.runner.time", SimpleNamespace(monotonic=lambda: len(calls)))
+
+    results = results_of(Row("a", "", "rows/s", side(1, 9, 2, 100, calls=calls)), rounds=1, seconds=3)
+
+    assert results["a"].ours.values == [2]
 
 
 def test_failing_side_fails_only_its_own_rows():

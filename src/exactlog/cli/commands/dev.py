@@ -7,7 +7,7 @@ from typing import Final
 import click
 
 from exactlog.cli.arguments.configuration import split_setting
-from exactlog.cli.commands.serve import RunningNode, run_broker
+from exactlog.cli.commands.serve import RunningNode, reject_client_properties, run_broker
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.ports import is_taken
 from exactlog.cli.settings import BOOTSTRAP_DEFAULT, Command, Settings
@@ -36,6 +36,7 @@ def dev(settings: Settings, /, *, port: int | None, http_port: int | None, assig
     Its records are lost when it stops; use `exactlog serve` to keep them. Of the EXACTLOG_* variables that configure a
     broker, only EXACTLOG_PORT applies, so it does not touch your data directory, backup or cluster.
     """
+    reject_client_properties(settings)
     values = {"in.memory": "true", "replication.factor.check.enable": "false"}
     if port is not None:
         values["port"] = str(port)

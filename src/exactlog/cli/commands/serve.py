@@ -111,6 +111,7 @@ def serve(
     For crash tests, EXACTLOG_KILL_AT=POINT[:N] kills the broker with SIGKILL the Nth time it reaches a fault point.
     """
     settings.is_broker = True
+    reject_client_properties(settings)
     if data_dir is not None and in_memory:
         raise InvalidUsageError("--data-dir and --in-memory cannot be used together", hint="Use only one of them.")
     overrides = [(name.replace("_", "."), str(value)) for name, value in flags.items() if value is not None]
@@ -123,6 +124,16 @@ def serve(
     return run_broker(config, settings, is_ready_printed=print_ready is not None, restores=restore_if_missing)
 
 
+def reject_client_properties(settings: Settings) -> None:
+    """Reject the global options that configure a client, because the user meant to configure the broker."""
+    if settings.assignments:
+        raise InvalidUsageError("-X sets a client property, which a broker does not use", hint="Use --set KEY=VALUE.")
+    if settings.has_command_config:  # the variable may be set for the clients in the same shell
+        raise InvalidUsageError(
+            "--command-config sets client properties, which a broker does not use", hint="Use --config FILE."
+        )
+
+
 def run_broker(
     config: BrokerConfig,
     settings: Settings,
@@ -132,12 +143,6 @@ def run_broker(
     after_announcing: Callable[[RunningNode], None] = lambda _: None,
 ) -> ExitCode:
     """Run a broker in this process until a signal stops it. Import no storage or broker module before this call."""
-    if settings.assignments:
-        raise InvalidUsageError("-X sets a client property, which a broker does not use", hint="Use --set KEY=VALUE.")
-    if settings.has_command_config:  # the variable may be set for the clients in the same shell
-        raise InvalidUsageError(
-            "--command-config sets client properties, which a broker does not use", hint="Use --config FILE."
-        )
     config = with_absolute_paths(config)
     compiled.prefer_broker_build()
     with permanent_objects():
