@@ -50,7 +50,7 @@ def test_pages_have_the_default_rows_and_name_those_without_figures(project):
         "| `a`",
         "| `b`",
     ]
-    for fact in ("commit 1234", "2 cores", "lasts 2 s", "**Failed:** `fails`.", "**Not run:** `skipped`."):
+    for fact in ("commit 1234", "2 cores", "timed for 2 s", "**Failed:** `fails`.", "**Not run:** `skipped`."):
         assert fact in page
     assert readme.startswith(f"before\n\n{BEGIN}\n\n| Work |")
     assert readme.endswith(f"--: |\n| <b> | Kafka | txn/s | 600 | 200 | 3.00x |\n\n{END}\n\nafter\n")
