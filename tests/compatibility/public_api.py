@@ -11,13 +11,13 @@ import click
 
 from exactlog.cli.main import cli
 from exactlog.core.config.broker_keys import BROKER_CONFIG_KEYS
-from exactlog.core.config.topic_configs import TOPIC_CONFIG_KEYS
+from exactlog.core.config.topic_configs import EXTENSION_KEYS, TOPIC_CONFIG_KEYS
 
 MODULES = """
     exactlog exactlog.client exactlog.core.model.errors exactlog.eos exactlog.journal exactlog.journal.eventsourcing
     exactlog.log exactlog.pipeline exactlog.testing exactlog.testing.check exactlog.testing.faults
     exactlog.testing.history exactlog.testing.journal_store_contract exactlog.testing.pytest_plugin
-    exactlog.testing.workload exactlog.testing.workload_wire exactlog.wal
+    exactlog.testing.workload exactlog.testing.workload_wire exactlog.wal exactlog.backup exactlog.errors
 """
 
 
@@ -62,7 +62,7 @@ def command_entries(command=cli, path="command exactlog"):
 
 
 def setting_entries():
-    for kind, keys in (("broker", BROKER_CONFIG_KEYS), ("topic", TOPIC_CONFIG_KEYS)):
+    for kind, keys in (("broker", BROKER_CONFIG_KEYS), ("topic", (*TOPIC_CONFIG_KEYS, *EXTENSION_KEYS))):
         yield from (f"setting {kind} {name}" for key in keys for name in (key.name, *key.aliases))
 
 
