@@ -13,6 +13,11 @@ from exactlog.cluster.settings import check_cluster_config
 from exactlog.core.cluster.link_format import Forward
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError
+from exactlog.core.protocol.messages.alter_partition_reassignments import (
+    AlterPartitionReassignmentsRequest,
+    ReassignablePartition,
+    ReassignableTopic,
+)
 from exactlog.core.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from exactlog.core.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
@@ -207,3 +212,31 @@ def test_deposed_leader_reports_an_unknown_outcome_over_https():
         cluster.isolate(node_id)
         reply = leader.append("orders", "in doubt")
         assert (reply.problem, reply.json["retryable"]) == ((504, "outcome-unknown"), False)
+
+
+def test_follower_forwards_for_a_token_without_a_stored_user_also_after_a_failover():
+    security = Security(USERS, protocol="SASL_PLAINTEXT", token_lifetime_s=600)
+    with Cluster(config=CONFIG, security=security) as cluster:
+        leader = cluster.leader
+        first, second = {1, 2, 3} - {leader}
+        with SecureClient(port_of(cluster, first)) as one, SecureClient(port_of(cluster, second)) as other:
+            for name, each in (("one", one), ("other", other)):
+                assert each.try_token(security.token("service")).error_code == create_error(each, name) == 0
+            cluster.kill(leader)
+            produce(Producer(cluster.client_config()), "one", numbered(0, 3))
+
+            for each in (one, other):
+                assert each.try_token(security.token("service")).error_code == 0
+                assert {"one", "other"} <= {topic.name for topic in each.metadata().topics}
+
+
+def test_reassignment_through_a_follower_accepts_only_the_current_replicas(cluster):
+    with client(cluster, a_follower(cluster), "admin") as admin:
+        replicas = admin.metadata().topics[0].partitions[0].replica_nodes
+        wanted = tuple(ReassignablePartition(replicas=each) for each in (replicas, replicas[::-1], replicas[:2]))
+        request = AlterPartitionReassignmentsRequest(
+            topics=(ReassignableTopic(name="orders", partitions=wanted),), allow_replication_factor_change=False
+        )
+        errors = [each.error_code for each in admin.ask(request, 1).responses[0].partitions]
+
+    assert errors == [ErrorCode.NONE, ErrorCode.INVALID_REPLICA_ASSIGNMENT, ErrorCode.INVALID_REPLICATION_FACTOR]

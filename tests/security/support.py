@@ -18,6 +18,7 @@ from exactlog.core.protocol.messages.metadata import MetadataRequest
 from exactlog.core.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
 from exactlog.core.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from exactlog.core.security.acls import Acl, AclFilter, AclOperation, AclResource, PatternType, Permission
+from exactlog.core.security.bearer_tokens import bearer_message
 from exactlog.core.security.credentials import SCRAM_MECHANISMS, ScramMechanism, salt_password
 from exactlog.core.security.sasl import ScramClient, plain_message
 from tests.support.raw_client import RawClient
@@ -54,6 +55,12 @@ class SecureClient(RawClient):
         if response.error_code == 0:
             scram.verify(response.auth_bytes)
         return response
+
+    def try_token(self, token):
+        """Authenticate with a token, and return the broker's last response."""
+        assert self.ask(SaslHandshakeRequest(mechanism="OAUTHBEARER"), 1).error_code == 0
+        response = self.sasl(bearer_message(token))
+        return self.sasl(b"\x01") if response.auth_bytes else response
 
     def sasl(self, message):
         return self.ask(SaslAuthenticateRequest(auth_bytes=message), 2)

@@ -70,12 +70,23 @@ class _OneRequest:
         finished: resolves to None when the response is ready, or to the reason why none will come.
     """
 
-    __slots__ = ("client_software", "finished", "id", "is_closing", "listener", "peer", "principal", "session")
+    __slots__ = (
+        "client_software",
+        "finished",
+        "has_token",
+        "id",
+        "is_closing",
+        "listener",
+        "peer",
+        "principal",
+        "session",
+    )
 
     def __init__(self, peer: Peer, principal: str, listener: str, finished: asyncio.Future[str | None]) -> None:
         self.id = -peer.port  # negative, to differ from the ids of Kafka connections
         self.peer = peer
         self.principal = principal
+        self.has_token = False
         self.listener = listener
         self.client_software = ""
         self.session: Any = None

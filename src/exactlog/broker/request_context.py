@@ -128,6 +128,10 @@ class RequestContext(Struct, eq=False):
         return self._connection.principal
 
     @property
+    def has_token(self) -> bool:
+        return self._connection.has_token
+
+    @property
     def listener(self) -> str:
         """The name of the listener that received the request. The empty name stands for the first listener."""
         return self._connection.listener

@@ -1,4 +1,4 @@
-"""Decides who an HTTP client is: a user with a password, the holder of a certificate, or the holder of the token."""
+"""Decides who an HTTP client is: a user with a password, a signed token or a certificate, or `http.token`'s holder."""
 
 import base64
 import hmac
@@ -13,10 +13,13 @@ from exactlog.broker.services import BrokerServices
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.listeners import SecurityProtocol
 from exactlog.core.model.authorization import ANONYMOUS
+from exactlog.core.model.errors import UnavailableError
 from exactlog.core.security.credentials import Credential
-from exactlog.http.problems import ProblemError
+from exactlog.core.security.sasl import SaslError
+from exactlog.http.problems import ProblemError, unavailable
 
 _FORWARDED_BYTES_MAX: Final = 200
+_EXPIRED: Final = "the token has expired"
 _CHALLENGE: Final = {"www-authenticate": 'Basic realm="exactlog", charset="UTF-8"'}  # makes a browser prompt
 
 
@@ -25,9 +28,12 @@ class Identity(Struct, frozen=True):
 
     principal: str = ANONYMOUS
     credential: Credential | None = None
+    token_expires_ms: int | None = None
 
     def check_is_current(self, services: BrokerServices) -> None:
-        """Raise a 401 problem if the user was deleted or got another password."""
+        """Raise a 401 problem if the user was deleted or got another password, or if its token has expired."""
+        if self.token_expires_ms is not None and services.clock.now_ms() >= self.token_expires_ms:
+            raise _invalid_token(_EXPIRED)
         if self.credential is not None:
             current = services.access.state.credential(self.principal.removeprefix("User:"))
             if current != self.credential:
@@ -69,6 +75,8 @@ class Authenticator:
         if self._token and hmac.compare_digest(secret, self._token):
             self._report_login(ANONYMOUS, "token", headers, host)
             return Identity()
+        if self._has_users and services.access.tokens is not None and header[:7].lower() == b"bearer ":
+            return await self._identify_bearer(secret, headers, host)
         user, password = _text(name), _text(secret)
         is_right = self._has_users and await services.access.passwords.check(user, password)
         if is_right and password and (credential := services.access.state.credential(user)):
@@ -78,6 +86,25 @@ class Authenticator:
         self._audit.failed_login(host, HTTP, "invalid credentials", known, **_forwarded_for(headers))
         await sleep(services.config.connection_failed_authentication_delay_ms / 1000)
         raise _unauthenticated(services.config)
+
+    async def _identify_bearer(self, token: bytes, headers: Mapping[bytes, bytes], host: str) -> Identity:
+        services = self._services
+        assert services.access.tokens is not None
+        try:
+            bearer = await services.access.tokens.check(token)
+        except UnavailableError as error:
+            self._audit.failed_login(host, HTTP, str(error), **_forwarded_for(headers))
+            raise unavailable(str(error)) from error
+        except SaslError as error:
+            reason = str(error)
+        else:
+            if services.clock.now_ms() < bearer.expires_ms:  # as on a listener, the clock skew extends no session
+                self._report_login(f"User:{bearer.user}", "Bearer", headers, host)
+                return Identity(f"User:{bearer.user}", token_expires_ms=bearer.expires_ms)
+            reason = _EXPIRED
+        self._audit.failed_login(host, HTTP, reason, **_forwarded_for(headers))
+        await sleep(services.config.connection_failed_authentication_delay_ms / 1000)
+        raise _invalid_token(reason)
 
     def _report_login(self, principal: str, mechanism: str, headers: Mapping[bytes, bytes], host: str) -> None:
         if self._audit.is_on:
@@ -109,8 +136,15 @@ def _text(content: bytes) -> str:
         return ""
 
 
+def _invalid_token(reason: str) -> ProblemError:
+    challenge = {"www-authenticate": 'Bearer realm="exactlog", error="invalid_token"'}
+    return ProblemError(401, "not-allowed", reason, hint="Get a new token for this broker.", headers=challenge)
+
+
 def _unauthenticated(config: BrokerConfig) -> ProblemError:
-    if config.http_protocol.has_sasl:
+    if config.http_protocol.has_sasl and config.has_tokens:
+        hint = "Send `Authorization: Bearer TOKEN`, or a user name and password, as in `curl -u NAME`."
+    elif config.http_protocol.has_sasl:
         hint = "Send a user name and password with Basic authentication, as in `curl -u NAME`."
     elif config.http_token:
         hint = "Send `Authorization: Bearer TOKEN`. In a browser, enter the token as the password of any user."

@@ -53,6 +53,7 @@ class RequestSource(Protocol):
     id: int
     peer: Peer
     principal: str
+    has_token: bool
     listener: str
     client_software: str
     session: Any
@@ -88,7 +89,7 @@ class FrameHandler(Protocol):
 
 
 class Login(Protocol):
-    """Receives a connection's frames instead of the server's handler, until it calls `Connection.authenticate`."""
+    """Receives a connection's frames instead of the server's handler, until `Connection.authenticate` removes it."""
 
     def frame_received(self, connection: "Connection", frame: bytearray, reply: Reply) -> None: ...
     def connection_closed(self) -> None: ...
@@ -138,6 +139,7 @@ class Connection(asyncio.BufferedProtocol):
         id: unique within the server.
         peer: the remote address.
         principal: who the client has proven to be.
+        has_token: whether the proof was a token, so that the principal need not be a stored user.
         listener: the name of the listener that accepted the connection.
         client_software: the name of the client's library, once the handler knows it.
         session: per-connection state that belongs to the handler.
@@ -169,6 +171,7 @@ class Connection(asyncio.BufferedProtocol):
         "_unsent_bytes_max",
         "_unwritten_bytes",
         "client_software",
+        "has_token",
         "id",
         "is_closing",
         "is_noted_unwritten",
@@ -182,6 +185,7 @@ class Connection(asyncio.BufferedProtocol):
         self.id = connection_id
         self.peer = Peer("", 0)
         self.principal = ANONYMOUS
+        self.has_token = False
         self.listener = ""
         self.client_software = ""
         self._login: Login | None = None
@@ -227,11 +231,18 @@ class Connection(asyncio.BufferedProtocol):
         self._login_deadline_ms = self._quiet_since_ms + timeout_ms
         self._receiver.frame_bytes_max = frame_bytes_max
 
-    def authenticate(self, principal: str, *, is_revoked: Callable[[], bool] | None = None) -> None:
-        """Deliver further frames to the server's handler. The connection is closed soon after `is_revoked` is true."""
+    def authenticate(
+        self, principal: str, *, is_revoked: Callable[[], bool] | None = None, keeps_login: bool = False
+    ) -> None:
+        """Deliver further frames to the server's handler. The connection is closed soon after `is_revoked` is true.
+
+        With `keeps_login`, the login still receives the frames and passes them on, so that it can end the session.
+        """
         self.principal = principal
         self._is_revoked = is_revoked
-        self._login = self._login_deadline_ms = None
+        self._login_deadline_ms = None
+        if not keeps_login:
+            self._login = None
         self._receiver.frame_bytes_max = self._owner.limits.frame_bytes_max
 
     def hold(self) -> None:
@@ -461,7 +472,7 @@ class Connection(asyncio.BufferedProtocol):
                 self._pause(_WAITING_BYTES)
 
     def _reject_frame(self, error: FrameSizeError) -> None:
-        level = logging.DEBUG if error.foreign_protocol or self._login is not None else logging.WARNING
+        level = logging.DEBUG if error.foreign_protocol or self._login_deadline_ms is not None else logging.WARNING
         _logger.log(level, "connection %d from %s closed: %s", self.id, self.peer, error)
         self.close("frame-size")
 

@@ -9,10 +9,12 @@ import logging
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
+from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
 from exactlog.broker.security.access import AccessControl
+from exactlog.broker.timers import Timers
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.listeners import Listener, SecurityProtocol
 from exactlog.core.model.authorization import ANONYMOUS
@@ -49,6 +51,12 @@ def watch_certificate_expiry(config: BrokerConfig, metrics: Registry, *, now_ms:
     if days < _EXPIRY_WARNING_DAYS:
         state = "has expired, so clients cannot connect" if days < 0 else f"expires in {days:.1f} days"
         _logger.warning("the TLS certificate %s %s; replace the file", config.ssl_certificate_location, state)
+
+
+def watch_signing_keys(config: BrokerConfig, access: AccessControl, timers: Timers) -> None:
+    """If tokens are accepted, keep their keys current in the background."""
+    if access.tokens is not None:
+        access.tokens.keys.refresh_regularly(timers, config.sasl_oauthbearer_jwks_endpoint_refresh_ms)
 
 
 def _uses_tls(config: BrokerConfig) -> bool:
@@ -91,7 +99,7 @@ def _preparer(
     if protocol is SecurityProtocol.PLAINTEXT:
         return prepare_plaintext
 
-    from exactlog.broker.security.sasl_login import SaslLogin  # noqa: PLC0415
+    from exactlog.broker.security.sasl_login import SaslLogin, login_bytes_max  # noqa: PLC0415
     from exactlog.network.tls import Certificates, TlsLayer  # noqa: PLC0415
 
     client_auth = "none" if protocol.has_sasl else config.ssl_client_auth
@@ -102,7 +110,7 @@ def _preparer(
         connection.require_login(
             SaslLogin(config, access, server) if protocol.has_sasl else None,
             timeout_ms=config.connection_authentication_timeout_ms,
-            frame_bytes_max=config.sasl_server_max_receive_size,
+            frame_bytes_max=login_bytes_max(config),
         )
         if certificates is None:
             return connection
@@ -153,6 +161,7 @@ def security_notices(listeners: list[Listener], config: BrokerConfig, access: Ac
         elif not protocol.has_tls:
             notices.append(f"NO ENCRYPTION on {listener}: records and PLAIN passwords can be read on the network")
     notices += _http_notices(config, protocols) if config.has_http else []
+    notices += _token_notices(config, protocols) if config.has_tokens else []
     if config.ssl_client_auth != "none" and SecurityProtocol.SSL not in {*protocols, config.http_protocol}:
         notices.append("ssl.client.auth has no effect, because no listener has the protocol SSL")
     if access.state.users and not any(protocol.has_sasl for protocol in (*protocols, config.http_protocol)):
@@ -180,6 +189,14 @@ def _http_notices(config: BrokerConfig, kafka_protocols: set[SecurityProtocol]) 
         yield f"NO AUTHENTICATION on HTTP: {visitors} {_anonymous_power(config)}; set up users or http.token"
     if not config.http_protocol.has_tls and not is_loopback_host(config.http_host):
         yield f"NO ENCRYPTION on http://{config.http_host}: records and passwords can be read on the network"
+
+
+def _token_notices(config: BrokerConfig, kafka_protocols: set[SecurityProtocol]) -> Iterator[str]:
+    if not any(protocol.has_sasl for protocol in (*kafka_protocols, config.http_protocol)):
+        yield "OAUTHBEARER is NOT USED, because no listener requires SASL"
+    keys = urlsplit(config.sasl_oauthbearer_jwks_endpoint_url)
+    if keys.scheme == "http" and not is_loopback_host(keys.hostname or ""):
+        yield f"NO ENCRYPTION on {keys.geturl()}: anyone who can alter that traffic can log in as any user"
 
 
 def _anonymous_power(config: BrokerConfig) -> str:

@@ -51,7 +51,7 @@ from exactlog.network.limits import NetworkLimits
 from exactlog.network.server import TcpServer
 from exactlog.node.clock import SystemClock
 from exactlog.node.durability import Durability
-from exactlog.node.listeners import check_certificates, open_listeners, watch_certificate_expiry
+from exactlog.node.listeners import check_certificates, open_listeners, watch_certificate_expiry, watch_signing_keys
 from exactlog.storage.catalog.boot_id import note_boot
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog
 from exactlog.storage.engines.commit_journal_engine import CommitJournalEngine
@@ -202,6 +202,7 @@ class Node:
             services = self._parts.services
             self.cluster_id = services.cluster_id
             watch_certificate_expiry(self.config, services.metrics, now_ms=services.clock.now_ms())
+            watch_signing_keys(self.config, services.access, services.timers)
             if self._parts.backup is not None and self.membership is None:  # a leader must serve in any case
                 await self._parts.backup.check()
             if self._inherited is None:
@@ -363,7 +364,7 @@ class _Parts:
         leader_epoch = self.catalog.advance_owner_epoch()
         self.running = RunningConfig(config, self.catalog, self._executor)
         if inherited is None:
-            self.access = AccessControl(config, self.catalog, self._executor, audit)
+            self.access = AccessControl(config, self.catalog, self._executor, audit, node.clock)
         else:
             audit.count_in(node.metrics_registry)
             self.access = inherited.access

@@ -24,10 +24,11 @@ _CLIENT_PREFIXES: Final = (
     "kafka.security.",
     "kafka.ssl.",
     "kafka.sasl.",
+    "kafka.https.",
     "kafka.enable.ssl.",
     KAFKA_PREFIX + TIMEOUT_PROPERTY,
 )
-_PROPERTY_NAME: Final = re.compile(r"(?<![\w.])(?=(?:security|sasl|ssl|enable)\.\w)")
+_PROPERTY_NAME: Final = re.compile(r"(?<![\w.])(?=(?:security|sasl|ssl|https|enable)\.\w)")
 _SCHEME: Final = "kafka://"
 
 

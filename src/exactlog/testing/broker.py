@@ -132,6 +132,8 @@ class Broker:
         self._port = port
         self._bootstrap_servers: str | None = None
         self.clock = MovableClock(RealClock(), look=self._run_due_timers)
+        if self.security is not None:
+            self.security._use_clock(self.clock)  # noqa: SLF001  not for tests
         self.faults = Faults(lambda work: self._query_node(lambda node: work(node.services)))
 
     # Lifecycle

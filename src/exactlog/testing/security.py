@@ -8,12 +8,18 @@ import weakref
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import TYPE_CHECKING
 
+from exactlog.core.config.broker_keys import SASL_MECHANISMS
 from exactlog.core.config.listeners import SecurityProtocol
+from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ConfigError
 from exactlog.core.security.credentials import SALT_BYTES, ScramMechanism, derive_credential
 from exactlog.core.security.security_state_format import SecurityState
 from exactlog.extras import install_hint
+
+if TYPE_CHECKING:
+    from exactlog.testing.token_issuer import TokenIssuer
 
 
 class Security:
@@ -25,16 +31,27 @@ class Security:
         users: passwords by user name. The first user is a super user. The default is `admin` with a random password.
         protocol: SASL_SSL, SASL_PLAINTEXT, or SSL, which requires client certificates.
         acls: whether to enable ACLs. The other users can then do nothing until they get some.
+        token_lifetime_s: also accept tokens (OAUTHBEARER), and issue them with this lifetime. `client_config` then
+            logs in with them. Expiry times are rounded up to a second, and there is no tolerance for clock skew.
 
     Attributes:
         ca_file: the PEM file of the authority, which signs the certificates of the broker and of its clients.
+        token_url: a token endpoint for the client credentials grant, or empty text without `token_lifetime_s`. A
+            client's id and secret are a user's name and password.
     """
 
     def __init__(
-        self, users: Mapping[str, str] | None = None, *, protocol: str = "SASL_SSL", acls: bool = False
+        self,
+        users: Mapping[str, str] | None = None,
+        *,
+        protocol: str = "SASL_SSL",
+        acls: bool = False,
+        token_lifetime_s: float | None = None,
     ) -> None:
         if protocol not in {"SASL_SSL", "SASL_PLAINTEXT", "SSL"}:
             raise ConfigError(f"Security cannot use protocol {protocol!r}", hint="Use SASL_SSL, SASL_PLAINTEXT or SSL.")
+        if token_lifetime_s is not None and (protocol == "SSL" or not token_lifetime_s > 0):
+            raise ConfigError("token_lifetime_s must be positive, and needs the protocol SASL_SSL or SASL_PLAINTEXT")
         try:
             import trustme  # noqa: PLC0415  optional
         except ModuleNotFoundError as error:
@@ -49,6 +66,43 @@ class Security:
         self.ca_file = str(self._directory / "ca.pem")
         self._authority.cert_pem.write_to_path(self.ca_file)
         self._broker_file = self.certificate("broker")
+        self.token_url = ""
+        self._issuer: TokenIssuer | None = None
+        self._token_settings: dict[str, str] = {}
+        if token_lifetime_s is not None:
+            self._start_issuer(token_lifetime_s)
+
+    def token(self, user: str | None = None, **claims: object) -> str:
+        """Issue a token for any user name, dated by the broker's clock. The default is the first user.
+
+        `claims` replace the usual ones, and None removes one. For example, `aud="other"` and `exp=0` are rejected.
+        """
+        if self._issuer is None:
+            raise ConfigError("this Security issues no tokens", hint="Create it with Security(token_lifetime_s=60).")
+        return self._issuer.token(user or next(iter(self.users)), claims)
+
+    def _start_issuer(self, lifetime_s: float) -> None:
+        try:
+            from exactlog.testing.token_issuer import AUDIENCE, ISSUER, TokenEndpoint, TokenIssuer  # noqa: PLC0415
+        except ModuleNotFoundError as error:
+            raise ConfigError(f"tokens need the package {error.name}", hint=install_hint("testing")) from error
+        self._issuer = TokenIssuer(lifetime_s)
+        endpoint = TokenEndpoint(self._issuer, self.users)
+        weakref.finalize(self, endpoint.stop)
+        self.token_url = endpoint.url
+        key_file = self._directory / "keys.json"
+        key_file.write_text(self._issuer.key_set())
+        self._token_settings = {
+            "sasl.enabled.mechanisms": ",".join((*SASL_MECHANISMS, "OAUTHBEARER")),
+            "sasl.oauthbearer.jwks.endpoint.url": key_file.as_uri(),
+            "sasl.oauthbearer.expected.issuer": ISSUER,
+            "sasl.oauthbearer.expected.audience": AUDIENCE,
+            "sasl.oauthbearer.clock.skew.seconds": "0",
+        }
+
+    def _use_clock(self, clock: Clock) -> None:
+        if self._issuer is not None:
+            self._issuer.clock = clock
 
     def certificate(self, name: str, *, expired: bool = False) -> str:
         """Issue a certificate for the user and for this machine. Return a PEM file with its key and itself."""
@@ -83,6 +137,7 @@ class Security:
             "ssl.client.auth": "none" if self.protocol.has_sasl else "required",
             "acl.enabled": str(self._has_acls).lower(),
             "super.users": self.principal(next(iter(self.users))),
+            **self._token_settings,
         }
 
     def client_config(self, user: str | None = None) -> dict[str, str]:
@@ -91,6 +146,14 @@ class Security:
         config = {"security.protocol": self.protocol.value}
         if self.protocol.has_tls:
             config["ssl.ca.location"] = self.ca_file
+        if self.token_url:
+            return config | {
+                "sasl.mechanism": "OAUTHBEARER",
+                "sasl.oauthbearer.method": "oidc",
+                "sasl.oauthbearer.token.endpoint.url": self.token_url,
+                "sasl.oauthbearer.client.id": user,
+                "sasl.oauthbearer.client.secret": self.users[user],
+            }
         if self.protocol.has_sasl:
             return config | {
                 "sasl.mechanism": "SCRAM-SHA-512",

@@ -1,8 +1,7 @@
 """SaslHandshake (key 17), versions 0 and 1.
 
-Chooses PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512 on a SASL listener. `broker/security/sasl_login.py` handles it there. This
-handler sees it only on another listener or after authentication. Sessions do not expire, so clients never
-re-authenticate (KIP-368).
+Chooses a mechanism on a SASL listener, or renews a session that expires (KIP-368). `broker/security/sasl_login.py`
+handles both. This handler sees it only on another listener, or in a session that never expires.
 
 Errors: UNSUPPORTED_SASL_MECHANISM, ILLEGAL_SASL_STATE (not a SASL listener, or already authenticated).
 """

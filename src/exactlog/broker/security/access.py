@@ -4,7 +4,7 @@ import asyncio
 import os
 from collections.abc import Callable
 from concurrent.futures import Executor
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -12,10 +12,16 @@ from exactlog.broker.rejection_log import logged_error
 from exactlog.broker.security.audit import AuditLog
 from exactlog.broker.security.passwords import Passwords
 from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import ConfigError
 from exactlog.core.security.acl_authorizer import AclAuthorizer
 from exactlog.core.security.security_state_format import SECRET_BYTES, SecurityState
+from exactlog.extras import install_hint
 from exactlog.storage.catalog.catalog import Catalog
+
+if TYPE_CHECKING:
+    from exactlog.broker.security.tokens import Tokens
 
 Result = TypeVar("Result")
 
@@ -26,15 +32,22 @@ class AccessControl:
     """The users and ACLs of one broker.
 
     Attributes:
+        clock: decides when tokens and sessions expire.
+        tokens: verifies tokens. It is None unless OAUTHBEARER is enabled.
         audit: receives logins, denials and changes.
         state: the current users and ACLs. A change replaces it.
         authorizer: decides by the stored ACLs. It is None unless `acl.enabled` is set.
 
     Raises:
+        ConfigError: OAUTHBEARER lacks its extra or its key file.
         DamageError: the catalog's users and ACLs are malformed.
     """
 
-    def __init__(self, config: BrokerConfig, catalog: Catalog, executor: Executor, audit: AuditLog) -> None:
+    def __init__(
+        self, config: BrokerConfig, catalog: Catalog, executor: Executor, audit: AuditLog, clock: Clock
+    ) -> None:
+        self.clock = clock
+        self.tokens = _load_tokens(config, clock) if config.has_tokens else None
         self.audit = audit
         self._catalog = catalog
         self._executor = executor
@@ -94,3 +107,11 @@ class AccessControl:
         if self.authorizer is not None and state.acls != self.state.acls:
             self.authorizer.load(state.acls)
         self.state = state
+
+
+def _load_tokens(config: BrokerConfig, clock: Clock) -> "Tokens":
+    try:
+        from exactlog.broker.security.tokens import Tokens  # noqa: PLC0415  optional, and slow to import
+    except ModuleNotFoundError as error:
+        raise ConfigError(f"OAUTHBEARER needs the package {error.name}", hint=install_hint("oauth")) from error
+    return Tokens(config, clock)

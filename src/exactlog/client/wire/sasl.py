@@ -2,7 +2,6 @@
 
 import asyncio
 import secrets
-from collections.abc import Mapping
 from typing import Protocol, TypeVar
 
 from exactlog.client.ports import AuthenticationError
@@ -10,11 +9,14 @@ from exactlog.client.wire.broker_versions import BrokerVersions
 from exactlog.client.wire.rejections import check
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import UnavailableError
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
 from exactlog.core.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
+from exactlog.core.security.bearer_tokens import bearer_message
+from exactlog.core.security.client_properties import ClientProperties
 from exactlog.core.security.credentials import SCRAM_MECHANISMS
-from exactlog.core.security.sasl import PLAIN, SaslError, ScramClient, plain_message
+from exactlog.core.security.sasl import OAUTHBEARER, PLAIN, SaslError, ScramClient, plain_message
 
 Response = TypeVar("Response", bound=Message)
 
@@ -25,12 +27,14 @@ class Exchange(Protocol):
     async def __call__(self, request: Message, response: type[Response], *, version: int) -> Response: ...
 
 
-async def log_in(exchange: Exchange, versions: BrokerVersions, properties: Mapping[str, str]) -> int:
+async def log_in(exchange: Exchange, versions: BrokerVersions, properties: ClientProperties) -> int:
     """Authenticate, and return the lifetime of the session in milliseconds, or 0 if it does not expire.
 
     Raises:
         AuthenticationError: the broker rejected the mechanism or the user, or could not prove its own identity.
     """
+    if properties["sasl.mechanism"] == OAUTHBEARER:
+        return await _log_in_with_token(exchange, versions, properties)
     mechanism, user, password = (properties[f"sasl.{name}"] for name in ("mechanism", "username", "password"))
     await _choose(exchange, versions, mechanism)
 
@@ -56,6 +60,32 @@ async def log_in(exchange: Exchange, versions: BrokerVersions, properties: Mappi
     except SaslError as error:
         raise AuthenticationError(f"{versions.broker}: {error}") from error
     return proof.session_lifetime_ms
+
+
+async def _log_in_with_token(exchange: Exchange, versions: BrokerVersions, properties: ClientProperties) -> int:
+    from exactlog.client.wire.token_source import token_source  # noqa: PLC0415  HTTP is slow to import
+
+    async def send(message: bytes) -> SaslAuthenticateResponse:
+        version = versions.pick(ApiKey.SASL_AUTHENTICATE)
+        return await exchange(SaslAuthenticateRequest(auth_bytes=message), SaslAuthenticateResponse, version=version)
+
+    source = token_source(properties)
+    token, is_cached = await source.get()
+    await _choose(exchange, versions, OAUTHBEARER)
+    response = await send(bearer_message(token, properties.extensions))
+    if response.auth_bytes:  # a rejection, whose error follows the acknowledgement
+        response = await send(b"\x01")
+    if response.session_lifetime_ms <= 0:  # the token was rejected, or has just expired by the broker's clock
+        source.forget()
+    if response.error_code == ErrorCode.SASL_AUTHENTICATION_FAILED:
+        reason = (response.error_message or "").replace(token, "...").removeprefix("Authentication failed: ")
+        message = f"{versions.broker}: the broker rejected the token: {reason[:200]!r}"
+        if is_cached:  # the retry gets a new one
+            raise UnavailableError(message)
+        hint = "Check that the token is current, and has the issuer and audience that the broker expects."
+        raise AuthenticationError(message, hint=hint, kafka_error=ErrorCode.SASL_AUTHENTICATION_FAILED)
+    check(response.error_code, f"{versions.broker}: authenticate")
+    return response.session_lifetime_ms
 
 
 async def check_sasl_is_off(exchange: Exchange, versions: BrokerVersions) -> None:

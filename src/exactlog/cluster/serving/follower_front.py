@@ -21,7 +21,7 @@ from exactlog.broker.rejection import Rejection, reject
 from exactlog.broker.request_context import RequestContext
 from exactlog.cluster.serving.forwarding import POLL_S, Forwarder
 from exactlog.cluster.serving.membership import MemberView
-from exactlog.core.cluster.link_format import Forward
+from exactlog.core.cluster.link_format import TOKEN_ACCOUNT, Forward
 from exactlog.core.codec.message_codec import decode, encode
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.model.error_code import ErrorCode
@@ -136,6 +136,8 @@ class FollowerFront:
         frame = b"".join([encode_request_header(header), *encode(request, version)])
         history, principal = self._membership.cluster.history, context.principal
         account = context.broker.access.state.account(principal.removeprefix("User:"))
+        if context.has_token:
+            account = TOKEN_ACCOUNT
         client = Forward(history, context.client_host, principal, context.listener, account or "")
         now = asyncio.get_running_loop().time
         deadline = now() + 2 * context.broker.config.cluster_timeout_ms / 1000

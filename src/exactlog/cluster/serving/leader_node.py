@@ -19,7 +19,7 @@ from exactlog.cluster.serving.forwarding import ForwardedRequests
 from exactlog.cluster.serving.membership import MemberView
 from exactlog.cluster.serving.replicated_catalog import ReplicatedCatalog
 from exactlog.cluster.serving.replicated_filesystem import ReplicatedFilesystem
-from exactlog.core.cluster.link_format import Forward
+from exactlog.core.cluster.link_format import TOKEN_ACCOUNT, Forward
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.clock import Clock
 from exactlog.network import Connection, Reply
@@ -89,7 +89,9 @@ class LeaderNode(Node):
         listener = next((each for each in self.listeners if each.name == client.listener), None)
         if listener is None:
             return False
-        return not listener.protocol.has_sasl or (account is not None and client.account in (None, account))
+        if not listener.protocol.has_sasl or client.account == TOKEN_ACCOUNT:
+            return True
+        return account is not None and client.account in (None, account)
 
     def on_sync_failed(self, reason: str) -> None:
         if not self._leader.is_closed:

@@ -146,6 +146,10 @@ class CopyEnd(Struct, frozen=True, tag="copy-end"):
     """The leader's last entry. The follower may not lead before it has that one."""
 
 
+TOKEN_ACCOUNT: Final = "token"  # noqa: S105  not a secret
+"""Stands for the account of a client that logged in with a token. Real account ids are hexadecimal."""
+
+
 class Forward(Struct, frozen=True, tag="forward"):
     """Opens a link for one request of the client that it describes. A serving leader returns it, to accept the link."""
 

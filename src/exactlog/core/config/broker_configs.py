@@ -29,6 +29,7 @@ from exactlog.core.config.kafka_settings import FLUSH_KEYS, TRANSLATED, find_kaf
 from exactlog.core.config.listeners import Listener, SecurityProtocol, format_address, parse_listeners
 from exactlog.core.config.topic_configs import KAFKA_TOPIC_DEFAULTS, TOPIC_CONFIG_KEYS, TopicConfig
 from exactlog.core.model.errors import ConfigError
+from exactlog.core.model.provider_url import PROVIDER_URL_HINT, is_provider_url
 
 _KEYS_BY_NAME: Final = index_config_keys(BROKER_CONFIG_KEYS)
 _TOPIC_DEFAULTS: Final = {
@@ -85,6 +86,11 @@ class BrokerConfig(BrokerSettings, frozen=True, kw_only=True):
     def super_principals(self) -> frozenset[str]:
         """The principals in `super.users`. A comma separates two of them only if `User:` follows it."""
         return frozenset(name.strip() for name in re.split(r";|,(?=\s*User:)", self.super_users)) - {""}
+
+    @property
+    def has_tokens(self) -> bool:
+        """Whether clients may log in with tokens."""
+        return "OAUTHBEARER" in self.sasl_enabled_mechanisms
 
     @property
     def has_http(self) -> bool:
@@ -289,6 +295,26 @@ def _find_security_conflict(config: BrokerConfig) -> InvalidConfig | None:
     if malformed := sorted(name for name in config.super_principals if not name.startswith("User:")):
         hint = f"Write User:{malformed[0]}, and separate principals with semicolons"
         return InvalidConfig(f"Invalid value {malformed[0]} for configuration super.users", ("super.users",), hint)
+    return _find_token_conflict(config)
+
+
+def _find_token_conflict(config: BrokerConfig) -> InvalidConfig | None:
+    url = config.sasl_oauthbearer_jwks_endpoint_url
+    url_key = "sasl.oauthbearer.jwks.endpoint.url"
+    if not config.has_tokens:
+        hint = "Add OAUTHBEARER to sasl.enabled.mechanisms"
+        return InvalidConfig(f"{url_key} has no effect", (url_key,), hint) if url else None
+    if not is_provider_url(url):
+        return InvalidConfig(
+            f"OAUTHBEARER needs a valid {url_key}", (url_key, "sasl.enabled.mechanisms"), PROVIDER_URL_HINT
+        )
+    for claim, expected, is_optional in (
+        ("issuer", config.sasl_oauthbearer_expected_issuer, config.sasl_oauthbearer_allow_unverified_issuer),
+        ("audience", config.sasl_oauthbearer_expected_audience, config.sasl_oauthbearer_allow_unverified_audience),
+    ):
+        if not expected and not is_optional:
+            hint = f"Set it, or accept any {claim} with sasl.oauthbearer.allow.unverified.{claim}=true"
+            return InvalidConfig(f"OAUTHBEARER needs sasl.oauthbearer.expected.{claim}", (url_key,), hint)
     return None
 
 

@@ -96,10 +96,25 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
         "none", "Whether SSL listeners ask for a client certificate. As in Kafka, SASL_SSL listeners never do."
     )
     sasl_enabled_mechanisms: tuple[str, ...] = setting(
-        SASL_MECHANISMS, "The mechanisms that SASL listeners accept.", OneOf(SASL_MECHANISMS)
+        SASL_MECHANISMS, "The mechanisms that SASL listeners accept.", OneOf((*SASL_MECHANISMS, "OAUTHBEARER"))
+    )
+    sasl_oauthbearer_jwks_endpoint_url: str = setting(
+        "", "The https:, http: or file: URL of the keys that sign tokens."
+    )
+    sasl_oauthbearer_jwks_endpoint_refresh_ms: Long = setting(
+        3_600_000, "The time between reads of those keys.", Between(1_000)
+    )
+    sasl_oauthbearer_expected_issuer: str = setting("", "The `iss` that a token must have.")
+    sasl_oauthbearer_expected_audience: tuple[str, ...] = setting((), "A token's `aud` must include one of these.")
+    sasl_oauthbearer_allow_unverified_issuer: bool = setting(False, "Allow an empty expected issuer.")
+    sasl_oauthbearer_allow_unverified_audience: bool = setting(False, "Allow an empty expected audience.")
+    sasl_oauthbearer_sub_claim_name: str = setting("sub", "The claim that names the user.")
+    sasl_oauthbearer_clock_skew_seconds: int = setting(30, "The tolerance for a token's times.", Between(0))
+    connections_max_reauth_ms: Long = setting(
+        0, "SASL clients must authenticate again within this time. 0 is no limit.", Between(0)
     )
     sasl_server_max_receive_size: int = setting(
-        16_384, "The maximum size of a request before authentication.", Between(1_024)
+        16_384, "The maximum size of a request before authentication, without its token.", Between(1_024)
     )
     connection_authentication_timeout_ms: int = setting(
         15_000, "Close a connection that has not finished its TLS handshake and SASL exchange in this time.", Between(1)

@@ -40,7 +40,6 @@ INERT_BROKER_KEYS: Final[Mapping[str, Inert]] = {
     "broker.session.timeout.ms": Inert(_INT, "9000"),
     "client.quota.callback.class": Inert(_STRING, ""),
     "config.providers": Inert(_LIST, ""),
-    "connections.max.reauth.ms": Inert(_LONG, "0"),
     "controller.performance.always.log.threshold.ms": Inert(_LONG, "2000"),
     "controller.performance.sample.period.ms": Inert(_LONG, "60000"),
     "controller.quorum.append.linger.ms": Inert(_INT, "25"),

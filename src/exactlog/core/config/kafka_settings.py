@@ -35,7 +35,6 @@ _ONLY_DEFAULT: Final = {
     "alter.config.policy.class.name": _NO_PLUGINS,
     "authorizer.class.name": "Set acl.enabled=true instead",
     "config.providers": "Pass secrets in EXACTLOG_* environment variables instead",
-    "connections.max.reauth.ms": "exactlog does not make connections authenticate again",
     "create.topic.policy.class.name": _NO_PLUGINS,
     "max.connections.per.ip.overrides": "Use ACLs or a firewall to restrict addresses",
     "principal.builder.class": _NO_PLUGINS,

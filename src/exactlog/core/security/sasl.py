@@ -23,6 +23,7 @@ from exactlog.core.security.credentials import (
 )
 
 PLAIN: Final = "PLAIN"
+OAUTHBEARER: Final = "OAUTHBEARER"
 
 _CLIENT_ITERATIONS_MAX: Final = 1_000_000  # bounds the work that a broker can demand of a client
 _NAME: Final = r"(?:[^=,\0]|=2C|=3D)++"

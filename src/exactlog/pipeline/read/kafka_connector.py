@@ -11,7 +11,13 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final, Literal
 
 from exactlog.client.ports import ClientSettings
-from exactlog.core.security.client_properties import JAVA_STORE_NAMES
+from exactlog.core.security.client_properties import (
+    EXTENSIONS,
+    JAAS_TOKEN_OPTIONS,
+    JAVA_STORE_NAMES,
+    TOKEN_URL,
+    ClientProperties,
+)
 from exactlog.pipeline.connection import KAFKA_PREFIX, TIMEOUT_PROPERTY, Connection
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.read.read_options import ReadOptions
@@ -85,12 +91,16 @@ def in_our_columns(rows: "DataFrame") -> "DataFrame":
 
 def java_properties(connection: Connection) -> dict[str, str]:
     """Translate the properties for the Java client. Raises `InvalidOptionError` if it has no equivalent."""
-    found = dict(connection.settings(ClientSettings()).properties)
+    properties = ClientProperties(connection.settings(ClientSettings()).properties)
+    found = dict(properties)
     found |= {name: value for name, value in connection.properties if name == TIMEOUT_PROPERTY}
     if "sasl.username" in found:
         module = "plain.PlainLoginModule" if found["sasl.mechanism"] == "PLAIN" else "scram.ScramLoginModule"
-        user, password = (re.sub(r'["\\]', r"\\\g<0>", found.pop(name)) for name in ("sasl.username", "sasl.password"))
-        found["sasl.jaas.config"] = f'{_JAVA_SECURITY}.{module} required username="{user}" password="{password}";'
+        found["sasl.jaas.config"] = _jaas(
+            module, {name: found.pop(f"sasl.{name}") for name in ("username", "password")}
+        )
+    elif TOKEN_URL in found:
+        _translate_token_login(found, properties.extensions)
     certificate = found.get("ssl.certificate.location")
     is_verified = found.pop("enable.ssl.certificate.verification", "true") == "true"
     if found.pop("ssl.key.location", certificate) != certificate or not is_verified:
@@ -106,6 +116,27 @@ def java_properties(connection: Connection) -> dict[str, str]:
         if name in found:
             found |= {java_name: found.pop(name), f"{java_name.rpartition('.')[0]}.type": "PEM"}
     return found
+
+
+def _translate_token_login(found: dict[str, str], extensions: Iterable[str]) -> None:
+    options = {option: found.pop(name) for option, name in JAAS_TOKEN_OPTIONS.items() if name in found}
+    for extension in extensions:
+        key, _, value = extension.partition("=")
+        options[f"extension_{key}"] = value
+    if (ca_file := found.pop("https.ca.location", "probe")) != "probe":
+        options |= {"ssl.truststore.type": "PEM", "ssl.truststore.location": ca_file}
+    found.pop(EXTENSIONS, None)
+    found.pop("sasl.oauthbearer.method", None)
+    found["sasl.jaas.config"] = _jaas("oauthbearer.OAuthBearerLoginModule", options)
+    found["sasl.login.callback.handler.class"] = f"{_JAVA_SECURITY}.oauthbearer.OAuthBearerLoginCallbackHandler"
+
+
+def _jaas(module: str, options: Mapping[str, str]) -> str:
+    words = [f"{_JAVA_SECURITY}.{module}", "required"]
+    for name, value in options.items():
+        escaped = re.sub(r'["\\]', r"\\\g<0>", value)
+        words.append(f'{name}="{escaped}"')
+    return " ".join(words) + ";"
 
 
 def _options(options: ReadOptions) -> dict[str, str]:
