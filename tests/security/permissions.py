@@ -5,7 +5,7 @@ import msgspec
 from exactlog.broker.api_table import API_TABLE
 from exactlog.core.protocol.api_keys import ApiKey
 from tests.security.support import acl, logged_in
-from tests.support.valid_requests import VALID_REQUESTS, prepare
+from tests.support.valid_requests import VALID_REQUESTS, prepare, prepare_share_groups
 
 TOPIC, GROUP, CLUSTER, ID = "TOPIC", "GROUP", "CLUSTER", "TRANSACTIONAL_ID"
 ERRORS = {TOPIC: 29, GROUP: 30, CLUSTER: 31, ID: 53}
@@ -62,6 +62,13 @@ NEEDS = {
     ApiKey.CONSUMER_GROUP_DESCRIBE: [("DESCRIBE", GROUP), ("DESCRIBE", TOPIC)],
     ApiKey.LIST_CONFIG_RESOURCES: [("DESCRIBE_CONFIGS", CLUSTER)],
     ApiKey.DESCRIBE_TOPIC_PARTITIONS: [("DESCRIBE", TOPIC)],
+    ApiKey.SHARE_GROUP_HEARTBEAT: [("READ", GROUP), ("DESCRIBE", TOPIC)],
+    ApiKey.SHARE_GROUP_DESCRIBE: [("DESCRIBE", GROUP), ("DESCRIBE", TOPIC)],
+    ApiKey.SHARE_FETCH: [("READ", GROUP), ("READ", TOPIC)],
+    ApiKey.SHARE_ACKNOWLEDGE: [("READ", GROUP), ("READ", TOPIC)],
+    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: [("DESCRIBE", GROUP), ("DESCRIBE", TOPIC)],
+    ApiKey.ALTER_SHARE_GROUP_OFFSETS: [("READ", GROUP), ("READ", TOPIC)],
+    ApiKey.DELETE_SHARE_GROUP_OFFSETS: [("DELETE", GROUP), ("READ", TOPIC)],
 }
 """For each API: operation, resource type, and the result without that permission, if it is not the type's error."""
 
@@ -91,8 +98,10 @@ def check_api(api_key, admin, port, topic, connect=logged_in):
     prepare(admin, topic)
     denied = {}
     for missing in needs:
+        prepare_share_groups(admin, topic, api_key)
         with connect(port, _user(_without(needs, missing))) as client:
             denied[missing] = client.ask(*request_of(api_key, topic))
+    prepare_share_groups(admin, topic, api_key)
     with connect(port, _user(needs)) as client:
         allowed = client.ask(*request_of(api_key, topic))
 

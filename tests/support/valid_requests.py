@@ -86,6 +86,7 @@ from exactlog.core.protocol.messages.offset_for_leader_epoch import (
 )
 from exactlog.core.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
 from exactlog.core.protocol.messages.sasl_handshake import SaslHandshakeRequest
+from exactlog.core.protocol.messages.share_group_describe import ShareGroupDescribeRequest
 from exactlog.core.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from exactlog.core.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
@@ -98,7 +99,9 @@ from exactlog.core.protocol.messages.write_txn_markers import (
     WriteTxnMarkersRequest,
 )
 from tests.support.raw_client import batch_of, fetch_request, produce_request
+from tests.support.raw_shares import ShareMember, alter_share_offsets, delete_share_offsets, describe_share_offsets
 from tests.support.raw_transactions import TransactionalProducer
+from tests.support.waiting import wait_until
 
 
 def _list_offsets(topic, version):
@@ -337,6 +340,19 @@ def prepare(raw, topic):
     assert committed.topics[0].partitions[0].error_code == 0
 
 
+def _worker(topic, raw=None):
+    return ShareMember(raw, topic, member_id="a-member")
+
+
+def prepare_share_groups(raw, topic, api_key):
+    """For an API of share groups, create a group without members, and one whose member has just opened a session."""
+    if "SHARE" in ApiKey(api_key).name:
+        assert raw.ask(alter_share_offsets(f"{topic.name}-idle", topic, 0), 0).error_code == 0
+        worker = _worker(topic, raw)
+        wait_until(lambda: worker.heartbeat(0).assignment.topic_partitions)
+        assert raw.ask(worker.fetch_request(), 2).error_code == 0
+
+
 VALID_REQUESTS = {
     ApiKey.PRODUCE: lambda topic, version: produce_request(topic, batch_of(b"value")),
     ApiKey.FETCH: lambda topic, version: fetch_request(topic, 0),
@@ -379,6 +395,13 @@ VALID_REQUESTS = {
     ApiKey.CONSUMER_GROUP_DESCRIBE: lambda topic, version: ConsumerGroupDescribeRequest(
         group_ids=(f"{topic.name}-consumers",)
     ),
+    ApiKey.SHARE_GROUP_HEARTBEAT: lambda topic, version: _worker(topic).heartbeat_request(0),
+    ApiKey.SHARE_GROUP_DESCRIBE: lambda topic, version: ShareGroupDescribeRequest(group_ids=(_worker(topic).group,)),
+    ApiKey.SHARE_FETCH: lambda topic, version: _worker(topic).fetch_request(),
+    ApiKey.SHARE_ACKNOWLEDGE: lambda topic, version: _worker(topic).acknowledge_request(share_session_epoch=1),
+    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: lambda topic, version: describe_share_offsets(f"{topic.name}-idle", topic),
+    ApiKey.ALTER_SHARE_GROUP_OFFSETS: lambda topic, version: alter_share_offsets(f"{topic.name}-idle", topic, 0),
+    ApiKey.DELETE_SHARE_GROUP_OFFSETS: lambda topic, version: delete_share_offsets(f"{topic.name}-idle", topic),
     ApiKey.LIST_GROUPS: lambda topic, version: ListGroupsRequest(),
     ApiKey.DELETE_GROUPS: lambda topic, version: DeleteGroupsRequest(groups_names=(f"{topic.name}-offsets",)),
     ApiKey.OFFSET_DELETE: _offset_delete,

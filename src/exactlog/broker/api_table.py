@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Coroutine, Mapping
 from importlib import import_module
-from types import MappingProxyType
+from types import MappingProxyType, ModuleType
 from typing import Any, Final
 
 from msgspec import Struct
@@ -28,21 +28,33 @@ class BrokerApi(Struct, frozen=True):
         name: Kafka's name for the API.
         min_version: the lowest advertised version. Produce advertises 0 but rejects versions 0 to 2.
         max_version: the highest supported version.
-        doc: the docstring of the handler's module.
     """
 
     key: ApiKey
     name: str
     min_version: int
     max_version: int
-    handler: Handler
-    doc: str
+
+    @property
+    def handler(self) -> Handler:
+        handler: Handler = _module_of(self.key).handle
+        return handler
+
+    @property
+    def doc(self) -> str:
+        """The docstring of the handler's module."""
+        return _module_of(self.key).__doc__ or ""
+
+
+def _module_of(key: ApiKey) -> ModuleType:
+    return import_module(f"exactlog.broker.apis.{key.name.lower()}")
 
 
 def _serve(key: ApiKey) -> BrokerApi:
-    module = import_module(f"exactlog.broker.apis.{key.name.lower()}")
     api = APIS[key]
-    return BrokerApi(key, api.name, api.advertised.lowest, api.advertised.highest, module.handle, module.__doc__ or "")
+    if "Share" not in api.name:  # most brokers never need share groups, so their first request loads those modules
+        _module_of(key)
+    return BrokerApi(key, api.name, api.advertised.lowest, api.advertised.highest)
 
 
 API_TABLE: Final[Mapping[int, BrokerApi]] = MappingProxyType({key: _serve(key) for key in ApiKey})

@@ -45,6 +45,7 @@ _KEYS: Final = {
     "resource_type": "resource_type",
     "topic": "topic",
     "topic_id": "topic_id",
+    "topic_name": "topic_name",
     "transactional_id": "transactional_id",
     "user": "name",
 }
@@ -53,6 +54,8 @@ _KEYS: Final = {
 _NOTHING: Final = dict.fromkeys(
     ("base_offset", "committed_offset", "high_watermark", "low_watermark", "node_id", "producer_epoch"), -1
 )
+
+_NO_LEADER: Final = {"leader_id": -1, "leader_epoch": -1}
 
 _ERRORS_OF_FETCH_SESSIONS: Final = frozenset(
     {
@@ -107,6 +110,8 @@ def _values(structure: type[Structure], requested: object, rejection: Rejection)
             values[field.name] = rejection.message
         elif field.name in _NOTHING:
             values[field.name] = _NOTHING[field.name]
+        elif field.name == "current_leader" and isinstance(field.type, StructureOf):
+            values[field.name] = field.type.structure(**_NO_LEADER)
         elif isinstance(field.type, ArrayOf) and isinstance(field.type.element, StructureOf):
             values[field.name] = _entries(field.type.element.structure, requested, rejection)
     return values

@@ -220,6 +220,11 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
         """Whether this broker follows the leader of a cluster, and so has read-only partitions and no coordinators."""
         return self.cluster is not None and self.cluster.is_follower
 
+    @property
+    def has_share_groups(self) -> bool:
+        """Whether share groups and group settings may be used, because every possible leader knows them."""
+        return allows_format(self.cluster, 3)
+
     def is_internal(self, topic: str) -> bool:
         """Return whether only the broker may write to a topic: a coordinator's, or that of its schema registry."""
         return topic in INTERNAL_TOPICS or (topic == SCHEMAS_TOPIC and self.schemas is not None)

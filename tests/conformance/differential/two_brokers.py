@@ -21,6 +21,9 @@ THEIR_SETTINGS = {
     "transaction.abort.timed.out.transaction.cleanup.interval.ms": "100",
     "group.consumer.assignment.interval.ms": "0",
     "group.consumer.assignor.offload.enable": "false",
+    "group.share.assignment.interval.ms": "0",
+    "group.share.assignor.offload.enable": "false",
+    "share.coordinator.state.topic.num.partitions": "1",
 }
 """Both brokers map groups to the same partitions, abort timed-out transactions quickly, and compute an assignment
 within the heartbeat that needs it."""

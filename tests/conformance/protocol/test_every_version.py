@@ -10,7 +10,7 @@ from exactlog.broker.api_table import API_TABLE
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.api_keys import APIS, ApiKey
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
-from tests.support.valid_requests import VALID_REQUESTS, prepare
+from tests.support.valid_requests import VALID_REQUESTS, prepare, prepare_share_groups
 
 SERVED = [
     pytest.param(api.key, version, id=f"{api.name}-{version}")
@@ -55,6 +55,7 @@ def test_every_served_api_has_a_valid_request():
 @pytest.mark.parametrize(("api_key", "version"), SERVED)
 def test_valid_request_succeeds_in_every_version(raw, topic, api_key, version):
     prepare(raw, topic)
+    prepare_share_groups(raw, topic, api_key)
     response = raw.ask(VALID_REQUESTS[api_key](topic, version), version)
 
     if (api_key, version) == (ApiKey.JOIN_GROUP, 4):  # required by KIP-394; version 4 has no static members

@@ -4,11 +4,13 @@ Replaces the overrides of a topic (type 2) or a broker (type 4; an empty name me
 (`validate_only`). When the response is sent, the change is durable and applies to open partitions. Each partition's
 delta log records it.
 
+A group (type 32) has the settings of `core.config.group_configs`.
+
 Errors: INVALID_CONFIG, UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION, INVALID_REQUEST (duplicate resource or key,
 null value, a broker key that needs a restart, another broker's id), KAFKA_STORAGE_ERROR, TOPIC_AUTHORIZATION_FAILED,
 CLUSTER_AUTHORIZATION_FAILED.
 
-Not done: the configuration of loggers, client metrics and groups (INVALID_REQUEST).
+Not done: the configuration of loggers and client metrics (INVALID_REQUEST).
 """
 
 from exactlog.broker.handling.config_alteration import Alteration, alter_all

@@ -1,8 +1,8 @@
 """ApiVersions (key 18), versions 0 to 5.
 
 Lists the served APIs and their versions, the conditional append feature, the metadata version, the active transaction
-version (KIP-890) and the group version (KIP-848). An unknown request version gets a version 0 response with
-UNSUPPORTED_VERSION and all version ranges, so that any client can retry (KIP-511).
+version (KIP-890), the group version (KIP-848) and the share version (KIP-932). An unknown request version gets a
+version 0 response with UNSUPPORTED_VERSION and all version ranges, so that any client can retry (KIP-511).
 
 Errors: UNSUPPORTED_VERSION, INVALID_REQUEST (invalid client software name or version; only one of cluster id and node
 id), REBOOTSTRAP_REQUIRED (the client expects another cluster or node, KIP-1242).
@@ -11,6 +11,7 @@ id), REBOOTSTRAP_REQUIRED (the client expects another cluster or node, KIP-1242)
 import re
 
 from exactlog.broker.request_context import RequestContext
+from exactlog.broker.services import BrokerServices
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.api_versions import (
@@ -40,6 +41,8 @@ TRANSACTION_FEATURE = "transaction.version"
 TRANSACTION_FEATURE_LEVELS = SupportedFeatureKey(name=TRANSACTION_FEATURE, min_version=0, max_version=2)
 GROUP_FEATURE = "group.version"
 GROUP_FEATURE_LEVELS = SupportedFeatureKey(name=GROUP_FEATURE, min_version=0, max_version=1)
+SHARE_FEATURE = "share.version"
+SHARE_FEATURE_LEVELS = SupportedFeatureKey(name=SHARE_FEATURE, min_version=0, max_version=1)
 FEATURES_FROM_ZERO_SINCE = 4
 """Older clients treat a feature with minimum level 0 as malformed (KAFKA-17011)."""
 
@@ -60,7 +63,7 @@ def handle(request: ApiVersionsRequest, context: RequestContext) -> ApiVersionsR
         api_keys=context.broker.api_versions,
         supported_features=supported_features(context.broker.config, context.api_version),
         finalized_features_epoch=context.broker.leader_epoch,
-        finalized_features=finalized_features(context.broker.config),
+        finalized_features=finalized_features(context.broker),
     )
 
 
@@ -69,15 +72,17 @@ def supported_features(config: BrokerConfig, api_version: int) -> tuple[Supporte
     if api_version < FEATURES_FROM_ZERO_SINCE:
         return SUPPORTED_FEATURES
     transactions = (TRANSACTION_FEATURE_LEVELS,) if config.transactions_enabled else ()
-    return (*SUPPORTED_FEATURES, *transactions, GROUP_FEATURE_LEVELS)
+    return (*SUPPORTED_FEATURES, *transactions, GROUP_FEATURE_LEVELS, SHARE_FEATURE_LEVELS)
 
 
-def finalized_features(config: BrokerConfig) -> tuple[FinalizedFeatureKey, ...]:
+def finalized_features(broker: BrokerServices) -> tuple[FinalizedFeatureKey, ...]:
     """Return the active levels. Clients use them, not the API versions, to decide to skip AddPartitionsToTxn."""
+    config = broker.config
     levels = {
         METADATA_FEATURE: METADATA_LEVEL,
         TRANSACTION_FEATURE: config.transaction_version if config.transactions_enabled else 0,
         GROUP_FEATURE: int(config.has_consumer_protocol),
+        SHARE_FEATURE: int(broker.has_share_groups),
     }
     return tuple(
         FinalizedFeatureKey(name=name, max_version_level=level, min_version_level=level)

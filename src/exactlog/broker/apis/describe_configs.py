@@ -4,10 +4,12 @@ Returns the configuration of a topic (type 2) or this broker (type 4), with the 
 name returns the cluster-wide overrides. An empty or null key list selects all keys, except Kafka's keys that have no
 effect and are not set. A key is also returned under its aliases. Version 0 reports only whether a value is the default.
 
+A group (type 32) has the settings of `core.config.group_configs`.
+
 Errors: UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION, INVALID_REQUEST (another broker's id),
 TOPIC_AUTHORIZATION_FAILED, CLUSTER_AUTHORIZATION_FAILED.
 
-Not done: the configuration of loggers, client metrics and groups (INVALID_REQUEST).
+Not done: the configuration of loggers and client metrics (INVALID_REQUEST).
 """
 
 from collections.abc import Iterable, Sequence
@@ -41,18 +43,18 @@ from exactlog.core.protocol.messages.describe_configs import (
 
 async def handle(request: DescribeConfigsRequest, context: RequestContext) -> DescribeConfigsResponse:
     defaults = describe_broker_config(context.broker.running.layers)  # takes several times as long as one topic
-    results = [_describe(resource, request, context, defaults) async for resource in in_turns(request.resources)]
+    results = [await _describe(resource, request, context, defaults) async for resource in in_turns(request.resources)]
     return DescribeConfigsResponse(results=tuple(results))
 
 
-def _describe(
+async def _describe(
     resource: DescribeConfigsResource,
     request: DescribeConfigsRequest,
     context: RequestContext,
     defaults: Sequence[ConfigEntry],
 ) -> DescribeConfigsResult:
     try:
-        entries = _entries(resource, context, defaults)
+        entries = await _entries(resource, context, defaults)
     except KafkaError as error:
         return DescribeConfigsResult(
             error_code=error.error_code,
@@ -72,7 +74,7 @@ def _select_keys(entries: Sequence[ConfigEntry], resource: DescribeConfigsResour
     """Select the requested entries, under the names that the request uses."""
     if not resource.configuration_keys:
         return entries
-    if resource.resource_type == ConfigResourceType.TOPIC:
+    if resource.resource_type != ConfigResourceType.BROKER:
         return [entry for entry in entries if entry.name in resource.configuration_keys]
     found = {name: find_broker_config_key(name, with_hint=False) for name in resource.configuration_keys}
     by_name = {entry.name: entry for entry in entries}
@@ -83,7 +85,7 @@ def _select_keys(entries: Sequence[ConfigEntry], resource: DescribeConfigsResour
     ]
 
 
-def _entries(
+async def _entries(
     resource: DescribeConfigsResource, context: RequestContext, defaults: Sequence[ConfigEntry]
 ) -> Sequence[ConfigEntry]:
     """Return the configuration of a resource.
@@ -96,6 +98,10 @@ def _entries(
             return _topic_entries(resource.resource_name, context, defaults)
         case ConfigResourceType.BROKER:
             return _broker_entries(resource.resource_name, resource.configuration_keys or (), context)
+        case ConfigResourceType.GROUP:
+            from exactlog.broker.handling.group_settings import group_entries  # noqa: PLC0415  startup does not load it
+
+            return await group_entries(resource.resource_name, context, defaults)
         case _:
             raise KafkaError(
                 ErrorCode.INVALID_REQUEST,

@@ -6,7 +6,7 @@ a request has several keys, each with its own error code.
 Errors: GROUP_AUTHORIZATION_FAILED, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, INVALID_REQUEST (empty transactional id,
 unknown key type), COORDINATOR_NOT_AVAILABLE (transactions are disabled, or the internal topic cannot be created).
 
-Not done: share groups (type 2).
+Not done: type 2, which only Kafka's brokers request.
 """
 
 from collections.abc import Coroutine

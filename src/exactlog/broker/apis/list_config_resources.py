@@ -1,11 +1,11 @@
 """ListConfigResources (key 74), versions 0 to 1.
 
-Lists this broker and all topics, optionally filtered by resource type (KIP-1142). Version 0 asks only for client
-metrics (KIP-714), so its result is empty.
+Lists this broker, all topics and the groups with settings, optionally filtered by resource type (KIP-1142). Version 0
+asks only for client metrics (KIP-714), so its result is empty.
 
 Errors: UNSUPPORTED_VERSION (unknown resource type), CLUSTER_AUTHORIZATION_FAILED.
 
-Not done: loggers, client metrics and groups, which are never listed.
+Not done: loggers and client metrics, which are never listed.
 """
 
 from exactlog.broker.request_context import RequestContext
@@ -21,7 +21,7 @@ from exactlog.core.protocol.messages.list_config_resources import (
 TYPES_SINCE = 1
 
 
-def handle(request: ListConfigResourcesRequest, context: RequestContext) -> ListConfigResourcesResponse:
+async def handle(request: ListConfigResourcesRequest, context: RequestContext) -> ListConfigResourcesResponse:
     if not context.allows(Operation.DESCRIBE_CONFIGS, ResourceType.CLUSTER, CLUSTER_NAME):
         return ListConfigResourcesResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
     requested = set(request.resource_types) or set(ConfigResourceType)
@@ -34,6 +34,12 @@ def handle(request: ListConfigResourcesRequest, context: RequestContext) -> List
         ConfigResourceType.BROKER: [str(broker.node_id)],
         ConfigResourceType.TOPIC: [topic.name for topic in broker.topics.topics()],
     }
+    if ConfigResourceType.GROUP in requested:
+        runners = await broker.groups.load_all()
+        if isinstance(runners, ErrorCode):
+            return ListConfigResourcesResponse(error_code=runners)
+        machines = filter(None, (runner.machine.shares for runner in runners))
+        names[ConfigResourceType.GROUP] = [group_id for machine in machines for group_id in machine.overrides]
     return ListConfigResourcesResponse(
         config_resources=tuple(
             ConfigResource(resource_name=name, resource_type=kind)

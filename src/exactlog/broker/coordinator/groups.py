@@ -11,6 +11,7 @@ from exactlog.broker.coordinator.assignable_topics import AssignableTopics
 from exactlog.broker.coordinator.regex_matches import RegexMatches
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.coordinator.shards import Shards
+from exactlog.broker.coordinator.share_sessions import ShareSessions
 from exactlog.broker.timers import Timers
 from exactlog.broker.topics.topic_registry import Topic, TopicRegistry
 from exactlog.core.config.broker_configs import BrokerConfig
@@ -62,6 +63,7 @@ class GroupCoordinator(Shards[GroupShard]):
         limits = _limits(config)
         regex_matches = RegexMatches(topics)
         assignable = AssignableTopics(topics, regex_matches)
+        self.share_sessions = ShareSessions(topics, metrics)
         super().__init__(
             topic=CONSUMER_OFFSETS,
             partition_count=config.offsets_topic_num_partitions,
@@ -74,6 +76,7 @@ class GroupCoordinator(Shards[GroupShard]):
             new_topic_id=new_topic_id,
             on_loaded=self._start_shard,
             on_dismissed=lambda runner: timers.cancel((_EXPIRY, runner)),
+            on_effect=self.share_sessions.on_window_changed,
             trim_delay_ms=READER_GRACE_MS,
         )
         self._restored_epoch = restored_epoch
@@ -95,6 +98,7 @@ class GroupCoordinator(Shards[GroupShard]):
         """Stop all shards, and the matching of regex subscriptions."""
         super().resign()
         self.regex_matches.stop()
+        self.share_sessions.wake_all()
 
     def _start_shard(self, runner: Runner) -> None:
         """Forget the members from before a restore, because one that is still running could commit a lost offset.
@@ -130,6 +134,8 @@ class GroupCoordinator(Shards[GroupShard]):
                 "%s-%d: cannot remove offsets of deleted topic %s: %s", CONSUMER_OFFSETS, index, topic, error.name
             )
         for runner in loaded.runners:
+            if runner.machine.shares is not None:
+                runner.decide(lambda shard, _: shard.open_shares().delete_topic(topic_id))
             _clean_up(
                 runner,
                 lambda shard, groups, now_ms: shard.delete_topic(topic, groups, topic_id=topic_id, now_ms=now_ms),

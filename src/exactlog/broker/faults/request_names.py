@@ -74,7 +74,7 @@ def _collect(structure: Structure, names: RequestNames, *, array: str) -> None:
 
 def _topic_keys(values: dict[str, Any], *, array: str) -> set[TopicKey]:
     """Return the name and id of the topic that an entry refers to, if it has them."""
-    names = ["topic", "topic_id"]
+    names = ["topic", "topic_id", "topic_name"]
     if "topic" in array:
         names.append("name")
     if values.get("resource_type") == ConfigResourceType.TOPIC:

@@ -67,7 +67,17 @@ async def _alter(alteration: Alteration, context: RequestContext, *, validate_on
             await _alter_topic(alteration, context, validate_only=validate_only)
         case ConfigResourceType.BROKER:
             await _alter_broker(alteration, context, validate_only=validate_only)
-        case ConfigResourceType.BROKER_LOGGER | ConfigResourceType.CLIENT_METRICS | ConfigResourceType.GROUP as known:
+        case ConfigResourceType.GROUP:
+            from exactlog.broker.handling.group_settings import alter_group  # noqa: PLC0415  startup does not load it
+
+            await alter_group(
+                alteration.resource_name,
+                alteration.changes,
+                context,
+                is_replacing=alteration.is_replacing,
+                validate_only=validate_only,
+            )
+        case ConfigResourceType.BROKER_LOGGER | ConfigResourceType.CLIENT_METRICS as known:
             name = ConfigResourceType(known).name
             raise KafkaError(
                 ErrorCode.INVALID_REQUEST, f"This broker has no configuration for resources of type {name}."

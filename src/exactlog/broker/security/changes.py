@@ -13,6 +13,10 @@ from msgspec.structs import astuple
 from exactlog.core.model.authorization import CLUSTER_NAME, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.api_keys import ApiKey
+from exactlog.core.protocol.messages.alter_share_group_offsets import (
+    AlterShareGroupOffsetsRequest,
+    AlterShareGroupOffsetsResponse,
+)
 from exactlog.core.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     AlterUserScramCredentialsResponse,
@@ -23,6 +27,10 @@ from exactlog.core.protocol.messages.create_topics import CreateTopicsRequest, C
 from exactlog.core.protocol.messages.delete_acls import DeleteAclsRequest, DeleteAclsResponse
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
 from exactlog.core.protocol.messages.delete_records import NO_ERASURE, DeleteRecordsRequest, DeleteRecordsResponse
+from exactlog.core.protocol.messages.delete_share_group_offsets import (
+    DeleteShareGroupOffsetsRequest,
+    DeleteShareGroupOffsetsResponse,
+)
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicsResponse
 from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from exactlog.core.protocol.messages.offset_commit import OffsetCommitRequest, OffsetCommitResponse
@@ -33,7 +41,7 @@ from exactlog.core.security.needs import spelled
 
 _TOPIC, _GROUP, _CLUSTER = ResourceType.TOPIC, ResourceType.GROUP, ResourceType.CLUSTER
 _SECRET: Final = re.compile(r"password|secret|token|jaas|keystore")
-_CONFIG_OF_TOPIC: Final = 2
+_CONFIG_RESOURCES: Final = {2: _TOPIC, 32: _GROUP}
 _CONFIG_OPERATIONS: Final = {0: "set", 1: "delete", 2: "append", 3: "subtract"}
 
 
@@ -78,8 +86,8 @@ def _alter_configs(request: Any, response: Any) -> Iterator[Change]:  # noqa: AN
         for config in each.configs:
             operation = _CONFIG_OPERATIONS.get(getattr(config, "config_operation", -1), "replace")
             details.setdefault(operation, {})[config.name] = _shown(config.name, config.value)
-        is_topic = each.resource_type == _CONFIG_OF_TOPIC
-        kind, name = (_TOPIC, each.resource_name) if is_topic else (_CLUSTER, CLUSTER_NAME)
+        kind = _CONFIG_RESOURCES.get(each.resource_type, _CLUSTER)
+        name = CLUSTER_NAME if kind is _CLUSTER else each.resource_name
         yield Change("alter-config", kind, name, codes.get((each.resource_type, each.resource_name)), details)
 
 
@@ -116,6 +124,29 @@ def _delete_offsets(request: OffsetDeleteRequest, response: OffsetDeleteResponse
             yield Change(
                 "delete-offsets", _GROUP, request.group_id, (response and response.error_code) or code, details
             )
+
+
+def _set_share_offsets(
+    request: AlterShareGroupOffsetsRequest, response: AlterShareGroupOffsetsResponse | None
+) -> Iterator[Change]:
+    results = response.responses if response else ()
+    codes = {
+        (topic.topic_name, each.partition_index): each.error_code for topic in results for each in topic.partitions
+    }
+    for topic in request.topics:
+        offsets = {each.partition_index: each.start_offset for each in topic.partitions}
+        for code, found in _by_code(topic.topic_name, offsets, codes):
+            details = {"topic": topic.topic_name, "offsets": found}
+            yield Change("set-offsets", _GROUP, request.group_id, (response and response.error_code) or code, details)
+
+
+def _delete_share_offsets(
+    request: DeleteShareGroupOffsetsRequest, response: DeleteShareGroupOffsetsResponse | None
+) -> Iterator[Change]:
+    codes = {each.topic_name: each.error_code for each in response.responses} if response else {}
+    for topic in request.topics:
+        code = (response and response.error_code) or codes.get(topic.topic_name)
+        yield Change("delete-offsets", _GROUP, request.group_id, code, {"topic": topic.topic_name})
 
 
 def _abort_transaction(request: InitProducerIdRequest, response: InitProducerIdResponse | None) -> Iterator[Change]:
@@ -210,6 +241,8 @@ CHANGES: Final[Mapping[int, Callable[[Any, Any], Iterator[Change]]]] = {
     ApiKey.DELETE_GROUPS: _delete_groups,
     ApiKey.OFFSET_COMMIT: _set_offsets,
     ApiKey.OFFSET_DELETE: _delete_offsets,
+    ApiKey.ALTER_SHARE_GROUP_OFFSETS: _set_share_offsets,
+    ApiKey.DELETE_SHARE_GROUP_OFFSETS: _delete_share_offsets,
     ApiKey.INIT_PRODUCER_ID: _abort_transaction,
     ApiKey.WRITE_TXN_MARKERS: _write_markers,
     ApiKey.CREATE_ACLS: _create_acls,

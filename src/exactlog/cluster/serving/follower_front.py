@@ -13,7 +13,9 @@ import asyncio
 from asyncio.tasks import sleep
 from collections.abc import Coroutine
 from functools import partial
-from typing import Final
+from typing import Any, Final, cast
+
+from msgspec.structs import replace
 
 from exactlog.broker.api_table import API_TABLE, Handler, Response
 from exactlog.broker.apis import fetch
@@ -41,6 +43,8 @@ from exactlog.core.protocol.messages.metadata import (
     MetadataResponseTopic,
 )
 from exactlog.core.protocol.messages.produce import ProduceRequest
+from exactlog.core.protocol.messages.share_acknowledge import ShareAcknowledgeRequest
+from exactlog.core.protocol.messages.share_fetch import ShareFetchRequest
 
 _FOLLOWER_FETCH_SINCE: Final = 11
 _CLOSE_DELAY_S: Final = 0.02  # long enough to read a queued request, and shorter than a client's retry backoff
@@ -68,6 +72,11 @@ _FOR_COORDINATORS: Final = frozenset(
         ApiKey.DESCRIBE_GROUPS,
         ApiKey.CONSUMER_GROUP_HEARTBEAT,
         ApiKey.CONSUMER_GROUP_DESCRIBE,
+        ApiKey.SHARE_GROUP_HEARTBEAT,
+        ApiKey.SHARE_GROUP_DESCRIBE,
+        ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS,
+        ApiKey.ALTER_SHARE_GROUP_OFFSETS,
+        ApiKey.DELETE_SHARE_GROUP_OFFSETS,
         ApiKey.DELETE_GROUPS,
         ApiKey.ADD_PARTITIONS_TO_TXN,
         ApiKey.ADD_OFFSETS_TO_TXN,
@@ -98,6 +107,8 @@ class FollowerFront:
             **dict.fromkeys(_LISTINGS, self._list),
             ApiKey.PRODUCE: _produce,
             ApiKey.FETCH: self._fetch,
+            ApiKey.SHARE_FETCH: _share_request,
+            ApiKey.SHARE_ACKNOWLEDGE: _share_request,
             ApiKey.FIND_COORDINATOR: self._find_coordinator,
             ApiKey.INIT_PRODUCER_ID: self._init_producer_id,
         }
@@ -199,6 +210,14 @@ def _produce(request: ProduceRequest, context: RequestContext) -> Response:
         context.close("not-leader")
         return None
     return _reject(ErrorCode.NOT_LEADER_OR_FOLLOWER, request, context)
+
+
+def _share_request(request: ShareFetchRequest | ShareAcknowledgeRequest, context: RequestContext) -> Message:
+    """Make the client open a new session, whose partition errors then make it look up the leader."""
+    if request.share_session_epoch != 0:
+        return _reject(ErrorCode.SHARE_SESSION_NOT_FOUND, request, context)
+    response: Any = _reject(ErrorCode.NOT_LEADER_OR_FOLLOWER, request, context)
+    return cast("Message", replace(response, error_code=ErrorCode.NONE, error_message=None))
 
 
 def _reject(error: ErrorCode, request: Message, context: RequestContext) -> Message:

@@ -260,8 +260,8 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     )
     group_coordinator_rebalance_protocols: tuple[str, ...] = setting(
         ("classic", "consumer"),
-        "The group protocols. Without `consumer`, KIP-848 is off. `classic` is always on, and `share` and `streams` "
-        "have no effect.",
+        "The group protocols. Without `consumer`, KIP-848 is off. `classic` and `share` are always on, and `streams` "
+        "has no effect.",
         OneOf(("classic", "consumer", "share", "streams")),
     )
     group_consumer_session_timeout_ms: int = setting(
@@ -288,6 +288,25 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     group_consumer_assignment_interval_ms: int = setting(
         1_000, "The minimum time between two target assignments of a group with more than 100 members.", Between(0)
     )
+    group_share_record_lock_duration_ms: int = setting(30_000, "The default time to acknowledge a record.", Between(1))
+    group_share_min_record_lock_duration_ms: int = setting(15_000, "A group's lowest override.", Between(1))
+    group_share_max_record_lock_duration_ms: int = setting(60_000, "A group's highest override.", Between(1))
+    group_share_delivery_count_limit: int = setting(5, "The default deliveries per record.", Between(1, 32_767))
+    group_share_min_delivery_count_limit: int = setting(2, "A group's lowest override.", Between(1, 32_767))
+    group_share_max_delivery_count_limit: int = setting(10, "A group's highest override.", Between(1, 32_767))
+    group_share_partition_max_record_locks: int = setting(
+        2_000, "The default records in flight per partition.", Between(1)
+    )
+    group_share_min_partition_max_record_locks: int = setting(100, "A group's lowest override.", Between(1))
+    group_share_max_partition_max_record_locks: int = setting(4_000, "A group's highest override.", Between(1))
+    group_share_session_timeout_ms: int = setting(45_000, "The default session timeout.", Between(1))
+    group_share_min_session_timeout_ms: int = setting(45_000, "A group's lowest override.", Between(1))
+    group_share_max_session_timeout_ms: int = setting(60_000, "A group's highest override.", Between(1))
+    group_share_heartbeat_interval_ms: int = setting(5_000, "The default time between heartbeats.", Between(1))
+    group_share_min_heartbeat_interval_ms: int = setting(5_000, "A group's lowest override.", Between(1))
+    group_share_max_heartbeat_interval_ms: int = setting(15_000, "A group's highest override.", Between(1))
+    group_share_max_size: int = setting(200, "The members per share group.", Between(1))
+    group_share_max_share_sessions: int = setting(2_000, "The share consumers per broker.", Between(1))
     offset_metadata_max_bytes: int = setting(
         4_096, "The maximum size of the metadata committed with an offset.", Between(0)
     )

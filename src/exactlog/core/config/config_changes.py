@@ -76,7 +76,7 @@ def change_topic_config(
     def current_list(key: ConfigKey) -> str:
         return overrides.get(key.name, format_config_value(getattr(defaults, key.attribute)))
 
-    return _apply(overrides, changes, find_key=find_topic_config_key, current_list=current_list)
+    return apply_changes(overrides, changes, find_key=find_topic_config_key, current_list=current_list)
 
 
 def change_broker_config(
@@ -103,7 +103,9 @@ def change_broker_config(
     renamed = [ConfigChange(_canonical_name(change.name), change.operation, change.value) for change in changes]
     renamed = list(dict.fromkeys(renamed))  # DescribeConfigs lists a key under each name, and tools write all back
     check_changes(renamed)
-    return _apply({} if is_replacing else overrides, renamed, find_key=_find_broker_key, current_list=lambda _: "")
+    return apply_changes(
+        {} if is_replacing else overrides, renamed, find_key=_find_broker_key, current_list=lambda _: ""
+    )
 
 
 def _canonical_name(name: str) -> str:
@@ -116,13 +118,14 @@ def _find_broker_key(name: str) -> ConfigKey | None:
     return None if isinstance(key, UnknownConfig) else key
 
 
-def _apply(
+def apply_changes(
     overrides: Mapping[str, str],
     changes: Sequence[ConfigChange],
     *,
     find_key: Callable[[str], ConfigKey | None],
     current_list: Callable[[ConfigKey], str],
 ) -> dict[str, str]:
+    """Return the overrides after the changes, without validating their values."""
     values = dict(overrides)
     for change in changes:
         match ConfigOperation(change.operation):

@@ -1,7 +1,7 @@
 """The records in `__consumer_offsets`, the group coordinator's log.
 
-The key's version identifies the record type. Types that exactlog does not write, such as those of share groups
-(KIP-932), are preserved as bytes.
+The key's version identifies the record type. Types that exactlog does not write are preserved as bytes. So are the
+records of share groups, which `share.share_group_format` decodes.
 """
 
 import struct
@@ -31,6 +31,7 @@ from exactlog.core.model.decisions import UnknownRecord
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
 
+SHARE_KEY_PREFIX: Final = (10_000).to_bytes(2)
 _KEY_KIND: Final = struct.Struct(">h")
 
 

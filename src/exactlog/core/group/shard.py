@@ -14,6 +14,7 @@ as unstable.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from exactlog.core.group.classic_group import ClassicGroup, GroupState
@@ -41,7 +42,13 @@ from exactlog.core.group.consumer_heartbeat import (
     start_timers,
 )
 from exactlog.core.group.draft import Draft
-from exactlog.core.group.group_record import GroupMetadataRecord, GroupRecord, OffsetCommitRecord, decode_record
+from exactlog.core.group.group_record import (
+    SHARE_KEY_PREFIX,
+    GroupMetadataRecord,
+    GroupRecord,
+    OffsetCommitRecord,
+    decode_record,
+)
 from exactlog.core.group.group_table import GroupTable
 from exactlog.core.group.joining import join
 from exactlog.core.group.limits import GroupLimits
@@ -79,10 +86,13 @@ from exactlog.core.group.requests import (
 )
 from exactlog.core.group.timer_keys import ConsumerSessionTimer, JoinTimer, RevocationTimer, SessionTimer, SyncTimer
 from exactlog.core.group.topic_view import TopicView
-from exactlog.core.model.decisions import CoordinatorRecord, Decision, UnknownRecord, Waiter
+from exactlog.core.model.decisions import CoordinatorRecord, Decision, PendingResponse, UnknownRecord, Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import ZERO_UUID, ProducerId, TopicPartition
+
+if TYPE_CHECKING:
+    from exactlog.core.group.share.machine import ShareMachine
 
 __all__ = ["GroupLimits", "GroupShard"]
 
@@ -114,12 +124,35 @@ class GroupShard:
         self._groups: dict[str, ClassicGroup] = {}
         self._consumer_groups: dict[str, ConsumerGroup] = {}
         """No id is in both this and `_groups`."""
+        self.shares: ShareMachine | None = None
+        """The share groups and group settings, once any are used. Their ids differ from those of other groups."""
+
+    def open_shares(self) -> "ShareMachine":
+        """Return `shares`, after creating it if necessary."""
+        if self.shares is None:
+            from exactlog.core.group.share.machine import ShareMachine  # noqa: PLC0415  startup does not load it
+
+            self.shares = ShareMachine(self.has_group)
+        return self.shares
+
+    def _start_share_timers(self, draft: Draft) -> None:
+        if self.shares is not None:
+            self.shares.start_timers(draft)
+
+    def _is_share_group(self, group_id: str) -> bool:
+        return self.shares is not None and group_id in self.shares.groups
 
     # --- member requests ---
 
     def join(self, request: JoinRequest, waiter: Waiter, *, now_ms: int) -> Decision:
         """Handle JoinGroup. The waiter gets a `JoinOutcome` immediately or when the join phase completes."""
         draft = Draft(self._limits, now_ms=now_ms)
+        if self._is_share_group(request.group_id):
+            error = ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+            draft.respond(
+                waiter, JoinOutcome(error_code=error, member_id=request.member_id, exceeded_limit="it is a share group")
+            )
+            return draft.decision()
         other = self._consumer_groups.get(request.group_id)
         if other is not None and other.members:
             draft.respond(waiter, self._join_consumer_group(other, request, draft))
@@ -154,6 +187,8 @@ class GroupShard:
     def _consumer_heartbeat(
         self, request: ConsumerHeartbeat, topics: TopicView, draft: Draft
     ) -> ConsumerHeartbeatOutcome:
+        if self._is_share_group(request.group_id):
+            return ConsumerHeartbeatOutcome(ErrorCode.GROUP_ID_NOT_FOUND, "A share group has this id.")
         group = self._find(request.group_id)
         if isinstance(group, ConsumerGroup):
             return consumer_heartbeat(group, request, topics, draft)
@@ -230,6 +265,8 @@ class GroupShard:
 
     def commit_offsets(self, request: CommitRequest, waiter: Waiter, *, now_ms: int) -> Decision:
         """Handle OffsetCommit. The waiter gets a `CommitOutcome`."""
+        if self._is_share_group(request.group_id):
+            return _reject_share_commit(len(request.offsets), waiter)
         draft = Draft(self._limits, now_ms=now_ms)
         errors = commit_offsets(self._find(request.group_id), request, draft)
         draft.respond(waiter, CommitOutcome(errors))
@@ -239,6 +276,8 @@ class GroupShard:
         self, request: TransactionalCommitRequest, waiter: Waiter, *, now_ms: int
     ) -> Decision:
         """Handle TxnOffsetCommit. The waiter gets a `CommitOutcome`."""
+        if self._is_share_group(request.group_id):
+            return _reject_share_commit(len(request.offsets), waiter)
         draft = Draft(self._limits, now_ms=now_ms, producer=request.producer)
         pending_bytes = self._latest.pending.size_bytes
         group = self._find(request.group_id)
@@ -257,6 +296,8 @@ class GroupShard:
 
     def delete_group(self, group_id: str, waiter: Waiter, *, now_ms: int) -> Decision:
         """Handle DeleteGroups for one group. The waiter gets an `ErrorOutcome`."""
+        if self._is_share_group(group_id):
+            return self.open_shares().delete_group(group_id, waiter)
         draft = Draft(self._limits, now_ms=now_ms)
         error = delete_group(self._find(group_id), self._latest.partitions(group_id), draft)
         draft.respond(waiter, ErrorOutcome(error))
@@ -289,6 +330,9 @@ class GroupShard:
                 group := self._consumer_groups.get(group_id)
             ) and member_id in group.members:
                 remove_consumers(group, [member_id], self._topics, draft)
+            case _:
+                if self.shares is not None:
+                    return self.shares.time_out(key)
         return draft.decision()
 
     def group_slices(self, *, offsets_max: int) -> Iterator[list[str]]:
@@ -368,12 +412,14 @@ class GroupShard:
 
     def groups(self) -> list[GroupOverview]:
         """List all groups in the latest state."""
-        return [group.overview() for group in self._all_groups()]
+        shared = [] if self.shares is None else self.shares.overviews()
+        return [group.overview() for group in self._all_groups()] + shared
 
     @property
     def group_count(self) -> int:
         """The number of groups in the latest state."""
-        return len(self._groups) + len(self._consumer_groups)
+        share_count = 0 if self.shares is None else len(self.shares.groups)
+        return len(self._groups) + len(self._consumer_groups) + share_count
 
     @property
     def classic_groups(self) -> Iterable[ClassicGroup]:
@@ -455,6 +501,7 @@ class GroupShard:
                 start_rebalance(group, draft)
         for consumer_group in self._consumer_groups.values():
             start_timers(consumer_group, draft)
+        self._start_share_timers(draft)
         return draft.decision()
 
     def forget_members(self, *, now_ms: int) -> Decision:
@@ -479,12 +526,14 @@ class GroupShard:
             for member_id in consumer_group.members:
                 cancel_timers(consumer_group, member_id, draft)
         self._latest, self._groups, self._consumer_groups = self._committed.copy(), {}, {}
+        self.shares = None
         for record in self._latest.live_records():
             self._replay_group(record)
         for group_id in self._latest.groups_with_offsets():
             self._ensure_group(group_id)
         for consumer_group in self._consumer_groups.values():
             start_timers(consumer_group, draft)
+        self._start_share_timers(draft)
         for group in self._groups.values():
             _start_classic_timers(group, draft)
         return draft.decision()
@@ -515,7 +564,8 @@ class GroupShard:
             case ConsumerGroupRecord():
                 self._replay_consumer_group(record)
             case UnknownRecord():
-                pass
+                if record.key.startswith(SHARE_KEY_PREFIX):
+                    self.open_shares().replay(record)
 
     def _replay_consumer_group(self, record: ConsumerGroupRecord) -> None:
         group_id = record.group_id
@@ -548,6 +598,10 @@ class GroupShard:
         if not group_id:
             return None, ErrorCode.INVALID_GROUP_ID
         return self._groups.get(group_id), ErrorCode.UNKNOWN_MEMBER_ID
+
+
+def _reject_share_commit(count: int, waiter: Waiter) -> Decision:
+    return Decision(responses=(PendingResponse(waiter, CommitOutcome((ErrorCode.GROUP_ID_NOT_FOUND,) * count)),))
 
 
 def _group_record(record: CoordinatorRecord) -> GroupRecord:

@@ -83,6 +83,12 @@ PENDING_OFFSETS_BYTES_MAX: Final = 64 * 1024 * 1024
 # Characters taken from the client id, so that the member id fits in a Kafka string.
 MEMBER_ID_PREFIX_LENGTH_MAX: Final = 1_000
 
+# --- share groups --------------------------------------------------------------------------------------------
+SHARE_GROUPS_MAX: Final = 10_000  # per partition of __consumer_offsets; the same number of groups may have settings
+SHARE_PARTITIONS_MAX: Final = 100_000  # read by the groups of one such partition; about 600 bytes each when idle
+SHARE_SESSION_PARTITIONS_MAX: Final = 500_000  # across all sessions; about 150 bytes each
+SHARE_MEMBER_ID_LENGTH_MAX: Final = 36  # as in Kafka: the text of a UUID
+
 # --- transactions, in one partition of __transaction_state ----------------------------------------------------
 TRANSACTIONAL_IDS_MAX: Final = 100_000  # unlimited in Kafka; about 1 KB each, and the longest idle expire first
 TRANSACTIONAL_ID_LENGTH_MAX: Final = 1_000  # characters. An id is kept for a week; Kafka allows 32,767 bytes

@@ -20,6 +20,10 @@ from exactlog.core.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     AlterPartitionReassignmentsResponse,
 )
+from exactlog.core.protocol.messages.alter_share_group_offsets import (
+    AlterShareGroupOffsetsRequest,
+    AlterShareGroupOffsetsResponse,
+)
 from exactlog.core.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     AlterUserScramCredentialsResponse,
@@ -39,6 +43,10 @@ from exactlog.core.protocol.messages.create_topics import CreateTopicsRequest, C
 from exactlog.core.protocol.messages.delete_acls import DeleteAclsRequest, DeleteAclsResponse
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
 from exactlog.core.protocol.messages.delete_records import DeleteRecordsRequest, DeleteRecordsResponse
+from exactlog.core.protocol.messages.delete_share_group_offsets import (
+    DeleteShareGroupOffsetsRequest,
+    DeleteShareGroupOffsetsResponse,
+)
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicsResponse
 from exactlog.core.protocol.messages.describe_acls import DescribeAclsRequest, DescribeAclsResponse
 from exactlog.core.protocol.messages.describe_client_quotas import (
@@ -50,6 +58,10 @@ from exactlog.core.protocol.messages.describe_configs import DescribeConfigsRequ
 from exactlog.core.protocol.messages.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
 from exactlog.core.protocol.messages.describe_log_dirs import DescribeLogDirsRequest, DescribeLogDirsResponse
 from exactlog.core.protocol.messages.describe_producers import DescribeProducersRequest, DescribeProducersResponse
+from exactlog.core.protocol.messages.describe_share_group_offsets import (
+    DescribeShareGroupOffsetsRequest,
+    DescribeShareGroupOffsetsResponse,
+)
 from exactlog.core.protocol.messages.describe_topic_partitions import (
     DescribeTopicPartitionsRequest,
     DescribeTopicPartitionsResponse,
@@ -96,6 +108,13 @@ from exactlog.core.protocol.messages.offset_for_leader_epoch import (
 from exactlog.core.protocol.messages.produce import ProduceRequest, ProduceResponse
 from exactlog.core.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
 from exactlog.core.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
+from exactlog.core.protocol.messages.share_acknowledge import ShareAcknowledgeRequest, ShareAcknowledgeResponse
+from exactlog.core.protocol.messages.share_fetch import ShareFetchRequest, ShareFetchResponse
+from exactlog.core.protocol.messages.share_group_describe import ShareGroupDescribeRequest, ShareGroupDescribeResponse
+from exactlog.core.protocol.messages.share_group_heartbeat import (
+    ShareGroupHeartbeatRequest,
+    ShareGroupHeartbeatResponse,
+)
 from exactlog.core.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
 from exactlog.core.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest, TxnOffsetCommitResponse
 from exactlog.core.protocol.messages.write_txn_markers import WriteTxnMarkersRequest, WriteTxnMarkersResponse
@@ -154,6 +173,13 @@ class ApiKey(IntEnum):
     CONSUMER_GROUP_DESCRIBE = 69
     LIST_CONFIG_RESOURCES = 74
     DESCRIBE_TOPIC_PARTITIONS = 75
+    SHARE_GROUP_HEARTBEAT = 76
+    SHARE_GROUP_DESCRIBE = 77
+    SHARE_FETCH = 78
+    SHARE_ACKNOWLEDGE = 79
+    DESCRIBE_SHARE_GROUP_OFFSETS = 90
+    ALTER_SHARE_GROUP_OFFSETS = 91
+    DELETE_SHARE_GROUP_OFFSETS = 92
 
 
 class Api(Struct, frozen=True):
@@ -242,6 +268,13 @@ _TABLE: Final = (
     _api(ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse),
     _api(ListConfigResourcesRequest, ListConfigResourcesResponse),
     _api(DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse),
+    _api(ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse),
+    _api(ShareGroupDescribeRequest, ShareGroupDescribeResponse),
+    _api(ShareFetchRequest, ShareFetchResponse),
+    _api(ShareAcknowledgeRequest, ShareAcknowledgeResponse),
+    _api(DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse),
+    _api(AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse),
+    _api(DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse),
 )
 
 APIS: Final[Mapping[int, Api]] = MappingProxyType({api.key: api for api in _TABLE})

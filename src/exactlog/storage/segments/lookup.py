@@ -58,6 +58,14 @@ def bytes_between(segments: Sequence[Segment], start_offset: int, end_offset: in
     return size
 
 
+def end_of_batch(segments: Sequence[Segment], offset: int) -> int:
+    """Return the offset after the batch that holds an offset below the log's end, or after the next batch in a gap."""
+    index = segment_of(segments, offset)
+    if offset >= segments[index].next_offset:
+        index += 1
+    return segments[index].locate(offset)[1].next_offset
+
+
 def end_of_batches(segments: Sequence[Segment], offset: int, content: Buffer) -> int:
     """Return the offset that follows `content`, which `read_batches` has just returned for `offset`."""
     if not len(content):

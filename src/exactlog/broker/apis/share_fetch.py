@@ -1,0 +1,280 @@
+"""ShareFetch (key 78), versions 1 to 2 (KIP-932).
+
+Applies the acknowledgements, and then locks and returns available records of the session's partitions. It waits up to
+`max_wait_ms` for the first record. A group's first fetch of a partition sets its start offset. The response is sent
+when the acknowledgements are committed. See `core.group.share.window`.
+
+Errors: GROUP_AUTHORIZATION_FAILED, INVALID_REQUEST, SHARE_SESSION_NOT_FOUND, INVALID_SHARE_SESSION_EPOCH,
+SHARE_SESSION_LIMIT_REACHED.
+
+Partition errors: those of ShareAcknowledge, CORRUPT_MESSAGE, KAFKA_STORAGE_ERROR, POLICY_VIOLATION (share groups read
+too many partitions).
+
+Not done: waiting for `min_bytes`.
+"""
+
+import asyncio
+from asyncio.tasks import sleep
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import ExitStack
+from functools import partial
+from typing import Final
+
+from exactlog.broker.handling.share_reads import read_for_share
+from exactlog.broker.handling.share_requests import (
+    PartitionId,
+    SessionRequest,
+    by_topic_id,
+    leader_after,
+    partition_error,
+)
+from exactlog.broker.handling.turns import CHEAP_ENTRIES_PER_TURN, in_turns
+from exactlog.broker.rejection_log import logged_error
+from exactlog.broker.request_context import RequestContext
+from exactlog.broker.topics.partition_lookup import find_partition, open_partitions
+from exactlog.broker.topics.topic_registry import Topic
+from exactlog.core.codec.wire_types import Buffer
+from exactlog.core.group.share.share_group_format import StoredWindow
+from exactlog.core.group.share.window import Demand, SharePartition, ShareWindow, is_last_attempt
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import DamageError, DecodeError, KafkaError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.core.protocol.messages.share_fetch import (
+    AcquiredRecords,
+    PartitionData,
+    ShareFetchableTopicResponse,
+    ShareFetchRequest,
+    ShareFetchResponse,
+)
+from exactlog.storage.fs.cached_reads import CachedReads, CacheMissError
+from exactlog.storage.partition.partition_log import PartitionLog
+
+_BATCH_OPTIMIZED: Final = 0
+_RECORD_LIMIT: Final = 1
+_RECORDS_MAX: Final = 10_000
+"""With the rest of a batch, the acknowledgements of one response still fit into the entries of one request."""
+
+
+async def handle(request: ShareFetchRequest, context: RequestContext) -> ShareFetchResponse | None:
+    try:
+        _check(request)
+        fetch = _Fetch(request, await SessionRequest.begin(request, context))
+    except KafkaError as error:
+        return ShareFetchResponse(error_code=error.error_code, error_message=str(error))
+    context.finish_after(fetch.run(), fetch.respond)
+    return None
+
+
+def _check(request: ShareFetchRequest) -> None:
+    if request.share_acquire_mode not in (_BATCH_OPTIMIZED, _RECORD_LIMIT):
+        raise KafkaError(ErrorCode.INVALID_REQUEST, "The acquire mode must be 0 or 1.")
+    if request.is_renew_ack and any((request.max_wait_ms, request.min_bytes, request.max_bytes, request.max_records)):
+        raise KafkaError(ErrorCode.INVALID_REQUEST, "A fetch that renews locks must have 0 as its wait and its limits.")
+
+
+class _Fetch:
+    """A fetch in progress. It is cancelled if its connection closes."""
+
+    def __init__(self, request: ShareFetchRequest, member: SessionRequest) -> None:
+        self._request = request
+        self._member = member
+        self._broker = member.context.broker
+        self._sessions = self._broker.groups.share_sessions
+        self._is_committed_only = member.config.share_isolation_level == "read_committed"
+        self._records_left = min(request.max_records, _RECORDS_MAX)
+        self._bytes_left = request.max_bytes
+        self._logs: dict[PartitionId, PartitionLog] = {}
+        self._errors: dict[PartitionId, ErrorCode] = {}
+        self._acquired: dict[PartitionId, tuple[Buffer, list[AcquiredRecords]]] = {}
+        self._changed = asyncio.Event()
+        self._is_due = request.max_wait_ms <= 0
+
+    async def run(self) -> None:
+        """Acquire records, and wait until the response may be sent."""
+        if self._member.is_open and self._records_left > 0:
+            await self._for_each(self._member.session.partitions, self._prepare)
+            await self._for_each(self._logs, self._acquire)
+            if not self._is_complete():
+                await self._wait()
+        error = await self._member.commit()
+        if error is not ErrorCode.NONE:
+            self._errors = dict.fromkeys(self._member.session.partitions, error)
+            self._acquired.clear()
+
+    def _is_complete(self) -> bool:
+        return bool(self._acquired) or self._is_due or not self._logs or not self._member.is_open
+
+    async def _wait(self) -> None:
+        def expire() -> None:
+            self._is_due = True
+            self._changed.set()
+
+        with ExitStack() as stack:
+            self._broker.timers.set(self, self._request.max_wait_ms, expire)
+            stack.callback(self._broker.timers.cancel, self)
+            for partition_id, log in self._logs.items():
+                share_partition = self._member.share_partition(partition_id)
+                stack.enter_context(self._sessions.queued(share_partition, log.committed, self._changed))
+            self._changed.set()  # the first pass may have paused, and then missed a change
+            while not self._is_complete():
+                await self._changed.wait()
+                self._changed.clear()
+                await self._for_each(self._logs, self._acquire)
+
+    async def _for_each(
+        self, partition_ids: Iterable[PartitionId], step: Callable[[PartitionId], Awaitable[None]]
+    ) -> None:
+        async for partition_id in in_turns(list(partition_ids), CHEAP_ENTRIES_PER_TURN):
+            try:
+                await step(partition_id)
+            except KafkaError as error:
+                self._errors[partition_id] = partition_error(error)
+                self._logs.pop(partition_id, None)
+                if error.error_code is ErrorCode.CORRUPT_MESSAGE:
+                    self._broker.corrupt_fetches.inc()
+
+    # --- start offsets ---
+
+    async def _prepare(self, partition_id: PartitionId) -> None:
+        """Open a partition, and ensure that the group has a window in it."""
+        topics = self._broker.topics
+        key = TopicPartition(self._member.find_topic(partition_id).name, partition_id[1])
+        if topics.open_partition(*key) is None:
+            await open_partitions(topics, [key])
+        topic = self._member.find_topic(partition_id)  # it may have been deleted meanwhile
+        log = find_partition(topics, *key)
+        if isinstance(log, ErrorCode):
+            raise KafkaError(log)
+        share_partition = self._member.share_partition(partition_id)
+        if self._member.shard.machine.window(share_partition) is None:
+            await self._start_window(share_partition, topic, log)
+        self._logs[partition_id] = log
+
+    async def _start_window(self, share_partition: SharePartition, topic: Topic, log: PartitionLog) -> None:
+        shard = self._member.shard
+        first_count = shard.machine.first_partition_count(share_partition, topic.partition_count)
+        offset: int = log.log_start_offset
+        if share_partition.partition < first_count:  # all records of an added partition are newer than the group
+            offset = await self._reset_offset(log)
+        if shard.group_id not in shard.machine.groups or log.failure is not None:
+            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+        if shard.machine.window(share_partition) is None:  # another member may have been quicker
+            stored = StoredWindow(start_offset=offset, first_partition_count=first_count)
+            shard.decide(partial(shard.machine.start_windows, {share_partition: stored}))
+
+    async def _reset_offset(self, log: PartitionLog) -> int:
+        config = self._member.config
+        if config.share_auto_offset_reset == "earliest":
+            return log.log_start_offset
+        end_offset = self._end_offset(log)
+        if config.reset_age_ms is None:
+            return end_offset
+        time_ms = max(0, self._broker.clock.now_ms() - config.reset_age_ms)
+        try:
+            found = await self._broker.long_work.run(log.committed.find_by_time(time_ms, end_offset=end_offset))
+        except (DamageError, DecodeError, OSError) as error:
+            reason = f"cannot search {log.topic_partition} by time: {error}"
+            raise logged_error("ShareFetch", ErrorCode.KAFKA_STORAGE_ERROR, reason) from error
+        return end_offset if found is None else found.offset
+
+    def _end_offset(self, log: PartitionLog) -> int:
+        return log.last_stable_offset if self._is_committed_only else log.high_watermark
+
+    # --- records ---
+
+    async def _acquire(self, partition_id: PartitionId) -> None:
+        reads = CachedReads()
+        while self._records_left > 0 and self._member.is_open:
+            try:
+                if not self._attempt(partition_id, reads):
+                    return
+            except CacheMissError as miss:
+                async with self._broker.fetch_budget.disk_slots:
+                    await reads.load(miss)
+            await sleep(0)
+
+    def _attempt(self, partition_id: PartitionId, reads: CachedReads) -> bool:
+        """Read and acquire without a pause. Return True if that only skipped offsets, so that more may follow."""
+        log = self._logs[partition_id]
+        window = self._window(partition_id, log)
+        window_max = self._member.config.share_partition_max_record_locks
+        offset = window.next_available(window_max)
+        if offset is None or offset >= self._end_offset(log):
+            return False
+        self._member.find_topic(partition_id)  # the permission may have been revoked during the wait
+        demand = Demand(
+            records_max=self._records_left,
+            window_max=window_max,
+            is_strict=self._request.share_acquire_mode == _RECORD_LIMIT,
+            is_first=not self._acquired,
+        )
+        with reads:
+            found = read_for_share(
+                log.committed,
+                range(offset, min(offset + self._records_left, self._end_offset(log))),
+                bytes_max=self._broker.fetch_budget.clip(self._bytes_left),
+                is_first=demand.is_first,
+                skips_aborted=self._is_committed_only,
+            )
+        acquired = self._member.change_window(
+            partition_id, lambda window, lock: window.acquire(offset, found.batches, lock, demand)
+        )
+        if acquired:
+            self._add(partition_id, found.holding(acquired), acquired)
+            return False
+        return demand.is_first and window.next_available(window_max) != offset
+
+    def _window(self, partition_id: PartitionId, log: PartitionLog) -> ShareWindow:
+        """Return a partition's window, without the offsets that retention or a repair has removed."""
+        member = self._member
+        member.shard.check_is_current()
+        window = member.shard.machine.window(member.share_partition(partition_id))
+        if window is None or log.failure is not None:  # the next fetch reports the cause
+            raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
+        if window.start_offset < log.log_start_offset or window.end_offset > log.high_watermark:
+            member.change_window(partition_id, lambda window, _: window.fit(log.log_start_offset, log.high_watermark))
+        return window
+
+    def _add(self, partition_id: PartitionId, records: Buffer, acquired: list[AcquiredRecords]) -> None:
+        self._acquired[partition_id] = (records, acquired)
+        self._bytes_left -= len(records)
+        for each in acquired:
+            count = each.last_offset - each.first_offset + 1
+            self._records_left -= count
+            self._sessions.delivered.inc(count)
+            if each.delivery_count > 1:
+                self._sessions.redelivered.inc(count)
+            if is_last_attempt(each.delivery_count, self._member.config.share_delivery_count_limit):
+                self._records_left = 0
+        order = self._member.session.partitions
+        if partition_id in order:  # the next fetch tries the other partitions first
+            del order[partition_id]
+            order[partition_id] = None
+
+    # --- the response ---
+
+    def respond(self) -> None:
+        """Send the partitions that the request names, and those with records or an error."""
+        named = [(topic.topic_id, each.partition_index) for topic in self._request.topics for each in topic.partitions]
+        topics = by_topic_id(dict.fromkeys([*named, *self._errors, *self._acquired]), self._describe)
+        response = ShareFetchResponse(
+            acquisition_lock_timeout_ms=self._member.config.share_record_lock_duration_ms,
+            responses=tuple(
+                ShareFetchableTopicResponse(topic_id=topic_id, partitions=tuple(partitions))
+                for topic_id, partitions in topics.items()
+            ),
+        )
+        self._member.context.respond(response)
+
+    def _describe(self, partition_id: PartitionId) -> PartitionData:
+        records, acquired = self._acquired.get(partition_id, (b"", []))
+        error = self._errors.get(partition_id, ErrorCode.NONE)
+        acknowledge_error = self._member.acknowledged.get(partition_id, ErrorCode.NONE)
+        return PartitionData(
+            partition_index=partition_id[1],
+            error_code=error,
+            acknowledge_error_code=acknowledge_error,
+            current_leader=leader_after(error, acknowledge_error),
+            records=records,
+            acquired_records=tuple(acquired),
+        )

@@ -1,0 +1,89 @@
+"""The share sessions of a broker, and the fetches that wait in them. None of this is stored."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from uuid import UUID
+
+from msgspec import Struct
+
+from exactlog.broker.topics.topic_registry import TopicRegistry
+from exactlog.core.group.share.effects import WindowChanged
+from exactlog.core.model.decisions import Effect
+from exactlog.core.model.metrics import Registry
+from exactlog.storage.partition.committed_log import CommittedLog
+from exactlog.storage.rate_limited_log import RateLimitedLog
+
+_logger = logging.getLogger(__name__)
+
+
+class ShareSession(Struct, eq=False):
+    """A member's sequence of fetches and acknowledgements.
+
+    Attributes:
+        detach: stops watching the connection that opened the session.
+        epoch: the epoch of the next request.
+        partitions: the topic ids and partition indexes. The one that was served longest ago is first.
+    """
+
+    detach: Callable[[], None]
+    epoch: int = 1
+    partitions: dict[tuple[UUID, int], None] = {}
+
+
+class ShareSessions:
+    """The sessions by group and member, and a queue of waiting fetches for each share partition.
+
+    A change wakes only the first fetch of a queue. If that one finds no records, the others would find none either. If
+    it does, it leaves the queue and wakes the next.
+    """
+
+    def __init__(self, topics: TopicRegistry, metrics: Registry) -> None:
+        self.by_member: dict[tuple[str, str], ShareSession] = {}
+        self.delivered = metrics.counter("exactlog_share_deliveries_total", "Records delivered to share consumers.")
+        self.redelivered = metrics.counter("exactlog_share_redeliveries_total", "Deliveries after a record's first.")
+        self._exhausted = metrics.counter("exactlog_share_exhausted_total", "Records skipped at the delivery limit.")
+        self._topics = topics
+        self._warnings = RateLimitedLog(_logger, logging.WARNING)
+        self._queues: dict[Hashable, dict[asyncio.Event, None]] = {}
+
+    def count_partitions(self) -> int:
+        """Count the partitions of all sessions."""
+        return sum(len(session.partitions) for session in self.by_member.values())
+
+    @contextmanager
+    def queued(self, share_partition: Hashable, log: CommittedLog, event: asyncio.Event) -> Iterator[None]:
+        """Set the event whenever the partition may have records for this fetch."""
+        wake = partial(self._wake, share_partition)
+        queue = self._queues.setdefault(share_partition, {})
+        queue[event] = None
+        log.watch(wake)
+        try:
+            yield
+        finally:
+            log.unwatch(wake)
+            del queue[event]
+            if not queue:
+                del self._queues[share_partition]
+            wake()
+
+    def on_window_changed(self, effect: Effect) -> None:
+        """Execute the only effect that the group coordinator decides."""
+        assert isinstance(effect, WindowChanged)
+        self._wake(effect.share_partition)
+        group_id, topic_id, index = effect.share_partition
+        if effect.exhausted_count and (topic := self._topics.by_id(topic_id)) is not None:
+            self._exhausted.inc(effect.exhausted_count)
+            what = f"share group {group_id!r} skips {effect.exhausted_count} of the records in {topic.name}-{index}"
+            self._warnings.log("exhausted", f"{what}, because they have reached share.delivery.count.limit")
+
+    def wake_all(self) -> None:
+        """Wake the fetches, so that they notice that the coordinator has stopped."""
+        for share_partition in self._queues:
+            self._wake(share_partition)
+
+    def _wake(self, share_partition: Hashable) -> None:
+        if queue := self._queues.get(share_partition):
+            next(iter(queue)).set()

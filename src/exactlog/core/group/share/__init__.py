@@ -1,0 +1,1 @@
+"""Share groups (KIP-932), whose members take single records from the same partitions."""

@@ -1,0 +1,17 @@
+"""What a decision about a share partition leaves to the broker."""
+
+from uuid import UUID
+
+from msgspec import Struct
+
+
+class WindowChanged(Struct, frozen=True):
+    """Records were released or finished, so a waiting fetch may continue.
+
+    Attributes:
+        share_partition: the group id, the topic id and the partition index.
+        exhausted_count: the records that have reached the delivery limit.
+    """
+
+    share_partition: tuple[str, UUID, int]
+    exhausted_count: int

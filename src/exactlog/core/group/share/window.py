@@ -1,0 +1,306 @@
+"""The delivery state of one share group in one partition.
+
+All records below the start offset are finished, and none from the end offset on has been delivered. The window between
+them is a list of runs: adjacent offsets with the same state. A run is available, locked by a member, or finished. A
+finished record was accepted, was rejected, has reached the delivery limit, or is not meant for consumers.
+
+Locks are not stored. After a restart a locked record is available again, and the interrupted attempt does not count.
+"""
+
+from bisect import bisect_right
+from collections.abc import Collection, Iterable
+from enum import IntEnum
+from itertools import groupby
+from operator import attrgetter
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from exactlog.core.group.share.share_group_format import StoredRun, StoredWindow
+from exactlog.core.protocol.messages.share_acknowledge import AcknowledgementBatch
+from exactlog.core.protocol.messages.share_fetch import AcquiredRecords
+
+BATCH_EXCESS_MAX: Final = 10_000
+"""How many records a fetch may take beyond its limits, to complete a batch. librdkafka's batches have at most this."""
+
+_FINISHED: Final = -1
+
+
+class AcknowledgeType(IntEnum):
+    """A member's verdict on a record, with Kafka's numbering. `GAP` reports that an offset has no record."""
+
+    GAP = 0
+    ACCEPT = 1
+    RELEASE = 2
+    REJECT = 3
+    RENEW = 4
+
+
+class SharePartition(NamedTuple):
+    """One partition, as one group reads it."""
+
+    group_id: str
+    topic_id: UUID
+    partition: int
+
+
+class RecordLock(Struct, frozen=True, eq=False):
+    """One acquisition or renewal of records. It is also the key of its timer."""
+
+    share_partition: SharePartition
+    member_id: str
+    delivery_count_limit: int
+
+
+class AcknowledgedRange(NamedTuple):
+    first: int
+    end: int
+    verdict: AcknowledgeType
+
+
+class LogBatch(NamedTuple):
+    """The offsets of a batch. Markers, empty batches and filtered aborted batches are not deliverable."""
+
+    first: int
+    end: int
+    is_deliverable: bool
+
+
+class Demand(Struct, frozen=True, kw_only=True):
+    """What a fetch may take from a partition.
+
+    Attributes:
+        is_strict: whether the limits apply even in the middle of a batch.
+        is_first: whether the fetch has no records yet.
+    """
+
+    records_max: int
+    window_max: int
+    is_strict: bool
+    is_first: bool
+
+
+class _Run(Struct):
+    first: int
+    end: int
+    delivery_count: int = 0
+    lock: RecordLock | None = None
+
+    @property
+    def is_available(self) -> bool:
+        return self.lock is None and self.delivery_count != _FINISHED
+
+    def finish(self) -> None:
+        self.delivery_count = _FINISHED
+        self.lock = None
+
+
+def parse_acknowledgements(
+    batches: Iterable[AcknowledgementBatch], *, may_renew: bool
+) -> list[AcknowledgedRange] | None:
+    """Return the ranges in ascending order, or None if the batches overlap or are malformed."""
+    highest = AcknowledgeType.RENEW if may_renew else AcknowledgeType.REJECT
+    ranges: list[AcknowledgedRange] = []
+    first = 0
+    for batch in batches:
+        types = batch.acknowledge_types
+        count = batch.last_offset - batch.first_offset + 1
+        if batch.first_offset < first or count < 1 or len(types) not in (1, count):
+            return None
+        first = batch.first_offset
+        offsets_per_type = count // len(types)
+        for verdict, equal in groupby(types):
+            if not 0 <= verdict <= highest:
+                return None
+            end = first + len(list(equal)) * offsets_per_type
+            ranges.append(AcknowledgedRange(first, end, AcknowledgeType(verdict)))
+            first = end
+    return ranges
+
+
+def is_last_attempt(delivery_count: int, limit: int) -> bool:
+    """Return whether a delivery repeats an earlier one and will not be repeated itself."""
+    return delivery_count >= max(limit, 2)
+
+
+class ShareWindow:
+    """The runs of one share partition. They are contiguous from `start_offset`, and the first is never finished.
+
+    Attributes:
+        exhausted_count: the records that have reached the delivery limit since the caller last reset this.
+    """
+
+    def __init__(self, stored: StoredWindow) -> None:
+        self.start_offset = stored.start_offset
+        self.first_partition_count = stored.first_partition_count
+        self.exhausted_count = 0
+        self._runs: list[_Run] = []
+        for run in stored.runs:
+            self._runs.append(_Run(self.end_offset, run.end_offset, run.delivery_count))
+
+    @property
+    def end_offset(self) -> int:
+        return self._runs[-1].end if self._runs else self.start_offset
+
+    def stored(self) -> StoredWindow:
+        """Return the state without its locks. Acquiring records does not change it."""
+        runs: list[StoredRun] = []
+        for run in self._runs:
+            count = run.delivery_count if run.lock is None else run.delivery_count - 1
+            if runs and runs[-1].delivery_count == count:
+                runs.pop()
+            runs.append(StoredRun(end_offset=run.end, delivery_count=count))
+        if runs and runs[-1].delivery_count == 0:
+            runs.pop()
+        return StoredWindow(
+            start_offset=self.start_offset, first_partition_count=self.first_partition_count, runs=tuple(runs)
+        )
+
+    def locks(self) -> set[RecordLock]:
+        """Return the locks that still hold records."""
+        return {run.lock for run in self._runs if run.lock is not None}
+
+    def lag(self, log_start: int, log_end: int) -> int:
+        """Count the offsets of the log that are not finished."""
+        start = max(log_start, self.start_offset)
+        finished = (run for run in self._runs if run.delivery_count == _FINISHED and run.end > start)
+        return max(0, log_end - start - sum(run.end - max(run.first, start) for run in finished))
+
+    def next_available(self, window_max: int) -> int | None:
+        """Return the first offset that a fetch could take, or None if the window is full."""
+        for run in self._runs:
+            if run.is_available:
+                return run.first
+        return self.end_offset if self.end_offset - self.start_offset < window_max else None
+
+    def fit(self, log_start: int, log_end: int) -> None:
+        """Forget the offsets that the log does not have."""
+        self._runs = self._isolate(log_start, log_end)
+        self.start_offset = min(max(self.start_offset, log_start), log_end)
+        self._tidy()
+
+    def acquire(
+        self, offset: int, batches: Iterable[LogBatch], lock: RecordLock, demand: Demand
+    ) -> list[AcquiredRecords]:
+        """Lock available records of the batches that the log has from `offset` on, which `next_available` returned."""
+        taken = 0
+        excess = 0 if demand.is_strict else BATCH_EXCESS_MAX
+        for batch in batches:
+            skipped_end = batch.first if batch.is_deliverable else batch.end
+            if offset < skipped_end:
+                self._skip(offset, skipped_end)
+                offset = skipped_end
+            window_end = self.start_offset + demand.window_max
+            if taken >= demand.records_max or offset >= max(window_end, self.end_offset):
+                break
+            window_end = max(window_end + excess, self.end_offset)
+            end = min(batch.end, offset + demand.records_max - taken + excess, window_end)
+            count = self._lock(offset, end, lock, is_first=demand.is_first and not taken)
+            if count is None or end < batch.end:
+                break
+            taken += count
+            offset = end
+        self._tidy()
+        return [
+            AcquiredRecords(first_offset=run.first, last_offset=run.end - 1, delivery_count=run.delivery_count)
+            for run in self._runs
+            if run.lock is lock
+        ]
+
+    def _skip(self, first: int, end: int) -> None:
+        self._extend(end)
+        for run in self._isolate(first, end):
+            if run.is_available:
+                run.finish()
+        if first == self.start_offset:  # so that the skipped offsets do not fill the window
+            self._tidy()
+
+    def _lock(self, first: int, end: int, lock: RecordLock, *, is_first: bool) -> int | None:
+        """Lock the available records of a range and count them. Return None if the fetch must take no more.
+
+        A last attempt is delivered alone. Otherwise a record that crashes its consumer would exhaust its neighbours
+        too.
+        """
+        if self.end_offset == first < end:  # the usual case
+            self._runs.append(_Run(first, end, 1, lock))
+            return end - first
+        self._extend(end)
+        taken = 0
+        for run in self._isolate(first, end):
+            if not run.is_available:
+                continue
+            is_last = is_last_attempt(run.delivery_count + 1, lock.delivery_count_limit)
+            if is_last:
+                if taken or not is_first:
+                    return None
+                self._split(run.first + 1)
+            run.delivery_count += 1
+            run.lock = lock
+            if is_last:
+                return None
+            taken += run.end - run.first
+        return taken
+
+    def acknowledge(self, ranges: Iterable[AcknowledgedRange], renewal: RecordLock) -> bool:
+        """Apply all verdicts of `renewal`'s member, or none if it lacks a lock. Offsets below the start are ignored."""
+        verdicts: list[tuple[_Run, AcknowledgeType]] = []
+        is_held = True
+        for first, end, verdict in ranges:
+            is_held = is_held and end <= self.end_offset
+            verdicts += [(run, verdict) for run in self._isolate(first, end)]
+        is_held = is_held and all(run.lock and run.lock.member_id == renewal.member_id for run, _ in verdicts)
+        for run, verdict in verdicts if is_held else ():
+            if verdict is AcknowledgeType.RENEW:
+                run.lock = renewal
+            elif verdict is AcknowledgeType.RELEASE:
+                self._release(run)
+            else:
+                run.finish()
+        self._tidy()
+        return is_held
+
+    def release(self, locks: Collection[RecordLock]) -> None:
+        """End the attempts that these locks still cover."""
+        for run in self._runs:
+            if run.lock in locks:
+                self._release(run)
+        self._tidy()
+
+    def _release(self, run: _Run) -> None:
+        assert run.lock is not None
+        if run.delivery_count >= run.lock.delivery_count_limit:
+            self.exhausted_count += run.end - run.first
+            run.finish()
+        run.lock = None
+
+    def _extend(self, end: int) -> None:
+        if end > self.end_offset:
+            self._runs.append(_Run(self.end_offset, end))
+
+    def _isolate(self, first: int, end: int) -> list[_Run]:
+        """Split runs at both ends of a range, and return those inside it."""
+        return self._runs[self._split(first) : self._split(end)]
+
+    def _split(self, offset: int) -> int:
+        """Ensure that no run crosses an offset, and return the number of runs below it."""
+        index = bisect_right(self._runs, offset, key=attrgetter("end"))
+        if index == len(self._runs) or self._runs[index].first >= offset:
+            return index
+        run = self._runs[index]
+        self._runs.insert(index + 1, replace(run, first=offset))
+        run.end = offset
+        return index + 1
+
+    def _tidy(self) -> None:
+        """Merge equal neighbours, and move the start offset past finished records."""
+        runs: list[_Run] = []
+        for run in self._runs:
+            if not runs and run.delivery_count == _FINISHED:
+                self.start_offset = run.end
+            elif runs and runs[-1].delivery_count == run.delivery_count and runs[-1].lock is run.lock:
+                runs[-1].end = run.end
+            else:
+                runs.append(run)
+        self._runs = runs
