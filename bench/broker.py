@@ -27,6 +27,7 @@ from bench.loads import (
     produce_paced,
 )
 from bench.rows import VALUE, Figures, Row, Run, Session, Side
+from bench.share_consumers import consume_shared
 from bench.systems import KAFKA, UNSYNCED, exactlog, new_kafka, plain_installation
 
 MANY_PRODUCERS: Final = {protocol: Transactions(200, 50, protocol) for protocol in (2, 1)}
@@ -119,6 +120,7 @@ ROWS: Final = (
         "txn/s",
         transform_exactly_once,
     ),
+    *_rows("share-workers", f"Consume and accept, {WORKERS} share consumers", "records/s", consume_shared),
     *_PRODUCE,
     Row(
         "produce-unsynced",

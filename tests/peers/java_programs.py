@@ -31,9 +31,15 @@ def java_word_count(kafka_version: str) -> list[str]:
     return _program(SOURCES / "streams", "WordCount", kafka_version, jars=f"kafka-streams-{kafka_version}")
 
 
+def java_share_worker(kafka_version: str) -> list[str]:
+    """Return the command that runs a share consumer of this version. It raises what `java_client_cases` does."""
+    return _program(SOURCES / "share", "ShareWorker", kafka_version, jars=f"kafka-clients-{kafka_version}")
+
+
 def _program(folder: Path, name: str, kafka_version: str, *, jars: str) -> list[str]:
     """Compile the sources of a folder, if they have changed, and return the command that runs the class."""
-    needed = jars_of_pom(jars, folder / "pom.xml", f"-Dkafka.version={kafka_version}")
+    pom = next(each / "pom.xml" for each in (folder, SOURCES) if (each / "pom.xml").exists())
+    needed = jars_of_pom(jars, pom, f"-Dkafka.version={kafka_version}")
     classes = CACHE / "java" / f"{name}-{kafka_version}-{_digest(folder)}"
     with only_one_at_a_time(f"java-{name}-{kafka_version}"):
         if not classes.exists():

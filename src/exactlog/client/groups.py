@@ -1,5 +1,6 @@
 """Data types for consumer groups: listings, descriptions, committed offsets and member settings."""
 
+from collections.abc import Mapping
 from typing import Final
 
 import msgspec
@@ -17,7 +18,7 @@ class GroupListing(msgspec.Struct, frozen=True):
         state: `Stable`, `PreparingRebalance`, `CompletingRebalance`, `Empty` or `Dead`, and in a group of type
             `consumer` also `Assigning` or `Reconciling`; None if the broker does not report it.
         protocol_type: the kind of members, such as `consumer` or `connect`; empty if the group never had members.
-        group_type: `classic` or `consumer` (KIP-848); None if the broker does not report it.
+        group_type: `classic`, `consumer` (KIP-848) or `share` (KIP-932); None if the broker does not report it.
     """
 
     group_id: str
@@ -42,8 +43,25 @@ class GroupMember(msgspec.Struct, frozen=True):
     assigned: tuple[TopicPartition, ...] | None
 
 
+class CommittedOffset(msgspec.Struct, frozen=True):
+    """A group's position in a partition. `offset` is the next one to read."""
+
+    offset: Offset
+    leader_epoch: LeaderEpoch
+    metadata: str
+
+
+class ShareOffset(CommittedOffset, frozen=True):
+    """A share group's first unfinished offset in a partition. `lag` counts all unfinished offsets, if that is known."""
+
+    lag: int | None
+
+
 class GroupDescription(msgspec.Struct, frozen=True):
-    """A group, with members sorted by id. `protocol` is the chosen assignor, or empty if there is none."""
+    """A group, with members sorted by id. `protocol` is the chosen assignor, or empty if there is none.
+
+    A share group has `share_offsets` instead of committed offsets.
+    """
 
     group_id: str
     state: str
@@ -51,14 +69,7 @@ class GroupDescription(msgspec.Struct, frozen=True):
     protocol: str
     coordinator: str
     members: tuple[GroupMember, ...]
-
-
-class CommittedOffset(msgspec.Struct, frozen=True):
-    """A group's position in a partition. `offset` is the next one to read."""
-
-    offset: Offset
-    leader_epoch: LeaderEpoch
-    metadata: str
+    share_offsets: Mapping[TopicPartition, ShareOffset] | None = None
 
 
 class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):

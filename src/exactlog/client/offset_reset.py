@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from exactlog.client.groups import EMPTY
+from exactlog.client.groups import EMPTY, CommittedOffset, GroupDescription
 from exactlog.client.ports import EARLIEST, LATEST, Client
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError, NotFoundError
@@ -41,12 +41,11 @@ async def reset_offsets(
     Raises:
         KafkaError: NON_EMPTY_GROUP, if the group has members.
     """
-    await _check_is_empty(client, group_id)
+    committed = await _offsets_of_empty_group(client, group_id)
     starts = await client.list_offsets(dict.fromkeys(targets, EARLIEST))
     ends = await client.list_offsets(dict.fromkeys(targets, LATEST))
     times = {key: TimestampMs(each.timestamp_ms) for key, each in targets.items() if each.timestamp_ms is not None}
     by_time = await client.list_offsets(times) if times else {}
-    committed = await client.list_committed_offsets(group_id)
     resets = []
     for key in sorted(targets):
         start, end = starts[key].offset or 0, ends[key].offset or 0
@@ -59,11 +58,11 @@ async def reset_offsets(
     return resets
 
 
-async def _check_is_empty(client: Client, group_id: str) -> None:
+async def _offsets_of_empty_group(client: Client, group_id: str) -> Mapping[TopicPartition, CommittedOffset]:
     try:
         described = await client.describe_group(group_id)
     except NotFoundError:
-        return  # committing the offsets creates the group
+        return {}  # committing the offsets creates the group
     if described.state != EMPTY:
         raise KafkaError(
             ErrorCode.NON_EMPTY_GROUP,
@@ -72,3 +71,11 @@ async def _check_is_empty(client: Client, group_id: str) -> None:
             hint=f"Stop its members first; `exactlog group describe {group_id}` lists them. A crashed member is "
             "removed when its session times out.",
         )
+    return await offsets_of(client, described)
+
+
+async def offsets_of(client: Client, group: GroupDescription) -> Mapping[TopicPartition, CommittedOffset]:
+    """Return a consumer group's committed offsets, or a share group's start offsets."""
+    if group.share_offsets is not None:
+        return group.share_offsets
+    return await client.list_committed_offsets(group.group_id)

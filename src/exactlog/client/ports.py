@@ -395,6 +395,12 @@ class GroupAdmin(Protocol):
     async def describe_group(self, group_id: str) -> GroupDescription:
         """Return a group and its members. Raise `NotFoundError` if it does not exist."""
 
+    async def describe_group_configs(self, group_id: str) -> dict[str, str | None]:
+        """Return a group's effective settings. The group need not exist."""
+
+    async def alter_group_configs(self, group_id: str, changes: Mapping[str, str | None]) -> None:
+        """Change a group's settings. The value None restores a key's default."""
+
     async def delete_group(self, group_id: str) -> None:
         """Delete a group and its offsets. Raise `NotFoundError`, or `KafkaError` with NON_EMPTY_GROUP."""
 

@@ -67,7 +67,7 @@ NO_QUOTAS = "every quota filter is accepted, and matches nothing"
 FIRST_SEQUENCE = "a producer's first batch must have sequence 0"
 LOG_START = "INVALID_RECORD always comes with the log start offset"
 MARKER_TIMES = "ListOffsets by time ignores markers"
-LOGGERS = "loggers, client metrics and groups have no settings"
+LOGGERS = "loggers and client metrics have no settings"
 LATE_COMMIT = "a commit after an abort at the previous epoch gets PRODUCER_FENCED"
 LATE = "topic administration ignores timeout.ms and responds when done"
 NAMED_TWICE = "repeated entries of a request are executed in order"
@@ -88,6 +88,13 @@ RETENTION = "the default retention is shown as log.retention.ms"
 SYNONYMS = "a default's synonym is the topic key if the broker has no such key"
 UNKNOWN_VERSION = "ApiVersions in an unknown version lists all APIs"
 VALIDATED_ID = "a validate-only CreateTopics returns no topic id"
+ASSIGNED_AT_JOIN = "a share consumer's first heartbeat has its partitions"
+NOT_ACQUIRED = "an acknowledgement of offsets that were never acquired gets INVALID_RECORD_STATE"
+BAD_OFFSETS = "share groups reject negative offsets and repeated acknowledgements"
+EMPTY_ENTRY = "an empty entry of a request is returned"
+CURRENT_START = "a share group's start offset includes its latest acknowledgements"
+RELEASED_FIRST = "a ShareFetch applies its acknowledgements before it acquires records"
+WHOLE_RANGES = "acquired ranges are not split by the batch size"
 MESSAGES = "errors have a message where Kafka sends none"
 
 
@@ -205,5 +212,38 @@ CONFIGS = (
     _known("ListConfigResources", LOGGERS, "resource*", "*/config_resources/1*", versions="1+"),
 )
 
-KNOWN_DIFFERENCES = PRODUCE + FETCH + TOPICS + CONFIGS + TRANSACTIONS + REST
+SHARE_GROUPS = (
+    *(
+        _known(api, MESSAGES, "*", "*/error_message", theirs="None", ours="<text>")
+        for api in ("ShareGroupHeartbeat", "ShareGroupDescribe", "ShareFetch", "ShareAcknowledge")
+    ),
+    _known("ShareGroupHeartbeat", ASSIGNED_AT_JOIN, "group_id *", "*/assignment/topic_partitions/*", theirs="missing"),
+    *(
+        known
+        for api in ("ShareFetch", "ShareAcknowledge")
+        for known in (
+            _known(api, NOT_ACQUIRED, "*.last_offset *", "*error_code", theirs="42", ours="121"),
+            _known(api, BAD_OFFSETS, "* twice", "*error_code", theirs="0", ours="42"),
+            _known(api, BAD_OFFSETS, "*.first_offset -1", "*error_code", theirs="0", ours="42"),
+        )
+    ),
+    _known("ShareAcknowledge", EMPTY_ENTRY, "*.acknowledgement_batches empty", "*/responses/*", theirs="missing"),
+    _known("ShareFetch", CRASH, "max_bytes *", "*/error_code", theirs="-1", ours="0"),
+    _known("ShareFetch", CRASH, "share_acquire_mode *", "*/error_code", theirs="-1", ours="42"),
+    _known("ShareFetch", WHOLE_RANGES, "batch_size *", "*/acquired_records/*"),
+    _known("ShareFetch", RELEASED_FIRST, "*.acknowledge_types[0] 2", "*records/*"),
+    _known("DescribeShareGroupOffsets", CURRENT_START, "*", "*/start_offset", theirs="0", ours="1"),
+    _known("DescribeShareGroupOffsets", NAMED_TWICE, "*.topics twice", "*'", theirs="missing"),
+    *(
+        _known("DescribeShareGroupOffsets", CRASH, name, "*")
+        for name in ("*.group_id empty", "*.partitions empty", "*.partitions[0] *")
+    ),
+    _known("AlterShareGroupOffsets", NAMED_TWICE, "topics twice", "*'"),
+    _known("AlterShareGroupOffsets", CRASH, "*.partition_index -*", "*"),
+    _known("AlterShareGroupOffsets", CRASH, "*.partition_index lowest", "*"),
+    _known("AlterShareGroupOffsets", BAD_OFFSETS, "*.start_offset *", "*/error_code", theirs="0", ours="42"),
+    _known("AlterShareGroupOffsets", BAD_OFFSETS, "*.start_offset *", "*/error_message", theirs="None"),
+)
+
+KNOWN_DIFFERENCES = PRODUCE + FETCH + TOPICS + CONFIGS + TRANSACTIONS + SHARE_GROUPS + REST
 """Every entry must match an observed difference; an obsolete entry fails the test."""

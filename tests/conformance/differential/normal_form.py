@@ -43,7 +43,7 @@ TIME_FIELDS = {
     "timestamp_ms",
     "transaction_start_time_ms",
 }
-TEXT_FIELDS = {"error_message", "documentation", "batch_index_error_message"}
+TEXT_FIELDS = {"error_message", "acknowledge_error_message", "documentation", "batch_index_error_message"}
 MEMBER_FIELDS = {"member_id", "leader"}
 DISK_FIELDS = {"total_bytes", "usable_bytes"}
 

@@ -41,6 +41,9 @@ LEFT_UNANSWERED = {
     (ApiKey.PRODUCE, "topic_data[0].partition_data[0].records null"): "3+",
     (ApiKey.JOIN_GROUP, "protocols twice"): "0-3",
     (ApiKey.ALTER_CONFIGS, "resources twice"): "0+",
+    (ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, "groups[0].topics[0].partitions[0] 1"): "0+",
+    (ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, "groups[0].topics[0].partitions[0] 7"): "0+",
+    (ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, "groups[0].topics[0].partitions[0] highest"): "0+",
 }
 """Requests that Apache Kafka never responds to in these versions. To save time, only the lowest version sends them."""
 

@@ -8,6 +8,7 @@ import pytest
 from exactlog.client.adapters import connect
 from tests.support.raw_client import RawClient
 from tests.support.raw_consumers import beat, join
+from tests.support.raw_shares import ACCEPT, ShareMember
 from tests.support.waiting import wait_until
 
 
@@ -308,3 +309,30 @@ def test_consume_continues_after_a_trim_of_only_a_marker(run, exactlog_topic, ex
     assert run("topic", "trim", exactlog_topic, "--to", 2, "--yes").code == 0
 
     assert run(*consume).out == "b\n"
+
+
+def test_share_group_is_configured_described_reset_and_deleted(run, exactlog_broker):
+    with RawClient(exactlog_broker.port) as raw:
+        worker = ShareMember(raw, raw.create_topic())
+        group, topic = worker.group, worker.topic.name
+        run("produce", topic, stdin=b"a\nb\nc\nd\n")
+        settings = run("group", "config", group, "-c", "share.auto.offset.reset=earliest").value
+        assert {"name": "share.auto.offset.reset", "value": "earliest"} in settings
+        assert "between 2 and 10" in run("group", "config", group, "-c", "share.delivery.count.limit=1").err
+        worker.heartbeat(0)
+        worker.fetch()
+        worker.acknowledge((0, 0, ACCEPT), (2, 2, ACCEPT))
+
+        assert {"group": group, "state": "Stable", "protocol_type": "share", "type": "share"} in run(
+            "group", "list"
+        ).value
+        described = run("group", "describe", group).value
+        assert [each["member_id"] for each in described["members"]] == [worker.member_id]
+        assert [(each["committed_offset"], each["unread"]) for each in described["offsets"]] == [(1, 2)]
+
+        worker.heartbeat(-1)
+        (reset,) = run("group", "reset-offsets", group, topic, "--to", "start").value
+        assert (reset["committed_offset"], reset["new_offset"]) == (1, 0)
+        assert worker.progress() == (0, 4)
+        assert run("group", "delete", group, "--yes").value["deleted"]
+        assert worker.progress() == (-1, -1)

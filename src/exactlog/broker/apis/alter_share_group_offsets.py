@@ -68,11 +68,12 @@ def _alter(
     responses = []
     for requested in request.topics:
         topic = find_permitted_topic(Operation.READ, requested.topic_name, context)
-        partitions = tuple(
-            ResponsePartition(partition_index=each.partition_index, error_code=move(topic, each))
-            for each in requested.partitions
-        )
+        partitions = tuple(_result(each.partition_index, move(topic, each)) for each in requested.partitions)
         topic_id = ZERO_UUID if isinstance(topic, ErrorCode) else topic.topic_id
         responses.append(ResponseTopic(topic_name=requested.topic_name, topic_id=topic_id, partitions=partitions))
     machine.start_windows(starts, draft)
     return AlterShareGroupOffsetsResponse(responses=tuple(responses))
+
+
+def _result(index: int, error: ErrorCode) -> ResponsePartition:
+    return ResponsePartition(partition_index=index, error_code=error, error_message=error.name if error else None)

@@ -37,7 +37,7 @@ async def handle(request: DeleteShareGroupOffsetsRequest, context: RequestContex
 def _delete(group: ShareGroup, name: str, context: RequestContext, draft: ShareDraft) -> ResponseTopic:
     topic = find_permitted_topic(Operation.READ, name, context)
     if isinstance(topic, ErrorCode):
-        return ResponseTopic(topic_name=name, error_code=topic)
+        return ResponseTopic(topic_name=name, error_code=topic, error_message=topic.name)
     if topic.topic_id not in group.windows:
         message = "The group has no offsets in this topic."
         return ResponseTopic(topic_name=name, error_code=ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, error_message=message)

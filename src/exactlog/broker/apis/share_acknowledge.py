@@ -9,7 +9,13 @@ Partition errors: INVALID_RECORD_STATE (the member does not hold a lock), INVALI
 UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER (the outcome is unknown).
 """
 
-from exactlog.broker.handling.share_requests import PartitionId, SessionRequest, by_topic_id, leader_after
+from exactlog.broker.handling.share_requests import (
+    ACKNOWLEDGE_MESSAGES,
+    PartitionId,
+    SessionRequest,
+    by_topic_id,
+    leader_after,
+)
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.protocol.messages.share_acknowledge import (
@@ -29,7 +35,12 @@ async def handle(request: ShareAcknowledgeRequest, context: RequestContext) -> S
 
     def describe(partition_id: PartitionId) -> PartitionData:
         error = member.acknowledged[partition_id]
-        return PartitionData(partition_index=partition_id[1], error_code=error, current_leader=leader_after(error))
+        return PartitionData(
+            partition_index=partition_id[1],
+            error_code=error,
+            error_message=ACKNOWLEDGE_MESSAGES.get(error),
+            current_leader=leader_after(error),
+        )
 
     return ShareAcknowledgeResponse(
         acquisition_lock_timeout_ms=member.config.share_record_lock_duration_ms,

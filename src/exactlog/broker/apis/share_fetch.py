@@ -22,6 +22,7 @@ from typing import Final
 
 from exactlog.broker.handling.share_reads import read_for_share
 from exactlog.broker.handling.share_requests import (
+    ACKNOWLEDGE_MESSAGES,
     PartitionId,
     SessionRequest,
     by_topic_id,
@@ -91,7 +92,7 @@ class _Fetch:
 
     async def run(self) -> None:
         """Acquire records, and wait until the response may be sent."""
-        if self._member.is_open and self._records_left > 0:
+        if self._member.is_open and self._records_left > 0 and self._bytes_left > 0:
             await self._for_each(self._member.session.partitions, self._prepare)
             await self._for_each(self._logs, self._acquire)
             if not self._is_complete():
@@ -254,8 +255,8 @@ class _Fetch:
     # --- the response ---
 
     def respond(self) -> None:
-        """Send the partitions that the request names, and those with records or an error."""
-        named = [(topic.topic_id, each.partition_index) for topic in self._request.topics for each in topic.partitions]
+        """Send the partitions that are new in the session, or have acknowledgements, records or an error."""
+        named = [*self._member.added, *self._member.acknowledged]
         topics = by_topic_id(dict.fromkeys([*named, *self._errors, *self._acquired]), self._describe)
         response = ShareFetchResponse(
             acquisition_lock_timeout_ms=self._member.config.share_record_lock_duration_ms,
@@ -274,6 +275,7 @@ class _Fetch:
             partition_index=partition_id[1],
             error_code=error,
             acknowledge_error_code=acknowledge_error,
+            acknowledge_error_message=ACKNOWLEDGE_MESSAGES.get(acknowledge_error),
             current_leader=leader_after(error, acknowledge_error),
             records=records,
             acquired_records=tuple(acquired),

@@ -35,6 +35,10 @@ from exactlog.core.protocol.messages.share_fetch import ShareFetchRequest
 
 OPENING_EPOCH: Final = 0
 CLOSING_EPOCH: Final = -1
+ACKNOWLEDGE_MESSAGES: Final = {
+    ErrorCode.INVALID_RECORD_STATE: "The member does not hold the lock of every record, or may not renew it. "
+    "A lock expires after share.record.lock.duration.ms."
+}
 
 PartitionId: TypeAlias = tuple[UUID, int]
 Entry = TypeVar("Entry")
@@ -44,6 +48,7 @@ class SessionRequest:
     """One request in its session. Create it with `begin`.
 
     Attributes:
+        added: the partitions that the request has added to the session.
         acknowledged: the outcome for each partition that has acknowledgements.
     """
 
@@ -54,6 +59,7 @@ class SessionRequest:
         self.shard = shard
         self.member_id = check_member_id(request.member_id)
         self.config = shard.config()
+        self.added: list[PartitionId] = []
         self.acknowledged: dict[PartitionId, ErrorCode] = {}
         self._request = request
         self._sessions = context.broker.groups.share_sessions
@@ -114,13 +120,13 @@ class SessionRequest:
 
     def _update_partitions(self, request: ShareFetchRequest) -> None:
         partitions = self.session.partitions
-        count_before = len(partitions)
-        for topic in request.topics:
-            partitions.update({(topic.topic_id, each.partition_index): None for each in topic.partitions})
+        named = ((topic.topic_id, each.partition_index) for topic in request.topics for each in topic.partitions)
+        self.added = [partition_id for partition_id in named if partition_id not in partitions]
+        partitions.update(dict.fromkeys(self.added))
         for forgotten in request.forgotten_topics_data:
             for index in forgotten.partitions:
                 partitions.pop((forgotten.topic_id, index), None)
-        if len(partitions) > count_before and self._sessions.count_partitions() > SHARE_SESSION_PARTITIONS_MAX:
+        if self.added and self._sessions.count_partitions() > SHARE_SESSION_PARTITIONS_MAX:
             self._close()
             reason = f"All share sessions together may have {SHARE_SESSION_PARTITIONS_MAX} partitions."
             raise logged_error("ShareFetch", ErrorCode.SHARE_SESSION_LIMIT_REACHED, reason)

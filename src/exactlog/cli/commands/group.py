@@ -1,4 +1,4 @@
-"""`exactlog group`: list, describe, reset and delete consumer groups."""
+"""`exactlog group`: list, describe, reset and delete consumer groups and share groups."""
 
 import time
 from collections.abc import Iterable, Sequence
@@ -10,6 +10,7 @@ from msgspec import Struct
 from msgspec.structs import asdict
 
 from exactlog.cli.arguments.completion_names import complete_groups, complete_topics
+from exactlog.cli.arguments.configuration import split_setting
 from exactlog.cli.arguments.offsets import ends_of, find_partitions
 from exactlog.cli.arguments.positions import AtOffset, AtTime, End, Position, Start, parse_position
 from exactlog.cli.arguments.targets import split_target
@@ -50,7 +51,7 @@ class DescribedGroup(Struct, frozen=True):
 
 @click.group(cls=Group)
 def group() -> None:
-    """List, describe, reset and delete consumer groups."""
+    """List, describe, reset and delete consumer groups and share groups."""
 
 
 group.add_command(copy_offsets)
@@ -59,7 +60,7 @@ group.add_command(copy_offsets)
 @group.command("list")
 @click.pass_obj
 def list_groups(settings: Settings, /) -> None:
-    """List consumer groups, sorted by name."""
+    """List groups, sorted by name."""
     listings = run_with_client(settings, lambda client: client.list_groups())
     write_rows(map(group_row, listings), columns=_GROUP_COLUMNS, output=settings.output_of_list())
 
@@ -119,6 +120,30 @@ def delete(settings: Settings, /, *, group_id: str, yes: bool) -> None:
     write_object({"group": group_id, "deleted": True}, output=settings.output_of_list())
 
 
+@group.command()
+@click.argument("group_id", metavar="GROUP", shell_complete=complete_groups)
+@click.option(
+    "-c",
+    "--config",
+    "assignments",
+    metavar="KEY=VALUE",
+    multiple=True,
+    help="Set a key, or unset it with KEY=; repeatable.",
+)
+@click.pass_obj
+def config(settings: Settings, /, *, group_id: str, assignments: tuple[str, ...]) -> None:
+    """Show or change the settings of the share group GROUP, which need not exist yet."""
+    changes = {key: value or None for key, value in map(split_setting, assignments)}
+
+    async def work(client: Client) -> dict[str, str | None]:
+        if changes:
+            await client.alter_group_configs(group_id, changes)
+        return await client.describe_group_configs(group_id)
+
+    rows = [{"name": name, "value": value} for name, value in sorted(run_with_client(settings, work).items())]
+    write_rows(rows, columns=("name", "value"), output=settings.output_of_list())
+
+
 def group_row(listing: GroupListing) -> Row:
     return {
         "group": listing.group_id,
@@ -131,7 +156,7 @@ def group_row(listing: GroupListing) -> Row:
 async def describe_group(client: Client, group_id: str) -> DescribedGroup:
     """Fetch a group's state, members and offsets, and compute its lag."""
     described = await client.describe_group(group_id)
-    committed = await client.list_committed_offsets(group_id)
+    committed = await offset_reset.offsets_of(client, described)
     readers = {
         topic_partition: member.member_id for member in described.members for topic_partition in member.assigned or ()
     }
@@ -145,7 +170,12 @@ async def describe_group(client: Client, group_id: str) -> DescribedGroup:
     stable_ends = await ends_of(client, present, isolation=IsolationLevel.READ_COMMITTED)
     ends = await ends_of(client, present, isolation=IsolationLevel.READ_UNCOMMITTED)
     positions = {each: committed[each].offset for each in present if each in committed}
-    unread = await count_unread(client, positions, stable_ends)
+    if described.share_offsets is None:
+        unread = await count_unread(client, positions, stable_ends)
+    else:
+        lags = {key: each.lag for key, each in described.share_offsets.items() if each.lag is not None}
+        unread = {key: Unread(lag, is_exact=not lag) for key, lag in lags.items()}  # markers may be among them
+        readers = {}  # all members read all partitions
     offsets = [
         _offset_row(
             topic_partition,

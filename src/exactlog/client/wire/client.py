@@ -65,6 +65,8 @@ class WireClient:
         group_admin = WireGroupAdmin(self._cluster, self._coordinators, settings)
         self.list_groups = group_admin.list_groups
         self.describe_group = group_admin.describe_group
+        self.describe_group_configs = group_admin.describe_group_configs
+        self.alter_group_configs = group_admin.alter_group_configs
         self.delete_group = group_admin.delete_group
         self.list_committed_offsets = group_admin.list_committed_offsets
         self.commit_offsets = group_admin.commit_offsets

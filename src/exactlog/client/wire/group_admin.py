@@ -14,6 +14,13 @@ from exactlog.client.wire.listings import list_from_brokers
 from exactlog.client.wire.offsets import committed_offsets, offset_commit_request
 from exactlog.client.wire.rejections import as_error_code, check, rejection, single_result
 from exactlog.client.wire.retries import retry
+from exactlog.client.wire.share_admin import (
+    NO_SUCH_GROUP,
+    describe_share_group,
+    read_group_settings,
+    set_start_offsets,
+    write_group_settings,
+)
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError, KafkaError, NotFoundError
@@ -47,9 +54,6 @@ from exactlog.core.security.needs import on_group, on_topic
 Result = TypeVar("Result")
 
 _DEAD: Final = "Dead"
-_NO_CONSUMER_GROUP: Final = frozenset(
-    {ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.INVALID_GROUP_ID, ErrorCode.UNSUPPORTED_VERSION}
-)
 _LAST_VERSION_WITH_NAMES: Final = 9
 
 
@@ -92,24 +96,28 @@ class WireGroupAdmin:
             response = await self._coordinators.request(group_id, request, DescribeGroupsResponse, version=version)
             group = single_result(response.groups, what)
             if group.group_state == _DEAD or as_error_code(group.error_code) is ErrorCode.GROUP_ID_NOT_FOUND:
-                return await self._describe_consumer_group(group_id, what)
+                found = await self._describe_consumer_group(group_id, what)
+                found = found or await describe_share_group(self._coordinators, group_id, what)
+                if found is None:
+                    raise group_not_found(group_id)
+                return found
             needs = [on_group(Operation.DESCRIBE, group_id)]
             self._coordinators.check(group_id, group.error_code, what, group.error_message, needs=needs)
             return _described(group, coordinator=str(connection.address))
 
         return await self._retry(what, attempt)
 
-    async def _describe_consumer_group(self, group_id: str, what: str) -> GroupDescription:
+    async def _describe_consumer_group(self, group_id: str, what: str) -> GroupDescription | None:
         """Describe a group of the consumer protocol (KIP-848), which DescribeGroups reports as unknown."""
         connection = await self._coordinators.connection(group_id)
         if ApiKey.CONSUMER_GROUP_DESCRIBE not in connection.versions.served:
-            raise group_not_found(group_id)
+            return None
         version = connection.versions.pick(ApiKey.CONSUMER_GROUP_DESCRIBE)
         request = ConsumerGroupDescribeRequest(group_ids=(group_id,))
         response = await self._coordinators.request(group_id, request, ConsumerGroupDescribeResponse, version=version)
         group = single_result(response.groups, what)
-        if as_error_code(group.error_code) in _NO_CONSUMER_GROUP:
-            raise group_not_found(group_id)
+        if as_error_code(group.error_code) in NO_SUCH_GROUP:
+            return None
         needs = [on_group(Operation.DESCRIBE, group_id)]
         self._coordinators.check(group_id, group.error_code, what, group.error_message, needs=needs)
         return GroupDescription(
@@ -120,6 +128,16 @@ class WireGroupAdmin:
             coordinator=str(connection.address),
             members=tuple(sorted(map(_consumer, group.members), key=lambda member: member.member_id)),
         )
+
+    async def describe_group_configs(self, group_id: str) -> dict[str, str | None]:
+        """See `GroupAdmin`."""
+        what = f"describe the settings of group {group_id}"
+        return await self._retry(what, lambda: read_group_settings(self._coordinators, group_id, what))
+
+    async def alter_group_configs(self, group_id: str, changes: Mapping[str, str | None]) -> None:
+        """See `GroupAdmin`."""
+        what = f"alter the settings of group {group_id}"
+        await self._retry(what, lambda: write_group_settings(self._coordinators, group_id, changes, what))
 
     async def delete_group(self, group_id: str) -> None:
         """See `GroupAdmin`."""
@@ -162,6 +180,10 @@ class WireGroupAdmin:
             version = connection.versions.pick(ApiKey.OFFSET_COMMIT, at_most=_LAST_VERSION_WITH_NAMES)
             request = offset_commit_request(group_id, offsets)
             response = await self._coordinators.request(group_id, request, OffsetCommitResponse, version=version)
+            codes = {partition.error_code for topic in response.topics for partition in topic.partitions}
+            if ErrorCode.GROUP_ID_NOT_FOUND in codes and await describe_share_group(self._coordinators, group_id, what):
+                await set_start_offsets(self._coordinators, group_id, offsets, what)
+                return
             for topic in response.topics:
                 for partition in topic.partitions:
                     topic_partition = TopicPartition(topic.name, partition.partition_index)

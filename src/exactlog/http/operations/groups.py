@@ -8,8 +8,8 @@ from typing import Final
 from msgspec.structs import asdict
 
 from exactlog.broker.topics.partition_lookup import OPENING_WAIT_S
-from exactlog.client.groups import EMPTY, CommittedOffset
-from exactlog.client.offset_reset import TO_END, TO_START, ResetTarget, reset_offsets
+from exactlog.client.groups import EMPTY, CommittedOffset, ShareOffset
+from exactlog.client.offset_reset import TO_END, TO_START, ResetTarget, offsets_of, reset_offsets
 from exactlog.client.ports import Client
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
@@ -77,7 +77,7 @@ async def consumers_of(caller: Caller, topic: str) -> list[Group]:
     client, found = await caller.client(), []
     for group in await list_groups(caller):
         keys = list(await client.list_committed_offsets(group.group))
-        if group.state != EMPTY and not any(key.topic == topic for key in keys):
+        if (group.state != EMPTY or group.type == "share") and not any(key.topic == topic for key in keys):
             described = await describe_groups(caller, [group], topic=topic, wait_s=0)
             keys = [TopicPartition(topic, offset.partition) for each in described for offset in each.offsets]
         if any(key.topic == topic for key in keys):
@@ -151,13 +151,15 @@ class _Describer:
 
     async def describe(self, group_id: str, topic: str | None = None) -> GroupDetail:
         group = await self._client.describe_group(group_id)
-        committed = await self._client.list_committed_offsets(group_id)
+        committed = await offsets_of(self._client, group)
         readers = {key: member.member_id for member in group.members for key in member.assigned or ()}
         may_describe = self._caller.may_describe
         keys = sorted(
             key for key in committed.keys() | readers if topic in {None, key.topic} and may_describe(key.topic)
         )
         await self._caller.open(keys, wait_s=self._opening_deadline - monotonic())
+        if group.share_offsets is not None:
+            readers = {}  # all members read all partitions
         offsets = [await self._offset(key, committed.get(key), readers.get(key)) for key in keys]
         started = [offset for offset in offsets if offset.committed_offset is not None]
         unread = _total([offset.unread for offset in started])
@@ -195,6 +197,11 @@ class _Describer:
             offset_lag = max(0, log.last_stable_offset - committed.offset)
             unread, is_exact, scanned = count_committed(log, committed.offset, batches_max=batches_max)
             self._batches_left -= scanned
+            if isinstance(committed, ShareOffset) and committed.lag is not None:
+                # The lag leaves out the finished records above the start offset, but it may include markers.
+                is_plain = is_exact and unread == log.high_watermark - committed.offset
+                unread = committed.lag
+                is_exact = is_plain or not unread
         return GroupOffset(
             key.topic,
             key.partition,

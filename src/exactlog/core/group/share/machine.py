@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 from uuid import UUID
 
 from exactlog.core.group.draft import Draft
-from exactlog.core.group.requests import GroupOverview
+from exactlog.core.group.requests import ErrorOutcome, GroupOverview
 from exactlog.core.group.share.effects import WindowChanged
 from exactlog.core.group.share.membership import ShareMemberTimer, remove_share_member
 from exactlog.core.group.share.share_group_format import (
@@ -25,7 +25,6 @@ from exactlog.core.model.decisions import CancelTimer, Decision, PendingResponse
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.limits import SHARE_GROUPS_MAX, SHARE_PARTITIONS_MAX
-from exactlog.core.group.requests import ErrorOutcome
 
 Result = TypeVar("Result")
 
@@ -50,7 +49,9 @@ class ShareMachine(ShareState):
         if group_id in self.groups:
             return self.groups[group_id]
         if self._is_taken(group_id):
-            raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, "A consumer group has this id. Choose another id.")
+            raise KafkaError(
+                ErrorCode.GROUP_ID_NOT_FOUND, "A consumer group has this id. Delete it, or choose another."
+            )
         if not may_create:
             raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, "No share group has this id.")
         if len(self.groups) >= SHARE_GROUPS_MAX:

@@ -1,0 +1,149 @@
+"""Admin requests for share groups (KIP-932) and group settings. Each function makes one attempt."""
+
+from collections.abc import Mapping
+from typing import Final, TypeVar
+
+from exactlog.client.groups import GroupDescription, GroupMember, ShareOffset
+from exactlog.client.wire.coordinators import Coordinators
+from exactlog.client.wire.rejections import as_error_code, single_result
+from exactlog.core.codec.message_schema import Message
+from exactlog.core.model.authorization import Operation
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.ids import LeaderEpoch, Offset, TopicPartition
+from exactlog.core.protocol.api_keys import ApiKey
+from exactlog.core.protocol.messages.alter_share_group_offsets import (
+    AlterShareGroupOffsetsRequest,
+    AlterShareGroupOffsetsResponse,
+    RequestPartition,
+    RequestTopic,
+)
+from exactlog.core.protocol.messages.describe_configs import (
+    DescribeConfigsRequest,
+    DescribeConfigsResource,
+    DescribeConfigsResponse,
+)
+from exactlog.core.protocol.messages.describe_share_group_offsets import (
+    DescribeShareGroupOffsetsRequest,
+    DescribeShareGroupOffsetsResponse,
+    RequestGroup,
+)
+from exactlog.core.protocol.messages.incremental_alter_configs import (
+    AlterableConfig,
+    AlterConfigsResource,
+    IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse,
+)
+from exactlog.core.protocol.messages.share_group_describe import (
+    Member,
+    ShareGroupDescribeRequest,
+    ShareGroupDescribeResponse,
+)
+from exactlog.core.security.needs import on_group, on_topic
+
+Response = TypeVar("Response", bound=Message)
+
+NO_SUCH_GROUP: Final = frozenset(
+    {ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.INVALID_GROUP_ID, ErrorCode.UNSUPPORTED_VERSION}
+)
+"""The errors of describing a group that does not have the request's type."""
+
+_GROUP_RESOURCE: Final = 32
+_SET: Final = 0
+_DELETE: Final = 1
+
+
+async def describe_share_group(coordinators: Coordinators, group_id: str, what: str) -> GroupDescription | None:
+    """Describe a share group with its offsets, or return None if no share group has the id."""
+    connection = await coordinators.connection(group_id)
+    if ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS not in connection.versions.served:
+        return None
+    request = ShareGroupDescribeRequest(group_ids=(group_id,))
+    response = await _send(coordinators, group_id, request, ShareGroupDescribeResponse)
+    group = single_result(response.groups, what)
+    if as_error_code(group.error_code) in NO_SUCH_GROUP:
+        return None
+    coordinators.check(
+        group_id, group.error_code, what, group.error_message, needs=[on_group(Operation.DESCRIBE, group_id)]
+    )
+    return GroupDescription(
+        group_id=group_id,
+        state=group.group_state,
+        protocol_type="share",
+        protocol=group.assignor_name,
+        coordinator=str(connection.address),
+        members=tuple(sorted(map(_member, group.members), key=lambda member: member.member_id)),
+        share_offsets=await _offsets(coordinators, group_id, what),
+    )
+
+
+def _member(member: Member) -> GroupMember:
+    topics = member.assignment.topic_partitions
+    assigned = sorted(TopicPartition(topic.topic_name, index) for topic in topics for index in topic.partitions)
+    return GroupMember(member.member_id, None, member.client_id, member.client_host, tuple(assigned))
+
+
+async def _offsets(coordinators: Coordinators, group_id: str, what: str) -> dict[TopicPartition, ShareOffset]:
+    request = DescribeShareGroupOffsetsRequest(groups=(RequestGroup(group_id=group_id, topics=None),))
+    response = await _send(coordinators, group_id, request, DescribeShareGroupOffsetsResponse)
+    group = single_result(response.groups, what)
+    coordinators.check(group_id, group.error_code, what, group.error_message)
+    offsets = {}
+    for topic in group.topics:
+        for each in topic.partitions:
+            coordinators.check(group_id, each.error_code, what, each.error_message)
+            if each.start_offset >= 0:
+                key = TopicPartition(topic.topic_name, each.partition_index)
+                lag = None if each.lag < 0 else each.lag
+                offsets[key] = ShareOffset(Offset(each.start_offset), LeaderEpoch(each.leader_epoch), "", lag)
+    return offsets
+
+
+async def set_start_offsets(
+    coordinators: Coordinators, group_id: str, offsets: Mapping[TopicPartition, Offset], what: str
+) -> None:
+    """Set the start offsets of a share group that has no members."""
+    by_topic: dict[str, list[RequestPartition]] = {}
+    for (name, index), offset in offsets.items():
+        by_topic.setdefault(name, []).append(RequestPartition(partition_index=index, start_offset=offset))
+    topics = tuple(RequestTopic(topic_name=name, partitions=tuple(each)) for name, each in by_topic.items())
+    request = AlterShareGroupOffsetsRequest(group_id=group_id, topics=topics)
+    response = await _send(coordinators, group_id, request, AlterShareGroupOffsetsResponse)
+    coordinators.check(group_id, response.error_code, what, response.error_message)
+    for topic in response.responses:
+        needs = [on_topic(Operation.READ, topic.topic_name)]
+        for each in topic.partitions:
+            coordinators.check(
+                group_id, each.error_code, what, f"{topic.topic_name}-{each.partition_index}", needs=needs
+            )
+
+
+async def read_group_settings(coordinators: Coordinators, group_id: str, what: str) -> dict[str, str | None]:
+    resource = DescribeConfigsResource(resource_type=_GROUP_RESOURCE, resource_name=group_id, configuration_keys=None)
+    response = await _send(
+        coordinators, group_id, DescribeConfigsRequest(resources=(resource,)), DescribeConfigsResponse
+    )
+    result = single_result(response.results, what)
+    needs = [on_group(Operation.DESCRIBE_CONFIGS, group_id)]
+    coordinators.check(group_id, result.error_code, what, result.error_message, needs=needs)
+    return {each.name: each.value for each in result.configs}
+
+
+async def write_group_settings(
+    coordinators: Coordinators, group_id: str, changes: Mapping[str, str | None], what: str
+) -> None:
+    configs = tuple(
+        AlterableConfig(name=key, config_operation=_DELETE if value is None else _SET, value=value)
+        for key, value in changes.items()
+    )
+    resource = AlterConfigsResource(resource_type=_GROUP_RESOURCE, resource_name=group_id, configs=configs)
+    request = IncrementalAlterConfigsRequest(resources=(resource,))
+    response = await _send(coordinators, group_id, request, IncrementalAlterConfigsResponse)
+    result = single_result(response.responses, what)
+    needs = [on_group(Operation.ALTER_CONFIGS, group_id)]
+    coordinators.check(group_id, result.error_code, what, result.error_message, needs=needs)
+
+
+async def _send(coordinators: Coordinators, group_id: str, request: Message, response: type[Response]) -> Response:
+    connection = await coordinators.connection(group_id)
+    version = connection.versions.pick(ApiKey(request.api_key))
+    return await coordinators.request(group_id, request, response, version=version)

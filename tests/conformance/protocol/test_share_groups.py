@@ -1,0 +1,303 @@
+"""Share groups lock, count and redeliver single records, and their confirmed acknowledgements are durable."""
+
+import errno
+import subprocess
+import sys
+
+import pytest
+from msgspec.structs import replace
+
+from exactlog.broker.coordinator.groups import READER_GRACE_MS
+from exactlog.cluster.admin import update_state, upgrade_cluster
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.protocol.api_keys import ApiKey
+from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest
+from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest
+from exactlog.core.record.batch_builder import NewRecord, build_batch
+from exactlog.testing import Broker, Cluster, faults
+from tests.support.broker_fixtures import NO_RETENTION
+from tests.support.compacted_tables import compact_at
+from tests.support.raw_admin import create_partitions, growth
+from tests.support.raw_client import RawClient, batch_of, produce_request
+from tests.support.raw_shares import (
+    ACCEPT,
+    REJECT,
+    RELEASE,
+    RENEW,
+    ShareMember,
+    acquired_in,
+    alter_share_offsets,
+    group_settings_request,
+)
+from tests.support.raw_transactions import TransactionalProducer
+from tests.support.valid_requests import VALID_REQUESTS
+from tests.support.waiting import wait_until
+
+NOT_HELD = ErrorCode.INVALID_RECORD_STATE
+FOREVER_MS = 3_600_000
+
+
+@pytest.fixture
+def broker(tmp_path, request):
+    with Broker(tmp_path / "data", config=NO_RETENTION | getattr(request, "param", {})) as broker:
+        yield broker
+
+
+@pytest.fixture
+def join(connect, topic):
+    """Return a function that changes the group's settings and adds a member on its own connection."""
+
+    def add(topic=topic, **settings):
+        member = ShareMember(connect(), topic)
+        request = group_settings_request(member.group, **{"auto_offset_reset": "earliest"} | settings)
+        assert member.raw.ask(request, 1).responses[0].error_code == 0
+        assert member.heartbeat(0).error_code == 0
+        return member
+
+    return add
+
+
+def jobs(count, **fields):
+    return batch_of(*[b"job"] * count, **fields)
+
+
+def start_waiting(broker, member, *acknowledgements):
+    def count_waiting():
+        return broker._query_node(lambda node: sum(map(len, node.services.groups.share_sessions._queues.values())))
+
+    before = count_waiting()
+    member.raw.send(member.fetch_request(*acknowledgements, max_wait_ms=FOREVER_MS, max_records=1), 2)
+    wait_until(lambda: count_waiting() > before)
+
+
+def test_test_clock_expires_a_lock_unless_it_was_renewed(broker, raw, topic, join):
+    raw.produce(topic, jobs(2))
+    slow, other = join(), join()
+    assert slow.fetch() == [(0, 1, 1)]
+    start_waiting(broker, other)
+    broker.clock.advance_ms(20_000)
+    assert slow.acknowledge((0, 0, RENEW), is_renew_ack=True) == 0
+    broker.clock.advance_ms(10_000)
+
+    assert acquired_in(other.raw.receive()) == [(1, 1, 2)]
+    assert slow.acknowledge((0, 1, ACCEPT)) == NOT_HELD
+    assert slow.progress() == (0, 2)
+    assert slow.acknowledge((0, 0, ACCEPT)) == 0
+    assert slow.progress() == (1, 1)
+
+
+def test_closed_connection_releases_its_records(broker, raw, topic, join):
+    raw.produce(topic, jobs(2))
+    dying, other = join(), join()
+    dying.fetch()
+    start_waiting(broker, dying)
+    start_waiting(broker, other)
+    dying.raw.close()
+    assert acquired_in(other.raw.receive()) == [(0, 1, 2)]
+
+
+def test_one_commit_serves_every_waiting_fetch_that_it_has_records_for(broker, raw, topic, join):
+    members = [join() for _ in range(3)]
+    for member in members:
+        start_waiting(broker, member)
+    raw.send_all(*[(produce_request(topic, jobs(1)), 12)] * 3)
+    assert sorted(acquired_in(each.raw.receive()) for each in members) == [[(0, 0, 1)], [(1, 1, 1)], [(2, 2, 1)]]
+
+
+def test_full_window_waits_for_its_oldest_record(broker, raw, topic, join):
+    raw.produce(topic, jobs(101))
+    first, second = join(partition_max_record_locks=100), join()
+    assert first.fetch(share_acquire_mode=1) == [(0, 99, 1)]
+    assert first.fetch((1, 99, ACCEPT)) == []
+    start_waiting(broker, second)
+    first.acknowledge((0, 0, REJECT))
+    assert acquired_in(second.raw.receive()) == [(100, 100, 1)]
+
+
+def test_acknowledgement_takes_effect_while_its_fetch_waits(broker, raw, topic, join):
+    raw.produce(topic, jobs(2))
+    member = join()
+    member.fetch()
+    start_waiting(broker, member, (0, 1, ACCEPT))
+    assert join().progress() == (2, 0)
+
+
+def test_last_attempts_are_delivered_alone_and_then_skipped(broker, raw, topic, join):
+    raw.produce(topic, jobs(2))
+    member = join(delivery_count_limit=2)
+    member.fetch()
+    assert member.fetch((0, 1, RELEASE)) == [(0, 0, 2)]
+    assert member.fetch((0, 0, RELEASE)) == [(1, 1, 2)]
+    assert member.fetch((1, 1, ACCEPT)) == []
+    metrics = broker.metrics()
+    assert [metrics[f"exactlog_share_{name}_total"] for name in ("deliveries", "redeliveries", "exhausted")] == [
+        4,
+        2,
+        1,
+    ]
+
+
+@pytest.mark.parametrize("is_rewritten", [False, True])
+def test_kill_keeps_members_verdicts_and_counts_but_no_locks(
+    broker, raw, topic, join, *, connect, monkeypatch, is_rewritten
+):
+    if is_rewritten:
+        monkeypatch.setattr("exactlog.broker.coordinator.shard_runner.COORDINATOR_LOG_BYTES_MAX", 1)
+    raw.produce(topic, jobs(5))
+    member = join()
+    epoch = member.heartbeat(0).member_epoch
+    member.fetch()
+    assert member.acknowledge((0, 2, ACCEPT, RELEASE, REJECT), (4, 4, ACCEPT)) == 0
+    broker.clock.advance_ms(READER_GRACE_MS)
+    raw.produce(topic, jobs(1))
+    broker.kill()
+    broker.restart()
+
+    member.raw = connect()
+    assert member.heartbeat(epoch).error_code == 0
+    assert member.acknowledge((3, 3, ACCEPT)) == ErrorCode.SHARE_SESSION_NOT_FOUND
+    member.session_epoch = 0
+    assert member.fetch() == [(1, 1, 2), (3, 3, 1), (5, 5, 1)]
+    broker.clock.advance_ms(45_000)
+    assert member.heartbeat(epoch).error_code == ErrorCode.UNKNOWN_MEMBER_ID
+
+
+def test_acknowledgement_that_cannot_be_written_fails_and_its_records_return(raw, topic, join):
+    raw.produce(topic, jobs(2))
+    member = join()
+    member.fetch()
+    assert member.acknowledge((0, 0, ACCEPT)) == 0
+    with faults.armed("storage.round.before_write", OSError(errno.ENOSPC, "full")):
+        assert member.acknowledge((1, 1, ACCEPT)) == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert member.fetch() == [(1, 1, 1)]
+
+
+@pytest.mark.parametrize(("level", "expected"), [("read_committed", [3]), ("read_uncommitted", [0, 1, 3, 5])])
+def test_isolation_level_decides_about_aborted_and_open_transactions(raw, topic, join, level, expected):
+    producer = TransactionalProducer(raw, "writer")
+    producer.init()
+    producer.produce((topic, 0, b"aborted", b"aborted"))
+    producer.end(False)
+    producer.produce((topic, 0, b"committed"))
+    producer.end()
+    producer.produce((topic, 0, b"open"))
+    member = join(isolation_level=level)
+    ranges = iter(lambda: member.fetch(max_records=1, share_acquire_mode=1), [])
+    assert list(ranges) == [[(offset, offset, 1)] for offset in expected]
+
+
+@pytest.mark.parametrize(("reset", "start"), [("earliest", 0), ("by_duration:PT1H", 1), ("latest", 2)])
+def test_first_fetch_sets_the_start_offset(broker, raw, topic, join, *, reset, start):
+    for age_ms in (7_200_000, 60_000):
+        raw.produce(topic, jobs(1, timestamp_ms=broker.clock.now_ms() - age_ms))
+    member = join(auto_offset_reset=reset)
+    assert member.progress() == (-1, -1)
+    member.fetch()
+    assert member.progress() == (start, 2 - start)
+
+
+def test_added_partition_is_assigned_and_read_from_its_start(raw, topic, join):
+    member = join(auto_offset_reset="latest")
+    epoch = member.heartbeat(0).member_epoch
+    member.fetch()
+    create_partitions(raw, growth(topic.name, 2))
+    raw.produce(topic, jobs(3), partition=1)
+    member.heartbeat(epoch)  # this response is lost
+    member.partitions = member.heartbeat(epoch).assignment.topic_partitions[0].partitions
+    assert member.fetch() == [(0, 2, 1)]
+
+
+def test_partitions_take_turns(raw, join):
+    topic = raw.create_topic(partitions=2)
+    for index in (0, 0, 1, 1):
+        raw.produce(topic, jobs(1), partition=index)
+    member = join(topic)
+    member.partitions = (0, 1)
+    assert [member.fetch(max_records=1)[0][0] for _ in range(4)] == [0, 0, 1, 1]
+
+
+def test_deleted_records_leave_the_window(raw, topic, join):
+    raw.produce(topic, jobs(4))
+    member = join()
+    member.fetch()
+    raw.delete_records(topic, 3)
+    assert member.fetch((1, 3, RELEASE)) == [(3, 3, 2)]
+    assert member.acknowledge((0, 0, ACCEPT)) == 0
+
+
+def test_compacted_offsets_leave_the_window(broker, raw, join):
+    topic = raw.create_topic("keyed", cleanup_policy="compact", segment_bytes=400)
+    for number in range(30):
+        raw.produce(topic, build_batch([NewRecord(b"job", b"%d" % min(number, 1), timestamp_ms=1)]))
+    member = join(topic)
+    ((first, last, _),) = member.fetch()
+    member.acknowledge((first, last, RELEASE))
+    broker.stop()
+    compact_at(broker.data_dir, "topic=keyed-part=0")
+    broker.restart()
+
+    member = join(topic)
+    delivered = []
+    while ranges := member.fetch(max_records=1):
+        delivered.append(ranges[0][0])
+        member.acknowledge((*ranges[0][:2], ACCEPT))
+    assert delivered == [record.offset for record in broker.records("keyed")]
+    assert len(delivered) < 10
+    assert member.progress() == (30, 0)
+
+
+def test_recreated_topic_starts_afresh(broker, raw, topic, join):
+    raw.produce(topic, jobs(2))
+    member = join()
+    member.fetch()
+    start_waiting(broker, member, (0, 1, ACCEPT))
+    raw.ask(DeleteTopicsRequest(topic_names=(topic.name,)), 5)
+    assert member.raw.receive().responses[0].partitions[0].error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    wait_until(lambda: broker.metrics()['exactlog_limit_usage_ratio{limit="share_partitions"}'] == 0)
+    again = raw.create_topic(topic.name)
+    raw.produce(again, jobs(1))
+    assert join(again).fetch() == [(0, 0, 1)]
+
+
+def test_group_id_has_one_type_until_the_group_is_deleted(raw, topic, join):
+    member = join()
+    commit = replace(VALID_REQUESTS[ApiKey.OFFSET_COMMIT](topic, 9), group_id=member.group)
+    delete = DeleteGroupsRequest(groups_names=(member.group,))
+    assert raw.ask(commit, 9).topics[0].partitions[0].error_code == ErrorCode.GROUP_ID_NOT_FOUND
+    assert raw.ask(delete, 2).results[0].error_code == ErrorCode.NON_EMPTY_GROUP
+    member.heartbeat(-1)
+    assert raw.ask(delete, 2).results[0].error_code == 0
+    assert raw.ask(commit, 9).topics[0].partitions[0].error_code == 0
+    assert member.heartbeat(0).error_code == ErrorCode.GROUP_ID_NOT_FOUND
+
+
+@pytest.mark.parametrize("broker", [{"group.share.max.size": 1, "group.share.max.share.sessions": 1}], indirect=True)
+def test_members_and_sessions_are_limited(raw, topic, join):
+    join().fetch()
+    late = ShareMember(raw, topic)
+    assert late.heartbeat(0).error_code == ErrorCode.GROUP_MAX_SIZE_REACHED
+    assert raw.ask(late.fetch_request(), 2).error_code == ErrorCode.SHARE_SESSION_LIMIT_REACHED
+
+
+def test_cluster_stores_nothing_for_share_groups_before_its_upgrade():
+    with Cluster(size=1) as cluster:
+        update_state(cluster._store, lambda record: replace(record, format=2))
+        cluster.restart(1)
+        with RawClient(int(cluster.address(cluster.leader).rpartition(":")[2])) as raw:
+            member = ShareMember(raw, raw.create_topic())
+            responses = (
+                member.heartbeat(0),
+                raw.ask(member.fetch_request(), 2),
+                raw.ask(alter_share_offsets(member.group, member.topic, 0), 0),
+                raw.ask(group_settings_request(member.group, delivery_count_limit=3), 1).responses[0],
+            )
+            assert {each.error_code for each in responses} == {ErrorCode.UNSUPPORTED_VERSION}
+            upgrade_cluster(cluster._store)
+            wait_until(lambda: member.heartbeat(0).error_code == 0)
+
+
+def test_broker_without_share_groups_does_not_load_their_rules():
+    program = "import sys; from exactlog.testing import Broker\nwith Broker(): print(*sys.modules)"
+    modules = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
+    assert "exactlog.core.group.shard" in modules
+    assert not {"exactlog.core.group.share.window", "exactlog.core.config.group_configs"} & set(modules)

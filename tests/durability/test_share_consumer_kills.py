@@ -1,0 +1,110 @@
+"""Real share consumers finish every record while workers, the broker or a cluster's leader are killed."""
+
+import signal
+import subprocess
+import sys
+from collections import Counter
+from contextlib import ExitStack
+
+import pytest
+
+from demo.served_broker import ServedBroker
+from exactlog.testing import Cluster
+from tests.peers.apache_kafka import KAFKA_VERSION
+from tests.peers.gate import skip_without_peer
+from tests.peers.java_programs import java_share_worker
+from tests.support.raw_client import RawClient, batch_of
+from tests.support.raw_shares import ShareMember, alter_share_offsets
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+RECORDS = 1_500
+
+
+@pytest.fixture(params=["confluent-kafka", pytest.param("java", marks=pytest.mark.peer)])
+def command(request):
+    if request.param == "confluent-kafka":
+        return [sys.executable, "-m", "tests.support.share_worker"]
+    with skip_without_peer():
+        return java_share_worker(KAFKA_VERSION)
+
+
+@pytest.fixture(params=["broker", "leader"])
+def server(request, tmp_path):
+    """Yield the bootstrap servers, a function that returns the serving address, and one that kills and restarts it."""
+    if request.param == "broker":
+        with ServedBroker(tmp_path / "data", log=tmp_path / "broker.log") as broker:
+            yield broker.address, lambda: broker.address, lambda: (broker.kill(), broker.start())
+        return
+
+    def fail_over():
+        cluster.wait_in_sync()
+        old = cluster.leader
+        cluster.kill(old)
+        assert cluster.leader != old
+        cluster.restart(old)
+
+    with Cluster() as cluster:
+        yield cluster.bootstrap_servers, lambda: cluster.address(cluster.leader), fail_over
+
+
+def test_no_record_is_lost_locked_twice_or_delivered_after_its_confirmation(command, server, tmp_path):
+    bootstrap, address, kill_server = server
+    history = tmp_path / "history"  # all processes append to it, which orders their events
+
+    def connect():
+        return RawClient(int(address().rpartition(":")[2]))
+
+    def start_worker():
+        worker = stack.enter_context(subprocess.Popen([*command, bootstrap, probe.group, "jobs"], stdout=output))
+        stack.callback(worker.kill)
+        return worker
+
+    def wait_for_progress():
+        before = history.read_text().count("confirmed")
+        wait_until(lambda: history.read_text().count("confirmed") > before + 60)
+
+    with connect() as raw:
+        probe = ShareMember(raw, raw.create_topic("jobs", retention_ms=-1))
+        raw.ask(alter_share_offsets(probe.group, probe.topic, 0), 0)
+        for _ in range(RECORDS // 5):
+            raw.produce(probe.topic, batch_of(*[b"job"] * 5))
+    with history.open("ab", buffering=0) as output, ExitStack() as stack:
+        workers = [start_worker() for _ in range(3)]
+        for number in range(2):
+            wait_for_progress()
+            workers[number].send_signal(signal.SIGSTOP)  # so that it reports nothing after the next line
+            output.write(b"worker-killed 0 0\n")
+            workers[number].kill()
+
+            workers[number] = start_worker()
+            wait_for_progress()
+            output.write(b"server-killed 0 0\n")
+            kill_server()
+            output.write(b"server-started 0 0\n")
+        with connect() as probe.raw:
+            wait_until(lambda: probe.progress() == (RECORDS, 0))
+        assert [worker.poll() for worker in workers] == [None] * 3
+
+    check([line.split() for line in history.read_text().splitlines()])
+
+
+def check(events):
+    kills = 0
+    is_restarting = False
+    kills_at_delivery = {}
+    confirmed = set()
+    for event, offset, _ in events:
+        kills += event.endswith("killed")
+        if event.startswith("server"):
+            is_restarting = event == "server-killed"
+        elif event == "got":
+            assert offset not in confirmed, f"{offset} was delivered after its confirmation"
+            assert kills_at_delivery.get(offset, -1) < kills, f"{offset} was delivered twice without a kill"
+            kills_at_delivery[offset] = kills - is_restarting
+        elif event == "confirmed":
+            assert offset not in confirmed, f"two workers held {offset}"
+            confirmed.add(offset)
+    assert {int(offset) for event, offset, _ in events if event == "done"} == set(range(RECORDS))
+    assert Counter(event for event, *_ in events)["got"] > RECORDS, "no kill interrupted a delivery"

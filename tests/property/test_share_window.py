@@ -1,0 +1,81 @@
+"""A share window agrees with a model that has one entry for each record."""
+
+import random
+from itertools import pairwise
+
+import pytest
+
+from exactlog.core.group.share.share_group_format import StoredWindow
+from exactlog.core.group.share.window import (
+    AcknowledgedRange,
+    AcknowledgeType,
+    Demand,
+    LogBatch,
+    RecordLock,
+    ShareWindow,
+)
+
+LIMIT = 3
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_window_matches_a_model_of_single_records(seed):  # noqa: C901  the model and its steps
+    rng = random.Random(seed)
+    edges = [0, *sorted(rng.sample(range(1, 80), 25))]
+    batches = [
+        LogBatch(*ends, rng.random() < 0.8) for ends in pairwise(edges) if ends[1] == edges[-1] or rng.random() < 0.9
+    ]
+    counts = {offset: 0 for batch in batches if batch.is_deliverable for offset in range(batch.first, batch.end)}
+    holders = {}
+    window = ShareWindow(StoredWindow())
+
+    def end_attempt(offset, *, is_finished=False):
+        del holders[offset]
+        if is_finished or counts[offset] == LIMIT:
+            del counts[offset]
+
+    def acquire(lock):
+        start = window.next_available(12)
+        if start is None:
+            return
+        demand = Demand(records_max=rng.randint(1, 9), window_max=12, is_strict=rng.random() < 0.5, is_first=True)
+        ranges = window.acquire(start, [each for each in batches if each.end > start], lock, demand)
+        taken = {
+            offset: each.delivery_count for each in ranges for offset in range(each.first_offset, each.last_offset + 1)
+        }
+        assert taken == {offset: counts[offset] + 1 for offset in sorted(counts.keys() - holders)[: len(taken)]}
+        assert len(taken) <= demand.records_max or not demand.is_strict
+        assert len(taken) == 1 or LIMIT not in taken.values()
+        counts.update(taken)
+        holders.update(dict.fromkeys(taken, lock))
+
+    def acknowledge(lock):
+        first = rng.choice(list(holders))
+        offsets = range(first, first + rng.randint(1, 3))
+        verdict = rng.choice(list(AcknowledgeType))
+        is_held = all(offset in holders and holders[offset].member_id == lock.member_id for offset in offsets)
+        assert window.acknowledge([AcknowledgedRange(first, offsets.stop, verdict)], lock) == is_held
+        for offset in offsets if is_held else ():
+            holders[offset] = lock
+            if verdict is not AcknowledgeType.RENEW:
+                end_attempt(offset, is_finished=verdict is not AcknowledgeType.RELEASE)
+
+    for _ in range(1_000):
+        lock = RecordLock(None, rng.choice("ab"), LIMIT)
+        choice = rng.random()
+        if choice < 0.3 or not holders:
+            acquire(lock)
+        elif choice < 0.85:
+            acknowledge(lock)
+        elif choice < 0.97:
+            expired = rng.choice(list(holders.values()))
+            window.release({expired})
+            for offset in [offset for offset, holder in holders.items() if holder is expired]:
+                end_attempt(offset)
+        else:
+            window = ShareWindow(window.stored())
+            counts.update({offset: counts[offset] - 1 for offset in holders})
+            holders.clear()
+        assert window.locks() == set(holders.values())
+    assert counts == {}
+    assert window.stored() == StoredWindow(start_offset=edges[-1])
