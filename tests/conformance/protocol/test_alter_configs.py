@@ -152,7 +152,8 @@ def test_each_resource_gets_its_own_result(raw, topic):
         once,
     ]
     assert rejections[2].error_code == ErrorCode.INVALID_TOPIC_EXCEPTION
-    for rejection, resource_type in zip(rejections[6:9], ("BROKER_LOGGER", "CLIENT_METRICS", "GROUP"), strict=True):
+    assert rejections[8].error_code == ErrorCode.INVALID_CONFIG
+    for rejection, resource_type in zip(rejections[6:8], ("BROKER_LOGGER", "CLIENT_METRICS"), strict=True):
         assert rejection.error_code == ErrorCode.INVALID_REQUEST
         assert resource_type in rejection.message
     assert set_by_client(raw, TOPIC, topic.name) == valid

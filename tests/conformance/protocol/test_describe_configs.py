@@ -129,7 +129,7 @@ def test_each_resource_gets_its_own_result(raw, topic):
         (BROKER, "one", ErrorCode.INVALID_REQUEST),
         (BROKER_LOGGER, "1", ErrorCode.INVALID_REQUEST),
         (CLIENT_METRICS, "x", ErrorCode.INVALID_REQUEST),
-        (GROUP, "g", ErrorCode.INVALID_REQUEST),
+        (GROUP, "g", ErrorCode.NONE),
         (99, "x", ErrorCode.INVALID_REQUEST),
     ]
     assert all(result.configs == () for result in results if result.error_code)

@@ -41,6 +41,8 @@ def jars() -> Iterator[dict[str, Jar]]:
 
 
 def described(jars: dict[str, Jar], kafka: str, name: str) -> Descriptor:
+    if "Share" in name:  # Kafka 3.9 has only drafts of these, which later releases withdrew
+        return jars[NEWEST].descriptor(name)
     if kafka == OLDEST:
         return jars[kafka].descriptor(FORMER_NAMES.get(name, name), renamed=RENAMED_FIELDS.get(name, {}))
     return jars[kafka].descriptor(name)
