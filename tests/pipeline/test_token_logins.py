@@ -10,9 +10,11 @@ from tests.security.test_tokens import token_broker
 def test_spark_writes_and_reads_with_tokens(spark, capsys):
     with token_broker(lifetime_s=5) as broker:
         broker.create_topic("orders")
-        options = {**Connection.of(broker.client_config()).options(), "topic": "orders"}
-        spark.sql("SELECT 'book' AS value").write.format("exactlog").options(**options).mode("append").save()
-        rows = spark.read.format("exactlog").options(**options).load()
+        options = Connection.of(broker.client_config()).options()
+        spark.sql("SELECT 'book' AS value").write.format("exactlog").options(topic="orders", **options).mode(
+            "append"
+        ).save()
+        rows = spark.read.format("exactlog").options(topics="orders", **options).load()
         rows.explain(extended=True)
 
         assert [bytes(row.value) for row in rows.collect()] == [b"book"]
