@@ -1,5 +1,7 @@
 """Real clients move a running group to the consumer protocol and back, one member at a time."""
 
+import subprocess
+import sys
 from contextlib import closing
 
 import aiokafka
@@ -10,7 +12,7 @@ from exactlog.testing import Broker
 from tests.support.raw_client import RawClient
 from tests.support.raw_groups import list_groups
 from tests.support.recorded_copies import GROUP, checked_copies
-from tests.support.waiting import async_wait_until
+from tests.support.waiting import async_wait_until, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -56,3 +58,18 @@ async def test_aiokafka_shares_a_topic_with_a_member_of_the_consumer_protocol():
 
                 assert {each.partition for each in (*old.assignment(), *new.assignment())} == {0, 1, 2, 3}
             await async_wait_until(has_everything)
+
+
+def test_consume_waits_for_its_partitions_in_a_group_of_the_consumer_protocol():
+    options = {"group.id": "g", "group.protocol": "consumer", "enable.auto.commit": False}
+    with Broker(config=CONFIG) as broker, closing(Consumer(broker.client_config() | options)) as other:
+        broker.create_topic("orders", 4)
+        for partition in range(4):
+            broker.produce("orders", "book", partition=partition)
+        other.subscribe(["orders"])
+        wait_until(lambda: other.poll(0.05) or other.assignment())
+        line = f"-m exactlog consume orders --group g --from-beginning -b {broker.bootstrap_servers}"
+        with subprocess.Popen([sys.executable, *line.split()], stdout=subprocess.PIPE, text=True) as command:
+            wait_until(lambda: other.poll(0.05) is None and command.poll() is not None)
+
+            assert (command.returncode, command.stdout.read().count("book")) == (0, 2)

@@ -150,7 +150,7 @@ class WireGroupConsumer:
             if now() >= commit_at and not is_stale.is_set():  # `records` commits before a rebalance
                 await self._commit()
                 commit_at = now() + self._commit_interval_s
-        if self._ends is None:
+        if self._ends is None or await self._membership.awaits_partitions():
             await is_stale.wait()
 
     def _mark_processed(self, found: ConsumedRecord) -> None:

@@ -21,7 +21,7 @@ from exactlog.client.wire.offsets import (
     committed_offsets,
     offset_commit_request,
 )
-from exactlog.client.wire.rejections import as_error_code, rejection
+from exactlog.client.wire.rejections import as_error_code, rejection, single_result
 from exactlog.client.wire.retries import retry, retry_from_first_failure
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
@@ -34,6 +34,10 @@ from exactlog.core.protocol.consumer_protocol_format import (
     decode_subscription,
     encode_assignment,
     encode_subscription,
+)
+from exactlog.core.protocol.messages.consumer_group_describe import (
+    ConsumerGroupDescribeRequest,
+    ConsumerGroupDescribeResponse,
 )
 from exactlog.core.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
 from exactlog.core.protocol.messages.join_group import (
@@ -92,6 +96,7 @@ class GroupMembership:
         self._client = client
         self._settings = member
         self._current = NO_MEMBER
+        self._is_assigned_by_broker = False
         self._heartbeat_task: asyncio.Task[None] | None = None
         self._assigned_counts: dict[str, int] = {}  # on the leader: each topic's partition count at the last assignment
 
@@ -111,6 +116,35 @@ class GroupMembership:
                 self._heartbeat_task = asyncio.create_task(self._heartbeat_loop())
                 _log.info("group %s generation %d: %s", self._group_id, self._current.generation_id, assigned)
                 return assigned
+
+    async def awaits_partitions(self) -> bool:
+        """Return whether another assignment will follow, once other members have released this member's partitions.
+
+        That happens only in a group with members of the consumer protocol (KIP-848).
+        """
+        if not self._is_assigned_by_broker:
+            return False
+        what = f"describe group {self._group_id}"
+
+        async def attempt() -> bool:
+            connection = await self._coordinators.connection(self._group_id)
+            version = connection.versions.pick(ApiKey.CONSUMER_GROUP_DESCRIBE)
+            request = ConsumerGroupDescribeRequest(group_ids=(self._group_id,))
+            response = await self._coordinators.request(
+                self._group_id, request, ConsumerGroupDescribeResponse, version=version
+            )
+            group = single_result(response.groups, what)
+            if group.error_code == ErrorCode.GROUP_ID_NOT_FOUND:  # it has become a classic group, and is rebalancing
+                return True
+            needs = [on_group(Operation.DESCRIBE, self._group_id)]
+            self._coordinators.check(self._group_id, group.error_code, what, group.error_message, needs=needs)
+            for member in group.members:
+                if member.member_id == self._current.member_id and member.member_epoch == group.group_epoch:
+                    assigned = sum(len(topic.partitions) for topic in member.assignment.topic_partitions)
+                    return assigned < sum(len(topic.partitions) for topic in member.target_assignment.topic_partitions)
+            return True
+
+        return await retry(what, attempt, self._client)
 
     async def fetch_offsets(
         self, topic_partitions: Iterable[TopicPartition], *, is_stable: bool
@@ -196,6 +230,7 @@ class GroupMembership:
             return None
         self._check_join(joined.error_code)
         self._current = Generation(joined.member_id, joined.generation_id)
+        self._is_assigned_by_broker = not joined.leader
         is_leader = joined.leader == joined.member_id and not joined.skip_assignment
         self._assigned_counts = {}
         request = SyncGroupRequest(
