@@ -13,7 +13,6 @@ from exactlog.core.model.errors import UnavailableError
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
 from exactlog.core.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
-from exactlog.core.security.bearer_tokens import bearer_message
 from exactlog.core.security.client_properties import ClientProperties
 from exactlog.core.security.credentials import SCRAM_MECHANISMS
 from exactlog.core.security.sasl import OAUTHBEARER, PLAIN, SaslError, ScramClient, plain_message
@@ -64,6 +63,7 @@ async def log_in(exchange: Exchange, versions: BrokerVersions, properties: Clien
 
 async def _log_in_with_token(exchange: Exchange, versions: BrokerVersions, properties: ClientProperties) -> int:
     from exactlog.client.wire.token_source import token_source  # noqa: PLC0415  HTTP is slow to import
+    from exactlog.core.security.bearer_tokens import bearer_message  # noqa: PLC0415
 
     async def send(message: bytes) -> SaslAuthenticateResponse:
         version = versions.pick(ApiKey.SASL_AUTHENTICATE)
