@@ -46,7 +46,9 @@ def is_level(rates: Sequence[float]) -> bool:
 @cache
 def _kafka(session: Session) -> str:
     """Start Kafka and load it for a fixed time, because a cold JVM speeds up too unevenly for `is_level`."""
-    kafka = session.enter_context(new_kafka({"log.segment.delete.delay.ms": "0"}))
+    # A share consumer gets its partitions only in a later heartbeat, which would add 5 s to every round.
+    quick_joins = dict.fromkeys(("group.share.heartbeat.interval.ms", "group.share.min.heartbeat.interval.ms"), "500")
+    kafka = session.enter_context(new_kafka({"log.segment.delete.delay.ms": "0", **quick_joins}))
     session.callback(kafka.kill)  # a clean shutdown would only take time
     for load in reversed(MANY_PRODUCERS.values()):
         load(kafka.bootstrap_servers, session.options.warm_up_s / len(MANY_PRODUCERS))

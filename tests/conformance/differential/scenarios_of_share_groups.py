@@ -158,6 +158,16 @@ def _record_limits(peer):
 
 
 @scenario(ApiKey.SHARE_FETCH)
+def _batches_beyond_the_lock_limit(peer):
+    for sizes in ((200,), (60, 60, 60)):
+        peer.begin(f"batches of {sizes[0]} beyond the lock limit")
+        member = _ready_member(peer, *sizes)
+        _configure(peer, member.group, "partition_max_record_locks", "100")
+        response = peer.quietly(member.fetch_request(max_records=200, max_wait_ms=WAIT_MS))
+        peer.take_down("acquired", acquired_in(response))
+
+
+@scenario(ApiKey.SHARE_FETCH)
 def _delivery_limit(peer):
     member = _ready_member(peer, 1)
     for _ in range(5):
