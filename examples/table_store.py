@@ -14,6 +14,7 @@ import json
 import os
 import signal
 import sys
+from collections import defaultdict
 from pathlib import Path
 from typing import Self
 
@@ -31,10 +32,13 @@ class TableStore:
         self._region: Region[bytes] | None = None
         self.memtables: dict[int, dict[str, str]] = {}
         self.replayed = 0
+        self._applied: dict[int, int] = {}  # each memtable has all entries up to this sequence
+        self._locks: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def __aenter__(self) -> Self:
         await self._wal.__aenter__()
         flushed = self._load_files()
+        self._applied = dict(flushed)
         try:
             # With `flushed`, a log that was restored from an older backup fails instead of reusing sequences.
             self._region = await self._wal.open_region(REGION, create=True, flushed=flushed)
@@ -50,8 +54,10 @@ class TableStore:
     async def put(self, table: int, key: str, value: str) -> None:
         """Store a value. The log is written first, so that any value that a reader sees survives a crash."""
         assert self._region is not None
-        await self._region.write(table, [json.dumps([key, value]).encode()])
-        self.memtables.setdefault(table, {})[key] = value
+        async with self._locks[table]:  # so that the memtable gets a table's entries in the order of the log
+            sequence = await self._region.write(table, [json.dumps([key, value]).encode()])
+            self.memtables.setdefault(table, {})[key] = value
+            self._applied[table] = sequence
 
     async def flush(self, table: int) -> None:
         """Write a table to its file, mark its entries, and trim the log.
@@ -59,7 +65,9 @@ class TableStore:
         The file records the last sequence that it includes, so a crash before the mark is harmless.
         """
         assert self._region is not None
-        up_to = await self._region.sequence_num(table)
+        up_to = self._applied.get(table)  # `sequence_num` would also count entries that the memtable still lacks
+        if up_to is None:
+            return
         content = {"up_to": up_to, "rows": dict(sorted(self.memtables.get(table, {}).items()))}
         file = self._file(table)
         aside = file.with_suffix(".new")
@@ -68,6 +76,11 @@ class TableStore:
             output.flush()
             os.fsync(output.fileno())
         aside.replace(file)
+        directory = os.open(self._directory, os.O_RDONLY)
+        try:
+            os.fsync(directory)  # the new name must be durable before the mark is
+        finally:
+            os.close(directory)
         await self._region.mark_deleted(table, up_to, durable=True)
         await self._region.clean()
 
@@ -85,6 +98,7 @@ class TableStore:
             if entry.sequence > up_to.get(entry.table, 0):
                 key, value = json.loads(entry.payload)
                 self.memtables.setdefault(entry.table, {})[key] = value
+                self._applied[entry.table] = entry.sequence
                 self.replayed += 1
 
     def _file(self, table: int) -> Path:

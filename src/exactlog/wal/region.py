@@ -1,17 +1,19 @@
 """A region: one log that many tables share, opened by its owner or read-only."""
 
+import asyncio
 import inspect
 import logging
 from collections.abc import AsyncGenerator, Collection, Iterable, Mapping, Sequence
 from typing import Generic, TypeVar
 
 from exactlog.client.arguments import check_integer
+from exactlog.client.tasks import stop_task
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.wal.bounds import Bound, Max, Min, resolve_bounds
 from exactlog.core.wal.cleaning import Cleaning, decide_cleaning, snapshot_is_due
 from exactlog.core.wal.errors import RegionClosedError, RegionReadOnlyError
-from exactlog.core.wal.limits import SCAN_BATCH_ENTRIES, SEQUENCE_MAX, TABLE_MAX
+from exactlog.core.wal.limits import MARK_SNAPSHOT_DELAY_S, SCAN_BATCH_ENTRIES, SEQUENCE_MAX, TABLE_MAX
 from exactlog.core.wal.region_topics import RegionTopics
 from exactlog.core.wal.table_meta import TableMeta
 from exactlog.core.wal.write_batches import WriteBatch, check_batch
@@ -50,6 +52,7 @@ class Region(Generic[Payload]):
         self._replayed_count = opened.replayed_count
         self._writer: RegionWriter | None = None
         self._is_closed = False
+        self._saving_marks: asyncio.Task[None] | None = None
         if opened.writer is not None:
             self._writer = RegionWriter(
                 backend, topics, opened.writer, opened.meta, self._log_check, meta_end=opened.meta_end
@@ -198,7 +201,7 @@ class Region(Generic[Payload]):
         Args:
             table: the table id.
             up_to: the last sequence to mark.
-            durable: write a snapshot before returning. Otherwise the mark becomes durable with the next snapshot, and a
+            durable: write a snapshot before returning. Otherwise one follows about a second later, and a
                 crash before that replays the entries again.
 
         Raises:
@@ -215,6 +218,18 @@ class Region(Generic[Payload]):
         writer.marks_since += 1
         if durable:
             await writer.write_snapshot()
+        elif self._saving_marks is None or self._saving_marks.done():
+            self._saving_marks = asyncio.create_task(self._save_marks(writer))
+
+    async def _save_marks(self, writer: RegionWriter) -> None:
+        """Write snapshots until all marks are durable. After a failure, the next mark, clean-up or close retries."""
+        try:
+            while writer.marks_since:
+                await asyncio.sleep(MARK_SNAPSHOT_DELAY_S)
+                if writer.marks_since:
+                    await writer.write_snapshot()
+        except ExactlogError as error:
+            _log.warning("the marks of region %s are not durable yet: %s", self.region, error)
 
     async def drop_table(self, table: int) -> None:
         """Durably mark all of a table's entries and reject further writes to it. Raises as `mark_deleted`."""
@@ -288,6 +303,8 @@ class Region(Generic[Payload]):
         self._is_closed = True
         if self._writer is None:
             return
+        if self._saving_marks is not None:
+            await stop_task(self._saving_marks)
         await self._queue.close()
         try:
             if self._writer.replayed_since or self._writer.marks_since:

@@ -23,7 +23,13 @@ from exactlog.core.wal.limits import SEQUENCE_MAX, TABLE_MAX
 from exactlog.core.wal.recovery import Recovery, newest_snapshot_error, plan_recovery
 from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.core.wal.region_snapshot_format import RegionSnapshot, decode_meta_key, decode_snapshot
-from exactlog.core.wal.region_topics import META_TOPIC_CONFIGS, TOPIC_CONFIGS, RegionTopics, endangering_settings
+from exactlog.core.wal.region_topics import (
+    DATA_TOPIC_CONFIGS,
+    META_TOPIC_CONFIGS,
+    TOPIC_CONFIGS,
+    RegionTopics,
+    endangering_settings,
+)
 from exactlog.wal.ports import DamagedRecordsError, LogWriter, StoredRecord, TopicBounds, WalBackend, history_of
 from exactlog.wal.readable_records import readable_records, reject_unless_skipped
 
@@ -140,7 +146,7 @@ class RegionOpening:
                 hint="open it with create=True to create it",
             )
         for topic in missing:  # the meta topic first, so that data never exists without it
-            await self._backend.create_topic(topic, META_TOPIC_CONFIGS if topic == topics.meta else TOPIC_CONFIGS)
+            await self._backend.create_topic(topic, META_TOPIC_CONFIGS if topic == topics.meta else DATA_TOPIC_CONFIGS)
         return topics.meta in missing
 
     async def _check_topic_configs(self) -> None:

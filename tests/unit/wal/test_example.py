@@ -1,6 +1,8 @@
 """The example table store keeps every acknowledged value after a kill."""
 
+import asyncio
 import json
+import runpy
 import signal
 import subprocess
 import sys
@@ -46,3 +48,17 @@ def test_killed_store_recovers_and_does_not_replay_flushed_tables(store):
 
 def test_unknown_command_prints_the_usage(store):
     assert "table_store.py DIR put" in store("nothing").stderr
+
+
+async def test_flushes_among_concurrent_puts_lose_nothing(tmp_path):
+    async def write(key):
+        await opened.put(1, key, key.upper())
+        if key in "ac":
+            await opened.flush(1)
+
+    open_store = runpy.run_path(PROGRAM)["TableStore"]
+    async with open_store(tmp_path) as opened:
+        await asyncio.gather(*map(write, "abcdefgh"))
+    async with open_store(tmp_path) as reopened:
+        assert reopened.memtables == {1: {key: key.upper() for key in "abcdefgh"}}
+        assert reopened.replayed == 5

@@ -10,5 +10,6 @@ WRITE_GROUP_BYTES_MAX: Final = 4 * 1024 * 1024  # per transaction; more would on
 WRITE_GROUP_CALLS_MAX: Final = 1_000
 PENDING_BYTES_MAX: Final = 64 * 1024 * 1024  # queued but not written; above this, callers wait
 SNAPSHOT_ENTRIES_DUE: Final = 100_000  # about a second of replay; above this, a clean-up writes a snapshot
+MARK_SNAPSHOT_DELAY_S: Final = 1.0  # the marks of this time share one snapshot
 SCAN_BATCH_ENTRIES: Final = 500  # as in HoraeDB
 CLEAN_INTERVAL_S: Final = 3_600.0  # as in HoraeDB

@@ -12,8 +12,18 @@ REGION_MAX: Final = 2**64 - 1
 TOPIC_CONFIGS: Final = {"retention.ms": "-1", "retention.bytes": "-1", "cleanup.policy": "delete"}
 """Retention is off, because only the region may delete records, and only after a durable snapshot."""
 
-META_TOPIC_CONFIGS: Final = {**TOPIC_CONFIGS, "max.message.bytes": str(64 * 1024 * 1024)}
-"""A snapshot is one record with about 20 bytes per table, so this limit fits millions of tables."""
+DATA_TOPIC_CONFIGS: Final = {**TOPIC_CONFIGS, "segment.bytes": str(8 * 1024 * 1024), "file.delete.delay.ms": "1000"}
+"""A broker frees only whole segments, which by default have 1 GiB and stay for another minute."""
+
+META_TOPIC_CONFIGS: Final = {
+    **DATA_TOPIC_CONFIGS,
+    "segment.bytes": str(64 * 1024 * 1024),
+    "max.message.bytes": str(64 * 1024 * 1024),
+}
+"""A snapshot is one record with about 20 bytes per table, so this limit fits millions of tables.
+
+A segment cannot be smaller than a record.
+"""
 
 _NAMESPACE: Final = re.compile(r"[A-Za-z0-9._-]{1,200}")
 
