@@ -10,7 +10,6 @@ from collections import Counter as Totals
 from collections.abc import Iterable
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
-from prometheus_client.core import Metric
 from starlette.responses import Response
 
 from exactlog.broker.services import BrokerServices, Membership
@@ -24,6 +23,7 @@ from exactlog.http.exchange import Exchange, json_response
 from exactlog.http.models import GroupDetail, Health
 from exactlog.http.operations.groups import describe_groups
 from exactlog.http.problems import unavailable
+from exactlog.http.scrape import Scrape
 from exactlog.storage.rate_limited_log import RateLimitedLog
 
 _scrape_errors = RateLimitedLog(logging.getLogger(__name__), logging.WARNING)
@@ -76,7 +76,7 @@ async def metrics(exchange: Exchange) -> Response:
     """Respond with all metrics in Prometheus's text format."""
     caller = exchange.caller
     caller.require(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
-    scrape = _Scrape()
+    scrape = Scrape()
     groups: list[GroupDetail] | None = None
     try:
         groups = None if caller.services.is_follower else await describe_groups(caller)
@@ -96,45 +96,15 @@ async def metrics(exchange: Exchange) -> Response:
     return Response(generate_latest(registry), media_type=_MEDIA_TYPE)
 
 
-class _Scrape:
-    """The samples of one scrape, as a prometheus-client collector."""
-
-    def __init__(self) -> None:
-        self._families: dict[str, Metric] = {}
-
-    def collect(self) -> Iterable[Metric]:
-        return self._families.values()
-
-    def family(self, name: str, description: str, kind: str) -> Metric:
-        if name not in self._families:
-            self._families[name] = Metric(name.removesuffix("_total") if kind == "counter" else name, description, kind)
-        return self._families[name]
-
-    def gauge(self, name: str, description: str, value: float, **labels: str) -> None:
-        self.family(name, description, "gauge").add_sample(name, labels, value)
-
-    def counter(self, name: str, description: str, value: float, **labels: str) -> None:
-        self.family(name, description, "counter").add_sample(name, labels, value)
-
-
-def _add_registry(scrape: _Scrape, services: BrokerServices) -> None:
+def _add_registry(scrape: Scrape, services: BrokerServices) -> None:
+    scrape.add_registry(services.metrics)
     for family, labels, instrument in services.metrics.instruments():
-        metric = scrape.family(family.name, family.description, family.kind.value)
-        if isinstance(instrument, Histogram):
-            for bound, count in zip(
-                (*map(str, instrument.bounds), "+Inf"), instrument.cumulative_counts(), strict=True
-            ):
-                metric.add_sample(f"{family.name}_bucket", {**labels, "le": bound}, count)
-            metric.add_sample(f"{family.name}_sum", labels, instrument.sum)
-            metric.add_sample(f"{family.name}_count", labels, instrument.count)
-            continue
-        metric.add_sample(family.name, labels, instrument.value)
-        if family.name == "exactlog_requests_total":
+        if family.name == "exactlog_requests_total" and not isinstance(instrument, Histogram):
             name = "kafka_network_requestmetrics_requests_total"
             scrape.counter(name, family.description, instrument.value, request=labels["api"])
 
 
-def _add_broker(scrape: _Scrape, caller: Caller) -> None:
+def _add_broker(scrape: Scrape, caller: Caller) -> None:
     services = caller.services
     topics = services.topics.topics()
     for topic in topics:
@@ -159,7 +129,7 @@ def _add_broker(scrape: _Scrape, caller: Caller) -> None:
         scrape.gauge("exactlog_disk_full", "1 while only the reserve is free.", reserve.shortage is not None)
 
 
-def _add_cluster(scrape: _Scrape, membership: Membership) -> None:
+def _add_cluster(scrape: Scrape, membership: Membership) -> None:
     status, own_role = membership.status(), "follower" if membership.is_follower else "leader"
     for role in ("leader", "follower"):
         scrape.gauge("exactlog_cluster_role", "1 for the role of this member.", role == own_role, role=role)
@@ -189,7 +159,7 @@ def _add_cluster(scrape: _Scrape, membership: Membership) -> None:
             scrape.gauge(name, description, member.entries_behind, node_id=node)
 
 
-def _add_partitions(scrape: _Scrape, caller: Caller) -> None:
+def _add_partitions(scrape: Scrape, caller: Caller) -> None:
     records: Totals[str] = Totals()
     sizes: Totals[str] = Totals()
     for log in caller.services.topics.open_partitions():
@@ -218,7 +188,7 @@ def _add_partitions(scrape: _Scrape, caller: Caller) -> None:
         scrape.counter(f"{prefix}_bytesin_total", "Bytes appended.", sizes[topic], topic=topic)
 
 
-def _add_groups(scrape: _Scrape, groups: Iterable[GroupDetail]) -> None:
+def _add_groups(scrape: Scrape, groups: Iterable[GroupDetail]) -> None:
     for group in groups:
         scrape.gauge(
             "kafka_consumergroup_members", "Members of the group.", len(group.members), consumergroup=group.group

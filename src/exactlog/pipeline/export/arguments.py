@@ -11,10 +11,10 @@ from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.export.column_names import DATE, flat_name
 from exactlog.pipeline.export.formats import table_format
 from exactlog.pipeline.export.losses import accepted_losses
-from exactlog.pipeline.export.metrics import parse_metrics_address
 from exactlog.pipeline.export.partitioning import column_list
 from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT
 from exactlog.pipeline.export.settings import ExportSettings, Transform
+from exactlog.pipeline.metrics_server import parse_metrics_address
 from exactlog.pipeline.read.kafka_connector import Connector
 from exactlog.pipeline.read.read_options import options_of_log, parse_read_options
 from exactlog.pipeline.typed.value_conventions import ValueFormat, ValueFormatArguments

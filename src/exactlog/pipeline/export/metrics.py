@@ -1,55 +1,18 @@
 """Serves the metrics of a running export to Prometheus."""
 
-import re
-from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING
 
-from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.report import Tally
+from exactlog.pipeline.metrics_server import metrics_server
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
 
-_ADDRESS: Final = re.compile(r"(?:(?P<host>[^/\s]+):)?(?P<port>[0-9]{1,5})")
-_PORTS: Final = range(1, 65_536)
 
-
-def parse_metrics_address(address: str | int | None) -> tuple[str, int] | None:
-    """Split `PORT` or `HOST:PORT`. The default host is loopback. Raises `InvalidOptionError`."""
-    if address is None:
-        return None
-    match = _ADDRESS.fullmatch(str(address))
-    if match is None or int(match["port"]) not in _PORTS:
-        raise InvalidOptionError(f"the metrics address must be PORT or HOST:PORT, not {address!r}")
-    host = match["host"] or "127.0.0.1"
-    return host.strip("[]"), int(match["port"])
-
-
-@contextmanager
-def serving_metrics(address: tuple[str, int] | None, tallies: dict[str, Tally]) -> Iterator[None]:
+def serving_metrics(address: tuple[str, int] | None, tallies: dict[str, Tally]) -> AbstractContextManager[None]:
     """Serve `/metrics` from a thread, if there is an address. The caller may add targets to `tallies` at any time."""
-    if address is None:
-        yield
-        return
-    try:
-        from prometheus_client import CollectorRegistry, start_http_server  # noqa: PLC0415  optional dependency
-    except ImportError as error:
-        raise InvalidOptionError("metrics need a missing library", hint="Run: pip install prometheus-client") from error
-    registry = CollectorRegistry()
-    registry.register(_Collector(tallies))
-    host, port = address
-    try:
-        server, _ = start_http_server(port, host, registry)
-    except OSError as error:
-        raise InvalidOptionError(
-            f"cannot serve metrics on {host}:{port}: {error.strerror}", hint="Choose another metrics address."
-        ) from error
-    with server:
-        try:
-            yield
-        finally:
-            server.shutdown()
+    return metrics_server(address, _Collector(tallies).collect)
 
 
 class _Collector:
