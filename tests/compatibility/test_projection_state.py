@@ -1,4 +1,4 @@
-"""A projection continues from a state of format 1, in a database and in a topic, and rejects a newer format."""
+"""A projection continues from a state of format 1 or 2, in a database and in a topic, and rejects a newer format."""
 
 import json
 import sqlite3
@@ -54,8 +54,21 @@ async def test_projection_continues_inside_an_append(stored):
 
 
 async def test_newer_format_is_rejected(stored):
-    projection, handled = await stored(STATE["entries"] | {"projection": '{"version":2}'})
+    projection, handled = await stored(STATE["entries"] | {"projection": '{"version":3}'})
 
-    with pytest.raises(DecodeError, match="format version 2"):
+    with pytest.raises(DecodeError, match="format version 3"):
         await projection.run(follow=False)
     assert handled == []
+
+
+@pytest.mark.parametrize(
+    ("keys", "events", "missed"), [(["projection"], ["b1", "b2", "b3"], 0), (["projection", "position/0"], ["b3"], 1)]
+)
+async def test_start_and_missed_events_of_format_2_are_kept(stored, keys, events, missed):
+    entries = json.loads(Path(__file__).with_name("projection_2.json").read_text())
+    projection, handled = await stored({key: entries[key] for key in keys})
+
+    await projection.run(follow=False)
+
+    assert [event.record.event for event in handled] == events
+    assert (await projection.status())[0].missed == missed

@@ -131,6 +131,8 @@ class BlockingProjection(BlockingWrapper[Projection]):
     run = blocking_method(Projection.run)
     rebuild = blocking_method(Projection.rebuild)
     status = blocking_method(Projection.status)
+    delete = blocking_method(Projection.delete)
+    wait_for = blocking_method(Projection.wait_for)
 
     def stop(self) -> None:
         """See `Projection.stop`."""

@@ -389,6 +389,12 @@ class Journal:
 
         Events that were deleted or purged earlier are removed too. After any failure, call it again.
 
+        The caller needs `Read`, `Write` and `Delete` on the topic. The call fails if a transaction stays open in the
+        partition for 30 s. It needs free disk space for the journal's segments, and twice the size of a SQLite store.
+
+        With `to`, the snapshots from that event on remain, as do the metadata and headers of an append that also has
+        later events. New snapshots up to that event are rejected, except to replace an outdated one at it.
+
         Args:
             to: delete and erase only the events up to this number, and those of earlier incarnations.
             allow_remnants: erase even if a cluster's replication logs or the store's database keep copies for a while.

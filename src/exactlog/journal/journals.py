@@ -37,7 +37,7 @@ class Journals(OpenJournals):
     """The entry point of the event journal. `journals["orders", "order-7"]` returns a `Journal`.
 
     Attributes:
-        metrics: counters of reads and appends.
+        metrics: the metrics of reads, appends, projections and this process's replicator.
     """
 
     @classmethod
@@ -88,7 +88,7 @@ class Journals(OpenJournals):
             (ids := TopicIds(brokers)).connect() as client,
             opened_store(store) as opened,
             _head_cache(ids.connect, opened, settings, metrics) as cache,
-            _replicator(brokers, opened, clock, replicate),
+            _replicator(brokers, opened, clock, replicate, metrics),
         ):
             actions = ActionLog(
                 client,
@@ -181,12 +181,13 @@ async def _head_cache(
 
 @asynccontextmanager
 async def _replicator(
-    brokers: Connect, store: JournalStore, clock: Clock, topic_prefixes: Collection[str]
+    brokers: Connect, store: JournalStore, clock: Clock, topic_prefixes: Collection[str], metrics: JournalMetrics
 ) -> AsyncIterator[None]:
     if not topic_prefixes:
         yield
         return
-    running = asyncio.create_task(Replicator(brokers, store, clock, topic_prefixes=topic_prefixes).run())
+    replicator = Replicator(brokers, store, clock, topic_prefixes=topic_prefixes, registry=metrics.registry)
+    running = asyncio.create_task(replicator.run())
     try:
         yield
     finally:

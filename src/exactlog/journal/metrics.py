@@ -1,13 +1,17 @@
 """The metrics of event journal reads and appends, with Prometheus names."""
 
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from enum import Enum
 from typing import Final
 
 from exactlog.core.journal.read_plan import ReadPath
-from exactlog.core.model.metrics import Counter, Registry
+from exactlog.core.model.metrics import Counter, Histogram, Registry
 
 _SPARED: Final = "exactlog_journal_spared_total"
 _SPARED_TEXT: Final = "Work that reads avoided, by optimization."
+_CONSUMER_BOUNDS_S: Final = (0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1, 5, 30)
 
 
 class Spared(Enum):
@@ -29,11 +33,40 @@ class Spared(Enum):
     """Records of other journals were skipped by key, without decoding."""
 
 
+class ConsumerTimes:
+    """The durations of one kind of consumer's operations.
+
+    Attributes:
+        init: connecting and loading the topic's metadata, and for a replicator also joining its group.
+        seek: finding the offset at which to read a partition.
+        poll: waiting for the next records.
+    """
+
+    def __init__(self, registry: Registry, consumer: str) -> None:
+        def histogram(operation: str) -> Histogram:
+            labels = {"consumer": consumer, "operation": operation}
+            text = "The duration of a consumer's init, seek and poll."
+            return registry.histogram("exactlog_journal_consumer_seconds", text, _CONSUMER_BOUNDS_S, labels)
+
+        self.init = histogram("init")
+        self.seek = histogram("seek")
+        self.poll = histogram("poll")
+
+
+@contextmanager
+def timed(histogram: Histogram) -> Iterator[None]:
+    """Observe the duration of a block that succeeds."""
+    began = time.monotonic()
+    yield
+    histogram.observe(time.monotonic() - began)
+
+
 class JournalMetrics:
     """The metrics of one `Journals`.
 
     Attributes:
         registry: the registry that holds them all.
+        consumer: the times of the head cache and of reads from the log.
         spared: avoided work, by optimization.
         reads: reads, by source.
         scans: scans of a partition's unreplicated tail.
@@ -47,6 +80,7 @@ class JournalMetrics:
 
     def __init__(self, registry: Registry | None = None) -> None:
         self.registry = registry or Registry()
+        self.consumer = ConsumerTimes(self.registry, "reader")
         counter = self.registry.counter
         self.spared: dict[Spared, Counter] = {
             spared: counter(_SPARED, _SPARED_TEXT, {"what": spared.value}) for spared in Spared

@@ -14,6 +14,7 @@ from exactlog.journal.commit.open_blocks import transaction_block, warn_if_in_tr
 from exactlog.journal.commit.transactor import Transaction, Transactor
 from exactlog.journal.journal import Journal
 from exactlog.journal.log.store_binding import LostOffsets
+from exactlog.journal.maintenance.expiry_erasure import erasable_partitions, erase_expired
 from exactlog.journal.maintenance.log_acceptance import accept_log
 from exactlog.journal.maintenance.purge_expired import expiry_cutoff_ms, purge_expired, purge_unreplicated
 from exactlog.journal.maintenance.snapshot_copy import copy_snapshots
@@ -153,13 +154,24 @@ class OpenJournals:
         """Define a projection, which applies each event of a topic exactly once. `Projection` has the arguments."""
         return Projection(self.parts, self.metrics.registry, name, topic, handle, **options)
 
-    async def purge_expired(self, topics: Iterable[str] | None = None, *, today: date | None = None) -> int:
+    async def purge_expired(
+        self,
+        topics: Iterable[str] | None = None,
+        *,
+        today: date | None = None,
+        erase: bool = False,
+        allow_remnants: bool = False,
+    ) -> int:
         """Write a purge for each journal whose time to live is over, and return their number.
 
         Args:
             topics: the topics to search. None means those in the store and those that this object has used.
-            today: act as if this UTC day had ended, to test expiry. The current date means now.
+            today: act as if this UTC day had ended, to test expiry. The current date means now, and a future one
+                purges live journals, with a warning.
+            erase: also erase these journals as `Journal.erase` does. The next such call completes an interrupted one.
+            allow_remnants: see `Journal.erase`.
         """
+        check_flags(erase=erase, allow_remnants=allow_remnants)
         cutoff_ms = expiry_cutoff_ms(today, now_ms=self.parts.clock.now_ms())
         if topics is None:
             names = sorted(await self.parts.store.topics() | self.parts.topics.names)
@@ -167,8 +179,15 @@ class OpenJournals:
                 _log.warning("no journal was purged, because the store is empty; name the topics to search the log")
         else:
             names = sorted(map(check_topic, names_of(topics, what="topics")))
-        purged = await purge_unreplicated(self.parts, names, cutoff_ms=cutoff_ms)
-        return len(purged) + await purge_expired(self.parts, topics=names, cutoff_ms=cutoff_ms, purged=purged)
+        partitions = []
+        if erase:
+            for name in names:
+                partitions += await erasable_partitions(self.parts, name, allow_remnants=allow_remnants)
+        purged = await purge_unreplicated(self.parts, names, cutoff_ms=cutoff_ms, erase=erase)
+        count = await purge_expired(self.parts, topics=names, cutoff_ms=cutoff_ms, purged=purged, erase=erase)
+        for topic_partition in partitions:
+            await erase_expired(self.parts, topic_partition)
+        return len(purged) + count
 
     async def accept_log(self, topic: str, *, dry_run: bool = False, allow_gaps: bool = False) -> list[LostOffsets]:
         """Declare that the store continues with this topic as it is now, and return the offsets that are given up.
@@ -177,6 +196,10 @@ class OpenJournals:
         records are lost for good, and so are later appends that expected them, which the result lists in `ignored`.
         Snapshots of these events are deleted. It also clears a `StoreMismatch` that is caused only by another topic
         id, after comparing the topic's records with the store. With `dry_run` it only returns the result.
+
+        Processes on this store continue, and views keep the effects of lost events until a rebuild. Stop the processes
+        that use another store, because they cannot see the decision. After `allow_gaps`, aggregates can lack versions
+        and notification ids are reused, so copy the remaining events into a new application and rebuild its followers.
 
         Raises:
             NotFoundError: the topic does not exist.
@@ -221,6 +244,9 @@ class OpenJournals:
 
         Use it after a restore of the log. Snapshots of lost, purged or erased events are skipped, and so are those that
         this store already has.
+
+        Two cases need a backup of the store from before the restored cut. If the topic is trimmed, use that backup as
+        the new store. If a snapshot that an entity needs was deleted since, the call warns; copy from the backup too.
 
         Raises:
             NotFoundError: the topic does not exist.

@@ -266,3 +266,11 @@ class JournalStore(EventualJournal, ReplicatedJournal, SnapshotStore, Protocol):
 
     async def __aenter__(self) -> Self: ...
     async def __aexit__(self, *exception: object) -> None: ...
+
+
+@runtime_checkable
+class SamplingStore(Protocol):
+    """A store whose database may have copied values into its planner's statistics."""
+
+    async def drop_statistics(self) -> None:
+        """Remove the samples of events and snapshots, and prevent new ones."""

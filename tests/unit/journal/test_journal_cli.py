@@ -8,12 +8,15 @@ import signal
 import subprocess
 import sys
 
+import httpx2
 import pytest
 
+from demo.ports import reserve_ports
 from exactlog.cli.main import main
 from exactlog.client.adapters import connect
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal import Journals
+from exactlog.testing import Broker
 from tests.support.waiting import wait_until
 
 
@@ -193,3 +196,47 @@ def test_copy_repartitions_a_topic(run, topic):
         value(run("append", topic, "a", stdin=event))
     assert value(run("copy", topic, "wider", "--partitions", 3)) == {"journals": 1, "records": 2, "snapshots": 0}
     assert [row["event"] for row in rows(run("read", "wider", "a"))] == [1, 2]
+
+
+def test_copy_to_another_broker_and_store_takes_events_and_snapshots(run, topic, log_url, tmp_path):
+    with Journals.open_sync(log_url, store=os.environ["EXACTLOG_JOURNAL_STORE"]) as old:
+        old[topic, "a"].append([5, 7])
+        old[topic, "a"].snapshot({"total": 5}, seq_nr=1)
+    store = f"sqlite:///{tmp_path}/new.db"
+    with Broker() as target:
+        command = ["copy", topic, topic, "--partitions", 3, "--to", target.bootstrap_servers]
+        assert run(*command)[0] == 2
+        assert value(run(*command, "--to-store", store)) == {"journals": 1, "records": 1, "snapshots": 1}
+        with Journals.open_sync(f"kafka://{target.bootstrap_servers}", store=store) as new:
+            assert [record.event for record in new[topic, "a"].read()] == [5, 7]
+            assert new[topic, "a"].latest_snapshot().state == {"total": 5}
+
+
+@pytest.mark.slow
+def test_purge_expired_erases_from_the_log_and_the_store(run, broker, topic, tmp_path):
+    value(run("append", topic, "a", "--expire-after", "1 ms", stdin=b'"private"'))
+
+    assert value(run("purge-expired", "--topic", topic, "--erase")) == {"purges": 1}
+    assert not any(b"private" in (record.value or b"") for record in broker.records(topic))
+    assert not any(b"private" in path.read_bytes() for path in tmp_path.glob("journals.db*"))
+
+
+@pytest.mark.slow
+def test_replicator_serves_metrics_and_erases_expired_journals(run, broker, topic):
+    value(run("append", topic, "a", "--expire-after", "1 ms", stdin=b'"private"'))
+    assert run("replicate", "--erase")[0] == 2
+    (port,) = reserve_ports(1)
+    options = ["--topic-prefix", topic, "--metrics-address", str(port), "--purge-expired-every", "0.2", "--erase"]
+    with subprocess.Popen([sys.executable, "-m", "exactlog", "journal", "replicate", *options]) as process:
+        try:
+            wait_until(lambda: b"private" not in broker.records(topic)[0].value)
+            text = httpx2.get(f"http://127.0.0.1:{port}/metrics", trust_env=False).text
+        finally:
+            process.kill()
+
+    samples = dict(line.split() for line in text.splitlines() if not line.startswith("#"))
+    assert "exactlog_replicator_failing" in samples
+    for operation in ("init", "seek", "poll"):
+        assert float(
+            samples[f'exactlog_journal_consumer_seconds_count{{consumer="replicator",operation="{operation}"}}']
+        )

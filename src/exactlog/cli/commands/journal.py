@@ -2,9 +2,9 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack
-from typing import BinaryIO, Final, TypeVar
+from typing import Any, BinaryIO, Final, TypeVar
 
 import click
 import msgspec
@@ -24,6 +24,7 @@ from exactlog.core.journal.expectation import ANY, EXISTS, NO_STREAM, Expectatio
 from exactlog.core.journal.keys import LogPosition
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.core.model.metrics import Registry
 from exactlog.core.text.decoding import decode_text
 from exactlog.core.text.json_values import Arrays
 from exactlog.core.text.quantities import whole_number
@@ -70,6 +71,8 @@ store_option = click.option(
 )
 _topic = click.argument("topic")
 _id = click.argument("key_id", metavar="ID")
+_erase = click.option("--erase", is_flag=True, help="Also erase the expired journals.")
+_allow_remnants = click.option("--allow-remnants", is_flag=True, help="As for `journal erase`.")
 _yes = click.option("--yes", is_flag=True, help="Confirm this irreversible change.")
 
 
@@ -352,6 +355,9 @@ def snapshot(settings: Settings, /, *, topic: str, key_id: str, store: str, is_t
     metavar="SECONDS",
     help="Also purge the expired journals of these topics at this interval.",
 )
+@_erase
+@_allow_remnants
+@click.option("--metrics-address", metavar="[HOST:]PORT", help="Serve /metrics here. Default host: 127.0.0.1.")
 @click.pass_obj
 def replicate(
     settings: Settings,
@@ -361,32 +367,66 @@ def replicate(
     prefixes: tuple[str, ...],
     skipped: tuple[str, ...],
     purge_interval_s: float | None,
+    erase: bool,
+    allow_remnants: bool,
+    metrics_address: str | None,
 ) -> None:
     """Replicate topics into the store until interrupted.
 
     Several replicators of one store share the partitions. A record that cannot be replicated is quarantined and logged.
     It blocks only its own journal, until you skip it with --skip.
     """
+    from exactlog.pipeline.metrics_server import metrics_server, parse_metrics_address  # noqa: PLC0415  keeps startup fast
+
     to_skip = tuple(map(parse_skipped, skipped))
+    if erase and purge_interval_s is None:
+        raise InvalidUsageError("--erase needs --purge-expired-every")
+    registry = Registry()
 
     async def work(_: Client) -> None:
         url, topic_prefixes = broker_url(settings), prefixes or ("",)
         client = client_settings(settings, is_service=True)
         async with open_brokers(url, client) as brokers, journal_store(store) as opened, AsyncExitStack() as background:
-            replicator = Replicator(brokers, opened, SystemClock(), topic_prefixes=topic_prefixes, skipped=to_skip)
+            replicator = Replicator(
+                brokers, opened, SystemClock(), topic_prefixes=topic_prefixes, skipped=to_skip, registry=registry
+            )
             if purge_interval_s is not None:
                 purging = asyncio.create_task(
-                    _purge_periodically(url, client, opened, topic_prefixes, purge_interval_s)
+                    _purge_periodically(
+                        url,
+                        client,
+                        opened,
+                        topic_prefixes,
+                        purge_interval_s,
+                        erase=erase,
+                        allow_remnants=allow_remnants,
+                    )
                 )
                 background.push_async_callback(stop_task, purging)
             settings.say(f"replicating into {redacted_url(store)}; press Ctrl-C to stop")
             await replicator.run()
 
-    run_with_client(settings, work)
+    with metrics_server(parse_metrics_address(metrics_address), lambda: _samples_of(registry)):
+        run_with_client(settings, work)
+
+
+def _samples_of(registry: Registry) -> Iterable[Any]:
+    from exactlog.http.scrape import Scrape  # noqa: PLC0415  optional dependency
+
+    scrape = Scrape()
+    scrape.add_registry(registry)
+    return scrape.collect()
 
 
 async def _purge_periodically(
-    url: str, client: ClientSettings, store: JournalStore, prefixes: tuple[str, ...], interval_s: float
+    url: str,
+    client: ClientSettings,
+    store: JournalStore,
+    prefixes: tuple[str, ...],
+    interval_s: float,
+    *,
+    erase: bool,
+    allow_remnants: bool,
 ) -> None:
     async with Journals.open(
         url, store=store, settings=JournalSettings(head_cache=False), client_settings=client
@@ -400,9 +440,9 @@ async def _purge_periodically(
                 continue
             for topic in topics:
                 try:
-                    await journals.purge_expired([topic])
+                    await journals.purge_expired([topic], erase=erase, allow_remnants=allow_remnants)
                 except ExactlogError as error:
-                    _log.warning("cannot purge the expired journals of topic %s: %s", topic, error)
+                    _log.warning("cannot purge the expired journals of topic %s: %s; %s", topic, error, error.hint)
 
 
 @journal.command()
@@ -534,10 +574,18 @@ def lag(settings: Settings, /, *, store: str, prefixes: tuple[str, ...]) -> None
 @journal.command("purge-expired")
 @store_option
 @click.option("--topic", "topics", multiple=True, help="Topic to purge. Repeatable. Default: all topics in the store.")
+@_erase
+@_allow_remnants
 @click.pass_obj
-def purge_expired(settings: Settings, /, *, store: str, topics: tuple[str, ...]) -> None:
+def purge_expired(
+    settings: Settings, /, *, store: str, topics: tuple[str, ...], erase: bool, allow_remnants: bool
+) -> None:
     """Purge the journals whose expiry date (UTC) has been reached. A concurrent append prevents the purge."""
-    count = _run(settings, store, lambda journals: journals.purge_expired(topics or None))
+    count = _run(
+        settings,
+        store,
+        lambda journals: journals.purge_expired(topics or None, erase=erase, allow_remnants=allow_remnants),
+    )
     write_object({"purges": count}, output=settings.output_of_list())
 
 

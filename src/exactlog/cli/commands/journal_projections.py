@@ -18,7 +18,7 @@ from exactlog.journal.projections.status import PartitionStatus, status_of
 from exactlog.journal.settings import JournalSettings
 
 DATABASE_VARIABLE: Final = "EXACTLOG_PROJECTION_DATABASE"
-_COLUMNS: Final = ("projection", "topic", "partition", "offset", "end", "offset_lag", "set_aside", "problem")
+_COLUMNS: Final = ("projection", "topic", "partition", "offset", "end", "offset_lag", "set_aside", "missed", "problem")
 _SET_ASIDE_COLUMNS: Final = ("projection", "topic", "partition", "offset", "key_id", "seq_nr", "error")
 
 

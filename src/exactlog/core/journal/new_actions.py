@@ -86,13 +86,13 @@ def new_delete(to: int, *, state: JournalState | None, writer: Writer = ANONYMOU
     return Delete(to=min(to, state.seq_nr), origin=writer.origin, version=writer.version)
 
 
-def new_purge_of_due(due: DueJournal, *, writer: Writer = ANONYMOUS) -> Purge:
+def new_purge_of_due(due: DueJournal, *, writer: Writer = ANONYMOUS, erase: bool = False) -> Purge:
     """Build the purge of an expired journal, conditional on the state in which it was found.
 
     If an append reaches the log first, the last sequence number differs and the purge is ignored.
     """
     expect = Expectation(exists=True, seq_nr=SeqNr(due.seq_nr), record_id=due.record_id)
-    return Purge(expect=expect, origin=writer.origin, version=writer.version)
+    return Purge(expect=expect, origin=writer.origin, version=writer.version, erase=erase)
 
 
 def _numbered(events: Sequence[NewEvent], last_seq_nr: int) -> tuple[Event, ...]:

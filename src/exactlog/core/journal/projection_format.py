@@ -1,7 +1,7 @@
 """Encodes the stored state of a projection as entries with a text key and a JSON value.
 
-    projection                          {"version": 1, "topic": "...", "id"?: "..."}
-    position/PARTITION                  {"position": {"offset": 7, ...}, "seq_nr"?: 2, "stopped_at"?: FAILED}
+    projection                          {"version": 2, "topic": "...", ...}, a `Header`
+    position/PARTITION                  {"position": {"offset": 7, ...}, ...}, a `Progress`
     set-aside/PARTITION/OFFSET/SEQ_NR   FAILED
 
     FAILED is {"partition": 0, "offset": 7, "key_id": "...", "seq_nr": 3, "error": "KeyError"}
@@ -19,19 +19,28 @@ from msgspec import Struct
 from exactlog.core.log.positions import ReadPosition
 from exactlog.core.model.errors import DecodeError
 
-VERSION: Final = 1
+VERSION: Final = 2
 TOPIC_PREFIX: Final = "__projection-"
 HEADER_KEY: Final = "projection"
+DELETED_KEY: Final = "deleted"
 _POSITION: Final = "position/"
 _SET_ASIDE: Final = "set-aside/"
 
 
 class Header(Struct, frozen=True, omit_defaults=True):
-    """The topic that a projection reads. `id` is random, and distinguishes equal names in different databases."""
+    """The state that all partitions of a projection share.
+
+    Attributes:
+        id: a random text, which distinguishes equal names in different databases.
+        classes: the stored names of the event classes that its workers handle.
+        starts: where each partition starts, if not at offset 0.
+    """
 
     version: int
     topic: str
     id: str = ""
+    classes: tuple[str, ...] = ()
+    starts: tuple[ReadPosition, ...] = ()
 
 
 class FailedEvent(Struct, frozen=True):
@@ -59,11 +68,17 @@ class Progress(Struct, frozen=True, omit_defaults=True):
         position: the next record to apply.
         seq_nr: the events of that record are already applied up to this number.
         stopped_at: the next event, if it has stopped the projection.
+        skipped: the stored names of the event classes that a worker has passed without handling them.
+        missed: the number of appends whose events were removed before the projection reached them.
+        gap: the first journal with such an append that was not erased as a whole.
     """
 
     position: ReadPosition
     seq_nr: int = 0
     stopped_at: FailedEvent | None = None
+    skipped: tuple[str, ...] = ()
+    missed: int = 0
+    gap: str | None = None
 
 
 class _Versioned(Struct):
@@ -114,6 +129,16 @@ def decode_header(text: str) -> Header:
 def decode_progress(text: str | None) -> Progress | None:
     """Decode a partition's entry, or return None if it has none. Raises `DecodeError`."""
     return None if text is None else _decode(text, Progress)
+
+
+def progress_of(entries: Mapping[str, str], partition: int) -> Progress | None:
+    """Return a partition's stored progress, or else the start that the header gives it. Raises `DecodeError`."""
+    progress = decode_progress(entries.get(position_key(partition)))
+    if progress is None and HEADER_KEY in entries:
+        starts = decode_header(entries[HEADER_KEY]).starts
+        if partition < len(starts):
+            return Progress(starts[partition])
+    return progress
 
 
 def decode_set_aside(entries: Mapping[str, str]) -> list[FailedEvent]:

@@ -60,6 +60,7 @@ class TypedEvents:
 
     Attributes:
         classes: those classes.
+        expects_dicts: whether `dict` is listed, or no class is.
 
     Raises:
         JournalInputError: two of them have the same name or tag, or one lacks an upcaster.
@@ -77,6 +78,7 @@ class TypedEvents:
                         f"two event classes have the name {name!r}", hint="give one of them another tag"
                     )
         self.classes = frozenset(kind for named in self._types.values() for kind in named.values())
+        self.expects_dicts = dict in listed or not listed
         self._has_revisions = any(revision_of(kind) > 1 for kind in self.classes)
         self._by_shape: dict[frozenset[str], list[type]] = {}
         for kind in () if dict in listed else listed:
@@ -143,6 +145,22 @@ class TypedEvents:
             return self._class_of(payload.value()) if isinstance(payload, JsonPayload) else None
         except msgspec.DecodeError:
             return None
+
+    def names_of(self, bases: tuple[type, ...]) -> frozenset[str]:
+        """Return the current and former stored names of the listed classes that derive from one of `bases`."""
+        return frozenset(
+            str(name) for named in self._types.values() for name, kind in named.items() if issubclass(kind, bases)
+        )
+
+    def class_name_of(self, event: object) -> str | None:
+        """Return the stored name of a decoded event's class. A `dict` has one if its class is not listed."""
+        if type(event) in self.classes:
+            return str(_name_of(type(event))[1])
+        if type(event) is dict:
+            for field in (CLASS_FIELD, *self._types, TYPE_FIELD):
+                if type(event.get(field)) in {str, int}:
+                    return str(event[field])
+        return None
 
     def _class_of(self, value: object) -> type | None:
         if isinstance(value, dict):

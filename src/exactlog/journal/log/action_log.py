@@ -1,6 +1,7 @@
 """Writes and reads actions in the topics of any Kafka-compatible broker."""
 
 import asyncio
+import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import AsyncExitStack, suppress
@@ -360,6 +361,7 @@ class ActionLog:
         If only markers were deleted from the start of the range, `read_from` continues at the log start.
         """
         watchdog = Watchdog(wait_ms)
+        polled_at: float | None = time.monotonic()
         async with closing(records), AsyncExitStack() as stack:
             stack.callback(watchdog.close)
             while True:
@@ -383,6 +385,9 @@ class ActionLog:
                     raise store_ahead(topic_partition, offsets.start - 1, await self.end(topic_partition)) from error
                 except UnavailableError as error:
                     raise Retriable(f"cannot read {topic_partition}: {error}", hint=error.hint) from error
+                if polled_at is not None:
+                    self._metrics.consumer.poll.observe(time.monotonic() - polled_at)
+                    polled_at = None
                 yield found
 
 

@@ -7,8 +7,10 @@ repeated, so calling `erase` again completes an interrupted one.
 import asyncio
 import logging
 import time
+from collections.abc import Sequence
 from typing import Final
 
+from exactlog.client.ports import Client
 from exactlog.core.journal.actions import ActionRecord, Delete, Purge
 from exactlog.core.journal.errors import JournalInputError, NotYetReplicated, Retriable
 from exactlog.core.journal.expectation import NO_STREAM, Expectation
@@ -22,7 +24,7 @@ from exactlog.journal.parts import Parts
 from exactlog.journal.read.view import StateAtOffset
 from exactlog.journal.replication.partition_replicator import PartitionReplicator
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
-from exactlog.journal.store_ports import IdentifiedStore, ScrubbableStore
+from exactlog.journal.store_ports import IdentifiedStore, SamplingStore, ScrubbableStore
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 
 _log = logging.getLogger(__name__)
@@ -35,29 +37,14 @@ NOTIFICATIONS_ID: Final = "$notifications"
 
 async def erase(key: JournalKey, parts: Parts, to_seq_nr: int | None, *, allow_remnants: bool) -> int:
     """Erase a journal, or its events up to a number. See `Journal.erase`."""
-    if type(allow_remnants) is not bool:
-        raise JournalInputError(f"allow_remnants must be True or False, not {allow_remnants!r:.80}")
-    store, topics = parts.store, parts.topics
-    if not (allow_remnants or isinstance(store, ScrubbableStore | MemoryJournalStore)):
-        raise _has_remnants(key, "this store's database keeps deleted rows in its files until it reuses the space")
-    if not await topics.exists(key.topic):
-        raise NotFoundError(f"cannot erase journal {key}: its topic does not exist", hint="check the topic's name")
-    if (await parts.views.load(JournalKey(key.topic, NOTIFICATIONS_ID))).state is not None:
-        raise UnsupportedError(
-            f"cannot erase journal {key}: the eventsourcing library keeps a copy of its events in {NOTIFICATIONS_ID}",
-            hint="keep personal data out of the events of an eventsourcing application",
-        )
-    if isinstance(store, IdentifiedStore):
-        await store.store_id()  # a harmless write, so that a caller who may only read the store fails here
-    await topics.prepare_write(key.topic)
+    await check_topic_is_erasable(parts, key.topic, what=f"journal {key}", allow_remnants=allow_remnants)
     topic_partition = await parts.log.partition_of(key)
-    async with topics.ids.connect() as client:  # its own, because the broker delays the responses
-        if not (await client.check_erasure(topic_partition) or allow_remnants):
-            raise _has_remnants(key, "the members of a cluster keep recent writes in their replication logs")
+    async with parts.topics.ids.connect() as client:  # its own, because the broker delays the responses
+        await check_broker_erases(client, topic_partition, what=f"journal {key}", allow_remnants=allow_remnants)
         record = await _write_action(key, parts, topic_partition, to_seq_nr)
         try:
             count = await client.erase(topic_partition, record.offset)
-            await _erase_from_store(parts, topic_partition, record)
+            await erase_from_store(parts, topic_partition, [record])
         except ExactlogError as error:
             unfinished = "the events are deleted, but not erased until you call erase again"
             error.hint = f"{error.hint}; {unfinished}" if error.hint else unfinished
@@ -65,9 +52,36 @@ async def erase(key: JournalKey, parts: Parts, to_seq_nr: int | None, *, allow_r
     return count
 
 
-def _has_remnants(key: JournalKey, reason: str) -> UnsupportedError:
+async def check_topic_is_erasable(parts: Parts, topic: str, *, what: str, allow_remnants: bool) -> None:
+    """Raise the error that the store or the topic would cause during an erasure of `what`."""
+    if type(allow_remnants) is not bool:
+        raise JournalInputError(f"allow_remnants must be True or False, not {allow_remnants!r:.80}")
+    store, topics = parts.store, parts.topics
+    if not (allow_remnants or isinstance(store, ScrubbableStore | MemoryJournalStore)):
+        raise _has_remnants(what, "this store's database keeps deleted rows in its files until it reuses the space")
+    if not await topics.exists(topic):
+        raise NotFoundError(f"cannot erase {what}: its topic does not exist", hint="check the topic's name")
+    if (await parts.views.load(JournalKey(topic, NOTIFICATIONS_ID))).state is not None:
+        raise UnsupportedError(
+            f"cannot erase {what}: the eventsourcing library keeps a copy of its events in {NOTIFICATIONS_ID}",
+            hint="keep personal data out of the events of an eventsourcing application",
+        )
+    if isinstance(store, IdentifiedStore):
+        await store.store_id()  # a harmless write, so that a caller who may only read the store fails here
+    await topics.prepare_write(topic)
+
+
+async def check_broker_erases(
+    client: Client, topic_partition: TopicPartition, *, what: str, allow_remnants: bool
+) -> None:
+    """Raise the error that the broker would cause during an erasure of `what`."""
+    if not (await client.check_erasure(topic_partition) or allow_remnants):
+        raise _has_remnants(what, "the members of a cluster keep recent writes in their replication logs")
+
+
+def _has_remnants(what: str, reason: str) -> UnsupportedError:
     return UnsupportedError(
-        f"cannot erase journal {key} completely, because {reason}; nothing was changed",
+        f"cannot erase {what} completely, because {reason}; nothing was changed",
         hint="pass allow_remnants=True (--allow-remnants), and remove the remnants as docs/erasure.md describes",
     )
 
@@ -118,10 +132,22 @@ async def _check_state_survives(key: JournalKey, parts: Parts, journal: JournalS
         )
 
 
-async def _erase_from_store(parts: Parts, topic_partition: TopicPartition, record: ActionRecord) -> None:
-    store, key = parts.store, record.key
+async def erase_from_store(parts: Parts, topic_partition: TopicPartition, records: Sequence[ActionRecord]) -> None:
+    """Remove from the store what some erasures of one partition cover. They are in log order."""
+    store = parts.store
     if not isinstance(store, MemoryJournalStore):  # which leaves no files, and often has no replicator
-        await _replicate_to(parts, topic_partition, record.offset)
+        await _replicate_to(parts, topic_partition, records[-1].offset)
+    for record in records:
+        await _delete_snapshots(parts, record)
+    if isinstance(store, ScrubbableStore):
+        await store.scrub()
+    if isinstance(store, SamplingStore):
+        await store.drop_statistics()
+
+
+async def _delete_snapshots(parts: Parts, record: ActionRecord) -> None:
+    store = parts.store
+    key = record.key
     # A replicator misses the snapshots of a journal that it never stored, and those that were saved after the purge.
     # The limit in time protects the snapshots of a new incarnation.
     if isinstance(record.action, Purge):
@@ -130,8 +156,6 @@ async def _erase_from_store(parts: Parts, topic_partition: TopicPartition, recor
         await store.delete_snapshots(key, to_seq_nr=SEQ_NR_MAX, to_timestamp_ms=until_ms)
     elif isinstance(record.action, Delete) and record.action.to > 1:  # no load can start from an earlier snapshot
         await store.delete_snapshots(key, to_seq_nr=record.action.to - 1, to_timestamp_ms=record.timestamp_ms)
-    if isinstance(store, ScrubbableStore):
-        await store.scrub()
 
 
 async def _replicate_to(parts: Parts, topic_partition: TopicPartition, offset: int) -> None:

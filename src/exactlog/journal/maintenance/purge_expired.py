@@ -61,7 +61,7 @@ async def _ends_at_ms(store: EventualJournal, due: DueJournal) -> int:
 
 
 async def purge_expired(
-    parts: Parts, *, topics: Iterable[str], cutoff_ms: int, purged: Collection[JournalKey] = ()
+    parts: Parts, *, topics: Iterable[str], cutoff_ms: int, purged: Collection[JournalKey] = (), erase: bool = False
 ) -> int:
     """Write a purge for every journal in the store that has expired by `cutoff_ms`, and return their number.
 
@@ -70,6 +70,7 @@ async def purge_expired(
         topics: the topics to search.
         cutoff_ms: the result of `expiry_cutoff_ms`.
         purged: journals to skip, because a purge has just been written for them.
+        erase: mark the purges for `erase_expired`.
 
     Raises:
         Retriable: the store is unavailable. The purges written so far remain.
@@ -79,12 +80,12 @@ async def purge_expired(
     for topic in topics:
         async for due in expired_journals(parts.store, topic, cutoff_ms=cutoff_ms):
             if due.key not in purged:
-                await _purge(parts, due)
+                await _purge(parts, due, erase=erase)
                 count += 1
     return count
 
 
-async def purge_unreplicated(parts: Parts, topics: Iterable[str], *, cutoff_ms: int) -> set[JournalKey]:
+async def purge_unreplicated(parts: Parts, topics: Iterable[str], *, cutoff_ms: int, erase: bool) -> set[JournalKey]:
     """Write a purge for every expired journal whose last append the store lacks, and return their keys."""
     purged: set[JournalKey] = set()
     for topic in topics:
@@ -93,7 +94,7 @@ async def purge_unreplicated(parts: Parts, topics: Iterable[str], *, cutoff_ms: 
         for partition in range(await parts.client.partition_count(topic)):
             for key in await _candidates(parts, TopicPartition(topic, partition), cutoff_ms):
                 if (due := await _due_in_log(parts, key, cutoff_ms)) is not None:
-                    await _purge(parts, due)
+                    await _purge(parts, due, erase=erase)
                     purged.add(key)
     return purged
 
@@ -133,8 +134,8 @@ def _has_ended(record: ActionRecord, cutoff_ms: int) -> bool:
     return after is not None and ends_at_ms(after, timestamp_ms=record.timestamp_ms) <= cutoff_ms
 
 
-async def _purge(parts: Parts, due: DueJournal) -> None:
+async def _purge(parts: Parts, due: DueJournal, *, erase: bool) -> None:
     await parts.topics.prepare_write(due.key.topic)
     topic_partition = await parts.log.partition_of(due.key)
-    await parts.log.write(due.key, topic_partition, new_purge_of_due(due, writer=parts.writer))
+    await parts.log.write(due.key, topic_partition, new_purge_of_due(due, writer=parts.writer, erase=erase))
     _log.info("wrote a purge for journal %s, which had expired by %s", due.key, due.expire_on)

@@ -1,6 +1,8 @@
-"""The errors of a projection whose log has changed."""
+"""The errors of a projection whose log, stored state or event classes have changed."""
 
-from exactlog.core.journal.errors import CursorMismatch, HeadLost
+from collections.abc import Iterable
+
+from exactlog.core.journal.errors import CursorMismatch, HeadLost, ProjectionFailed
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.store_ports import JournalStore
@@ -58,4 +60,26 @@ def positions_lost(name: str, positions_topic: str) -> CursorMismatch:
         f"projection {name} has run before, but its positions in topic {positions_topic} were deleted, so it would "
         "write all its output again",
         hint="restore a backup into a new directory, or call rebuild() to write everything again",
+    )
+
+
+def deleted(name: str) -> CursorMismatch:
+    """Build the error for a worker whose projection was deleted while it ran."""
+    return CursorMismatch(f"projection {name} was deleted", hint="stop its workers; another run starts it afresh")
+
+
+def skipped_reason(classes: Iterable[str]) -> str:
+    return f"an earlier worker has skipped the events of {', '.join(sorted(classes))}"
+
+
+def gap_reason(key_id: str) -> str:
+    return f"events were erased or purged before the projection applied them, first of journal {key_id!r}"
+
+
+def classes_skipped(name: str, source: object, classes: Iterable[str]) -> ProjectionFailed:
+    """Build the error for a worker that handles classes of which the view lacks events."""
+    return ProjectionFailed(
+        f"projection {name} cannot continue in {source}: {skipped_reason(classes)}",
+        hint="stop the old workers and call rebuild(), or do without those events with "
+        "run(follow=False, accept_loss=True); next time, start a new worker before a new class is written",
     )

@@ -1,9 +1,12 @@
 """Turns the records of one partition into the steps that a projection has yet to apply."""
 
+import logging
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from typing import Final
+
+from msgspec.structs import replace
 
 from exactlog.client.ports import Client, IsolationLevel
 from exactlog.core.journal.projection_format import Progress
@@ -13,17 +16,21 @@ from exactlog.core.record.record_format import Record
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Parts
 from exactlog.journal.scans.event_feed import EventFeed, Step
-from exactlog.journal.scans.subscription_states import SubscriptionStates
+from exactlog.journal.scans.subscription_states import Missed, SubscriptionStates
+
+_log = logging.getLogger(__name__)
 
 _RECORDS_MAX: Final = 1_000
 """The most records that are decoded at a time, and so the most that one transaction covers."""
+_SKIPPED_CLASSES_MAX: Final = 1_000
+"""The names that a position stores. A field `type` of plain dicts could have any number of values."""
 
 
 class PartitionFeed:
     """Reads a partition in ranges, each of which ends at a last stable offset.
 
     Attributes:
-        steps: the decoded events that are not applied yet. The caller removes those that it has committed.
+        steps: the decoded events that are not applied yet.
         offset: the next offset to decode.
         end: the end of the current range.
     """
@@ -45,6 +52,8 @@ class PartitionFeed:
         self._topic_partition = topic_partition
         self._selection = selection
         self._start = start
+        self._committed = start
+        self._skipped = set(start.skipped)
         self._accepts_loss = accepts_loss
         self._history: PartitionHistory | None = None
         self._states: SubscriptionStates | None = None
@@ -64,6 +73,7 @@ class PartitionFeed:
             end=end,
             intact_from=history.intact_from,
             erasures=True,
+            keeps_purged=True,
             accepts_loss=self._accepts_loss,
         )
         fetches = self._client.consume_lists(
@@ -86,7 +96,26 @@ class PartitionFeed:
                 self._records.extend(fetched[1])
             record = self._records.popleft()
             self.offset = record.offset + 1
-            self.steps += await self._selection.steps(self._states, record, self._start)
+            for step in await self._selection.steps(self._states, record, self._start):
+                self._add(step)
+
+    def _add(self, step: Step) -> None:
+        """Queue a step. A skipped class is recorded only at its first event."""
+        if step.skipped is not None:
+            if step.skipped not in self._skipped and len(self._skipped) < _SKIPPED_CLASSES_MAX:
+                self._skipped.add(step.skipped)
+                if len(self._skipped) == _SKIPPED_CLASSES_MAX:
+                    _log.warning("a projection of %s skips too many classes to record more", self._topic_partition)
+            elif step.event is None:
+                return
+            else:
+                step.skipped = None
+        self.steps.append(step)
+
+    def remove(self, count: int) -> None:
+        """Remove the first steps, which are committed."""
+        self._committed = self.progress_after(count)
+        del self.steps[:count]
 
     def progress_after(self, count: int) -> Progress:
         """Return the progress once the first `count` steps are applied. It passes the skipped records after them."""
@@ -94,9 +123,16 @@ class PartitionFeed:
         offset, seq_nr = self.offset, 0
         if count < len(self.steps):
             offset, seq_nr = self.steps[count].offset, max(0, self.steps[count].seq_nr - 1)
-        return Progress(
-            self._history.advance(self._start.position, offset, stable_end=self._history.end_offset), seq_nr
-        )
+        position = self._history.advance(self._start.position, offset, stable_end=self._history.end_offset)
+        progress = replace(self._committed, position=position, seq_nr=seq_nr, stopped_at=None)
+        for step in self.steps[:count]:
+            if step.skipped is not None:
+                progress = replace(progress, skipped=(*progress.skipped, step.skipped))
+            if step.missed is not None:
+                progress = replace(progress, missed=progress.missed + 1)
+            if step.missed is Missed.GAP and progress.gap is None:
+                progress = replace(progress, gap=step.key_id)
+        return progress
 
     async def aclose(self) -> None:
         """End the read of the current range."""

@@ -9,13 +9,21 @@ from msgspec.structs import replace
 
 from exactlog.core.journal.erasure import Erased
 from exactlog.core.journal.errors import ProjectionFailed
-from exactlog.core.journal.projection_format import FailedEvent, Progress
+from exactlog.core.journal.projection_format import HEADER_KEY, FailedEvent, Progress, decode_header, progress_of
 from exactlog.core.log.positions import ChangeKind, PartitionHistory, check_position
+from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.projections.definition import Definition
-from exactlog.journal.projections.log_changes import other_log, records_lost
+from exactlog.journal.projections.log_changes import (
+    classes_skipped,
+    deleted,
+    gap_reason,
+    other_log,
+    records_lost,
+    skipped_reason,
+)
 from exactlog.journal.projections.partition_feed import PartitionFeed
-from exactlog.journal.projections.target import Call, Claim, RejectedError, Target
+from exactlog.journal.projections.target import Call, Claim, ContentionError, RejectedError, Target
 from exactlog.journal.scans.event_feed import Step
 
 _log = logging.getLogger(__name__)
@@ -44,11 +52,14 @@ class _Batch:
 
     def apply(self, call: Call) -> Progress:
         handle, forget = self._definition.handle, self._definition.forget
+        self.done = 0  # the target may repeat a batch that it has rolled back
         deadline = time.monotonic() + _BATCH_S
         for step in self._steps:
-            event, self.current = step.event, step
-            assert event is not None, "an unreadable event is never in a batch"
-            if type(event.record.event) is not Erased:
+            event = step.event
+            self.current = step
+            if event is None:
+                assert step.error is None, "an unreadable event is never in a batch"
+            elif type(event.record.event) is not Erased:
                 call(handle, event)
             elif forget is not None:
                 call(forget, event)
@@ -88,6 +99,7 @@ class PartitionWorker:
         self._claim: Claim | None = None
         self._feed: PartitionFeed | None = None
         self._progress: Progress | None = None  # the stored progress at which the feed stands
+        self._first_progress: Progress | None = None  # from the header, while the partition has none
         self._steps_max = _BATCH_STEPS_MAX
         self._retry_at = 0.0
 
@@ -110,6 +122,14 @@ class PartitionWorker:
             if self._claim.progress != self._progress:  # otherwise keep the feed, whose journal states are costly
                 await self._drop_feed()
             self._note_progress()
+            if self._progress is None:
+                self._first_progress = progress_of(await self._entries(), self.topic_partition.partition)
+
+    async def _entries(self) -> dict[str, str]:
+        entries = await self._target.entries()
+        if HEADER_KEY not in entries:
+            raise deleted(self._definition.name)
+        return entries
 
     async def release(self) -> None:
         """Give up the claim. The next one shows the outcome of the last commit."""
@@ -123,17 +143,25 @@ class PartitionWorker:
         await self._drop_feed()
 
     def checked_progress(self, history: PartitionHistory, *, accepts_loss: bool) -> tuple[Progress, list[str]]:
-        """Return the progress to continue from, and the accepted losses. Raises `CursorMismatch` and `HeadLost`."""
-        progress, losses = self._progress or Progress(history.begin(0)), []
+        """Return the progress to continue from, and the accepted losses. Raises the errors of `Projection.run`."""
+        progress = self._progress or self._first_progress or Progress(history.begin(0))
+        losses = []
         while (change := check_position(progress.position, history, needs_every_record=True)) is not None:
             if not accepts_loss:
                 error = other_log if change.kind.is_other_log else records_lost
                 raise error(self._definition.name, self.topic_partition, change.reason)
             losses.append(change.reason)
             is_same_offset = change.resume.offset == progress.position.offset and change.kind is ChangeKind.RESTORED
-            progress = Progress(
-                change.resume, progress.seq_nr if is_same_offset and _has_record(history, progress) else 0
-            )
+            seq_nr = progress.seq_nr if is_same_offset and _has_record(history, progress) else 0
+            progress = replace(progress, position=change.resume, seq_nr=seq_nr, stopped_at=None)
+        if lacking := self._definition.selection.handled.intersection(progress.skipped):
+            if not accepts_loss:
+                raise classes_skipped(self._definition.name, self.topic_partition, lacking)
+            losses.append(skipped_reason(lacking))
+            progress = replace(progress, skipped=tuple(name for name in progress.skipped if name not in lacking))
+        if accepts_loss and progress.gap is not None:
+            losses.append(gap_reason(progress.gap))
+            progress = replace(progress, gap=None)
         return progress, losses
 
     async def extend(self, history: PartitionHistory, end: int, *, accepts_loss: bool) -> None:
@@ -160,17 +188,31 @@ class PartitionWorker:
         if not feed.steps and feed.offset == self.offset:
             try:
                 await feed.fill()
+                await self._find_newer_classes(feed.steps)
             except BaseException:
                 await self._drop_feed()
                 raise
         first = feed.steps[0] if feed.steps else None
-        if first is not None and (first.event is None or first.failures >= self._definition.attempts):
+        if first is not None and (first.is_unreadable or first.failures >= self._definition.attempts):
             await self._give_up(feed, first)
         elif first is not None and first.failures and time.monotonic() < self._retry_at:
             return False
         else:
             await self._apply(feed)
         return True
+
+    async def _find_newer_classes(self, steps: Sequence[Step]) -> None:
+        """Stop at an event whose class only other workers know, so that one of them gets the partition."""
+        listed = self._definition.selection.listed
+        unknown = [step for step in steps if step.skipped is not None and step.skipped not in listed]
+        if not unknown:
+            return
+        header = decode_header((await self._entries())[HEADER_KEY])
+        for step in unknown:
+            if step.skipped in header.classes:
+                step.event = None
+                step.error = DecodeError(f"another worker handles the class {step.skipped}, which this one lacks")
+                step.needs_newer_worker = True
 
     async def _apply(self, feed: PartitionFeed) -> None:
         steps = feed.steps[: self._steps_max]
@@ -179,15 +221,22 @@ class PartitionWorker:
         batch = _Batch(self._definition, feed, steps[: max(1, suspect)])
         try:
             await self._commit(batch.apply)
+        except ContentionError as error:
+            if not batch.done:
+                raise
+            _log.info("projection %s repeats a batch at half its size: %s", self._definition.name, error)
+            self._steps_max = (batch.done + 1) // 2
         except RejectedError as rejected:
             if batch.current is None and batch.done > 1:  # the commit failed, so bisect to find the step
                 self._steps_max = batch.done // 2
+            elif batch.current is not None and batch.done and rejected.is_limit:  # it may succeed alone
+                batch.current.error = rejected.cause
             elif steps:
                 self._note_failure(batch.current or steps[0], rejected.cause)
             else:
                 raise rejected.cause from None
         else:
-            del feed.steps[: batch.done]
+            feed.remove(batch.done)
             self._steps_max = min(_BATCH_STEPS_MAX, self._steps_max * 2)
 
     def _note_failure(self, step: Step, error: Exception) -> None:
@@ -204,17 +253,20 @@ class PartitionWorker:
             self.topic_partition.partition, step.offset, step.key_id, step.seq_nr, type(error).__name__
         )
         is_notice = step.event is not None and type(step.event.record.event) is Erased
-        if self._definition.sets_aside and not is_notice:
+        if self._definition.sets_aside and not is_notice and not step.needs_newer_worker:
             await self._commit(lambda _: feed.progress_after(1), failed)
-            del feed.steps[0]
+            feed.remove(1)
             _log.error("projection %s has set aside %s: %r", name, self._describe(step), error, exc_info=error)
             return
         await self._commit(lambda _: replace(feed.progress_after(0), stopped_at=failed))
+        hint = 'fix the handler or the event class and run the projection again, or pass on_error="set_aside"'
+        if is_notice:
+            hint = "fix the `forget` handler and run the projection again"
+        elif step.needs_newer_worker:
+            hint = "upgrade this worker; if the class was removed on purpose, call run(accept_loss=True) once"
         raise ProjectionFailed(
             f"projection {name} has stopped at {self._describe(step)}: {failed.error}: {error}",
-            hint="fix the `forget` handler and run the projection again"
-            if is_notice
-            else 'fix the handler or the event class and run the projection again, or pass on_error="set_aside"',
+            hint=hint,
             event=failed,
         ) from error
 
@@ -224,8 +276,11 @@ class PartitionWorker:
 
     async def _commit(self, apply: Callable[[Call], Progress], set_aside: FailedEvent | None = None) -> None:
         assert self._claim is not None, "the partition is claimed"
+        had_gap = self._progress is not None and self._progress.gap is not None
         await self._claim.commit(apply, set_aside)
         self._note_progress()
+        if not had_gap and self._progress is not None and self._progress.gap is not None:
+            _log.warning("projection %s may be incomplete: %s", self._definition.name, gap_reason(self._progress.gap))
 
     def _note_progress(self) -> None:
         assert self._claim is not None, "the partition is claimed"

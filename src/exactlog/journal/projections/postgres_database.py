@@ -1,27 +1,17 @@
 """A projection's connection to PostgreSQL, with psycopg 3."""
 
-import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
+from exactlog.journal.projections import postgres_rules as rules
 from exactlog.journal.projections.sql_target import TABLE
 from exactlog.journal.projections.target import RejectedError
 from exactlog.journal.stores.errors import StoreUrlError
-from exactlog.journal.stores.postgres_driver import check_parameters, connection_error, psycopg
+from exactlog.journal.stores.postgres_driver import check_parameters, connection_error, is_pooled, psycopg
 from exactlog.journal.stores.postgres_location import PostgresLocation, postgres_location
 
-IDLE_MS_MAX: Final = 30_000
-"""The server ends a transaction that is idle for this long, because a stalled worker's locks block its successor."""
-
 _DEFAULTS: Final = {"connect_timeout": 10, "keepalives_idle": 10, "tcp_user_timeout": 30_000}
-_LOCK_SPACE: Final = 0x65786C70
-_OUTAGES: Final = ("08", "25P03", "25006", "40", "53", "55P03", "57", "58")
-"""The SQLSTATEs of a lost connection, a standby, a deadlock, exhausted resources, a lock timeout and a shutdown."""
-
-_NO_COMMIT: Final = "the handler must not commit, because the projection commits"
-_FORBID_COMMIT: Final = f"DECLARE exactlog_guard CURSOR WITH HOLD FOR SELECT ('{_NO_COMMIT}' || random())::int"
-"""COMMIT evaluates the query of a holdable cursor, so it fails and rolls back until this cursor is closed."""
 
 
 class PostgresDatabase:
@@ -51,23 +41,19 @@ class PostgresDatabase:
 
     def has_table(self) -> bool:
         """See `Database`."""
-        return bool(self.execute("SELECT to_regclass(?) IS NOT NULL", [TABLE]).fetchall()[0][0])
+        return bool(self.execute(rules.HAS_TABLE, [TABLE]).fetchall())
 
     def identity(self) -> str:
         """See `Database`."""
-        return str(self.execute("SELECT current_database(), to_regclass(?)::oid", [TABLE]).fetchall())
+        return str(self.execute(rules.IDENTITY, [TABLE]).fetchall())
 
     @contextmanager
     def transaction(self, lock: str, *, is_exclusive: bool) -> Iterator[None]:
         """See `Database`."""
-        function = "pg_advisory_xact_lock" if is_exclusive else "pg_advisory_xact_lock_shared"
         is_committing = False
         try:
             with self._connected().transaction():
-                self.execute(
-                    f"SET LOCAL idle_in_transaction_session_timeout = {IDLE_MS_MAX}; "
-                    f"SELECT {function}({_LOCK_SPACE}, {zlib.crc32(lock.encode()) >> 1})"
-                )
+                self.execute(rules.opening_statements(lock, is_exclusive=is_exclusive))
                 yield
                 is_committing = True
         except psycopg.Error as error:
@@ -78,14 +64,16 @@ class PostgresDatabase:
     @contextmanager
     def lent(self) -> Iterator[psycopg.Connection[Any]]:
         """See `Database`."""
-        self.execute(_FORBID_COMMIT)
+        self.execute(rules.FORBID_COMMIT)
         try:
             yield self._connected()
         except RejectedError as error:
-            if isinstance(error.cause, psycopg.errors.InvalidTextRepresentation) and _NO_COMMIT in str(error.cause):
-                raise RejectedError(psycopg.ProgrammingError(_NO_COMMIT)) from None
+            if isinstance(error.cause, psycopg.errors.InvalidTextRepresentation) and rules.NO_COMMIT in str(
+                error.cause
+            ):
+                raise RejectedError(psycopg.ProgrammingError(rules.NO_COMMIT)) from None
             raise
-        self.execute("CLOSE exactlog_guard")
+        self.execute(rules.ALLOW_COMMIT)
 
     def is_in_transaction(self) -> bool:
         """See `Database`."""
@@ -95,8 +83,11 @@ class PostgresDatabase:
         """See `Database`."""
         if isinstance(error, RejectedError) or self._connection is None:
             return False
-        state = error.sqlstate if isinstance(error, psycopg.Error) else None
-        return self._connection.broken or (state or "").startswith(_OUTAGES)
+        return self._connection.broken or self.sqlstate(error).startswith(rules.OUTAGES)
+
+    def sqlstate(self, error: BaseException) -> str:
+        """See `Database`."""
+        return (error.sqlstate or "") if isinstance(error, psycopg.Error) else ""
 
     def is_denied(self, error: Exception) -> bool:
         """See `Database`."""
@@ -117,4 +108,6 @@ class PostgresDatabase:
                 raise connection_error(error, self._location) from None
             # After waiting for a lock, each statement must see what the previous holder has committed.
             self._connection.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
+            if is_pooled(self._connection):
+                self._connection.prepare_threshold = None
         return self._connection

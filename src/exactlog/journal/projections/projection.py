@@ -3,18 +3,25 @@
 import asyncio
 import inspect
 import re
+import sys
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
-from typing import Final, Literal, TypedDict
+from functools import partial
+from typing import TYPE_CHECKING, Final, Literal, TypedDict, cast
 
 from exactlog.client.tasks import stop_task
+from exactlog.core.journal.append_outcome import Appended
 from exactlog.core.journal.errors import HeadLost, JournalInputError
+from exactlog.core.journal.keys import LogPosition
 from exactlog.core.journal.projection_format import HEADER_KEY
 from exactlog.core.journal.validation import check_integer, check_text, check_topic
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.metrics import Registry
 from exactlog.journal.parts import Parts
 from exactlog.journal.projections.definition import Definition
+from exactlog.journal.projections.position_watch import PositionWatch
 from exactlog.journal.projections.sql_target import Database, SqlTarget
 from exactlog.journal.projections.sqlite_database import SqliteDatabase
 from exactlog.journal.projections.status import PartitionStatus, status_of
@@ -26,6 +33,9 @@ from exactlog.journal.stores.errors import StoreUrlError
 from exactlog.journal.stores.postgres_location import POSTGRES_SCHEMES
 from exactlog.journal.stores.store_url import sqlite_path
 
+if TYPE_CHECKING:
+    from sqlalchemy import Engine
+
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,200}")
 _URL_HINT: Final = "for example sqlite:///view.db or postgresql://USER@HOST:PORT/DATABASE"
 _STOP_POLL_S: Final = 0.1
@@ -34,34 +44,40 @@ _STOP_POLL_S: Final = 0.1
 class ProjectionOptions(TypedDict, total=False):
     """The keyword arguments of `Projection`."""
 
-    database: str | None
+    database: "str | Engine | None"
     reset: Reset | None
     forget: Handler | None
     types: Collection[type]
     tags: Collection[str]
     attempts: int
     on_error: Literal["stop", "set_aside"]
+    start: Literal["earliest", "latest"]
 
 
 class Projection:
     """A named subscription over all partitions of a topic, whose position commits together with its effects.
 
-    `Journals.projection` creates it. Handlers may be plain or async functions.
+    `Journals.projection` creates it. Plain handlers run in a thread of their own, and async ones on the event loop.
 
     Args:
         parts: the shared components.
         registry: receives the metrics.
         name: identifies the stored positions. Processes that use the same name and database share the partitions.
         topic: the topic of the journals.
-        handle: `handle(event, db)` applies a `SubscribedEvent`. `db` is a sqlite3 or psycopg connection in an open
-            transaction, or a `ProjectionTransaction` if there is no `database`.
-        database: the URL of the SQLite or PostgreSQL database that holds the view and the positions.
+        handle: `handle(event, db)` applies a `SubscribedEvent`. `db` is a sqlite3, psycopg or SQLAlchemy connection in
+            an open transaction, or a `ProjectionTransaction` if there is no `database`. The handler may use savepoints
+            and commit a `Session(db)`, but must not commit or roll back `db`. PostgreSQL allows it a pause of 30 s.
+        database: the URL or SQLAlchemy `Engine` of the SQLite or PostgreSQL database that holds the view and the
+            positions. The first run needs the right to create a table. A SQLite file is switched to WAL mode, and with
+            a URL its foreign keys are enforced.
         reset: `reset(db)` creates the empty view. It is called when the projection is new, and by `rebuild`.
-        forget: `forget(event, db)` is called when a journal was purged or erased.
+        forget: `forget(event, db)` is called when a journal was purged or erased, whatever the filter. The event is an
+            `Erased`, and is never set aside. The view may have nothing or only a part of that journal.
         types: handle only events of these classes. Empty means all.
         tags: handle only events with one of these tags. Empty means all.
-        attempts: how often a failing event is tried.
+        attempts: how often a failing event is tried, with pauses that double from 0.1 s to 30 s.
         on_error: whether that event then stops the projection, or is recorded and skipped.
+        start: with "latest", the first run passes the events that exist by then. `rebuild` applies them too.
 
     Raises:
         JournalInputError: an argument is invalid.
@@ -77,13 +93,14 @@ class Projection:
         topic: str,
         handle: Handler,
         *,
-        database: str | None = None,
+        database: "str | Engine | None" = None,
         reset: Reset | None = None,
         forget: Handler | None = None,
         types: Collection[type] = (),
         tags: Collection[str] = (),
         attempts: int = 5,
         on_error: Literal["stop", "set_aside"] = "stop",
+        start: Literal["earliest", "latest"] = "earliest",
     ) -> None:
         _check_function(handle, what="handle", parameters=("event", "db"))
         if forget is not None:
@@ -96,6 +113,8 @@ class Projection:
             raise JournalInputError("reset needs a database", hint=f"pass database=URL, {_URL_HINT}")
         if check_text("on_error", on_error) not in {"stop", "set_aside"}:
             raise JournalInputError(f'on_error must be "stop" or "set_aside", not {on_error!r:.80}')
+        if check_text("start", start) not in {"earliest", "latest"}:
+            raise JournalInputError(f'start must be "earliest" or "latest", not {start!r:.80}')
         self._definition = Definition(
             name=check_name(name),
             topic=check_topic(topic),
@@ -104,7 +123,9 @@ class Projection:
             forget=forget,
             attempts=check_integer("attempts", attempts, lowest=1),
             sets_aside=on_error == "set_aside",
+            starts_at_end=start == "latest",
         )
+        self._watch = PositionWatch(self._definition, partial(target_of, parts, name, database))
         self._parts = parts
         self._registry = registry
         self._database = database
@@ -116,10 +137,12 @@ class Projection:
 
         Args:
             follow: with False, return once all events that exist now are applied, by this call or by other workers.
-            accept_loss: continue although the log has changed or lost records since the positions were stored.
+            accept_loss: continue although the log has changed or lost records since the positions were stored, or
+                earlier workers handled other classes. It also clears a gap that `status` has reported.
 
         Raises:
-            ProjectionFailed: an event failed in all attempts.
+            ProjectionFailed: an event failed in all attempts, has a class that only other workers know, or was
+                skipped by an earlier worker although this one handles its class.
             CursorMismatch: the topic was recreated or restored, or the topic of the positions was deleted.
             HeadLost: records were deleted before they were applied.
             Retriable: the database is unreachable at the start. With `follow`, later outages are waited out.
@@ -161,7 +184,50 @@ class Projection:
                         hint="to build a view of the remaining events, use a new name and run(accept_loss=True)",
                     )
         async with self._target() as target:
-            await target.rebuild(topic)
+            await target.rebuild(self._definition.new_header())
+
+    async def delete(self) -> None:
+        """Delete the positions and the workers' consumer group, so that the name is new again. The view stays.
+
+        Raises:
+            JournalInputError: a worker is running. Nothing was changed.
+        """
+        async with self._target() as target, self._parts.brokers() as client:
+            group = await target.group()
+            if group is None:
+                return
+            try:
+                await client.delete_group(group)
+            except ExactlogError as error:
+                if error.kafka_error is ErrorCode.NON_EMPTY_GROUP:
+                    raise JournalInputError(
+                        f"cannot delete projection {self._definition.name}, because it has workers",
+                        hint="stop them first; one that was killed counts for another 10 s",
+                    ) from error
+                if not isinstance(error, NotFoundError):
+                    raise
+            await target.delete(self._definition.topic)
+
+    async def wait_for(self, written: Appended | LogPosition | None, *, timeout_s: float = 10) -> None:
+        """Wait until a worker, in any process, has applied a write to this projection's topic.
+
+        Args:
+            written: the result of an append or a purge, or an entity's `appended`. None means that nothing was written.
+            timeout_s: the longest wait.
+
+        Raises:
+            NotYetReplicated: the time is over. The write is stored nevertheless.
+            ProjectionFailed: an event of the write was set aside.
+        """
+        if not isinstance(cast("object", written), Appended | LogPosition | None):
+            raise JournalInputError(
+                f"wait_for takes the result of a write, not {type(written).__name__}",
+                hint="pass what append returned, or the attribute `appended` of an entity or a transaction's append",
+            )
+        if type(timeout_s) not in {int, float} or not timeout_s > 0:
+            raise JournalInputError(f"timeout_s must be a number above 0, not {timeout_s!r:.80}")
+        if written is not None:
+            await self._watch.wait_for(written, timeout_s)
 
     async def status(self) -> list[PartitionStatus]:
         """Return the stored position, the lag and the failed events of each partition. No worker needs to run."""
@@ -197,14 +263,19 @@ class Projection:
             await target.aclose()
 
 
-def target_of(parts: Parts, name: str, database: str | None, reset: Reset | None = None) -> Target:
+def target_of(parts: Parts, name: str, database: "str | Engine | None", reset: Reset | None = None) -> Target:
     """Return the stored state of a projection. The caller closes it."""
     return TopicTarget(parts, name) if database is None else SqlTarget(database_at(database), name, reset)
 
 
-def database_at(url: str) -> Database:
-    """Return the database of a URL, without connecting to it. Raises `StoreUrlError` and `DriverMissingError`."""
-    scheme, _, rest = check_text("database, which is a URL,", url).partition(":")
+def database_at(location: object) -> Database:
+    """Return the database of a URL or an engine, without connecting to it. Raises the errors of `Projection`."""
+    if not isinstance(location, str) and "sqlalchemy" in sys.modules:
+        from exactlog.journal.projections.engine_database import engine_database  # noqa: PLC0415  optional dependency
+
+        return engine_database(location)
+    url = check_text("database, which is a URL,", location)
+    scheme, _, rest = url.partition(":")
     if scheme == "sqlite" and ":memory:" not in rest:
         return SqliteDatabase(sqlite_path(url, rest))
     if scheme not in POSTGRES_SCHEMES:

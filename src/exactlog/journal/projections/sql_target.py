@@ -3,8 +3,12 @@
 Each transaction starts with a compare-and-set on the partition's position row, which also locks that row. A worker
 whose position is outdated therefore fails before its handler runs, whatever the consumer group believes. After an
 unknown outcome, the row shows whether the transaction was committed.
+
+Workers commit concurrently until a batch has to wait for a row. Batches lock shared rows in different orders and would
+deadlock, so that worker then takes the projection's lock exclusively for a while, which makes all of them take turns.
 """
 
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
@@ -12,10 +16,11 @@ from hashlib import sha256
 from typing import Any, Final, Protocol, TypeVar
 from uuid import uuid4
 
+from msgspec.structs import replace
+
 from exactlog.core.journal.errors import Fenced, Retriable
 from exactlog.core.journal.projection_format import (
     HEADER_KEY,
-    VERSION,
     FailedEvent,
     Header,
     Progress,
@@ -25,8 +30,10 @@ from exactlog.core.journal.projection_format import (
     encode_progress,
     position_key,
 )
+from exactlog.journal.projections.postgres_rules import CONTENTION, LIMITS
 from exactlog.journal.projections.target import (
     Call,
+    ContentionError,
     Handler,
     HandlerThread,
     RejectedError,
@@ -38,6 +45,8 @@ from exactlog.journal.scans.event_feed import SubscribedEvent
 from exactlog.journal.stores.errors import StoreAccessError, StoreRejectedError
 
 Result = TypeVar("Result")
+
+_TAKE_TURNS_S: Final = 60.0
 
 TABLE: Final = "exactlog_projections"
 _CREATE: Final = """CREATE TABLE IF NOT EXISTS exactlog_projections (
@@ -83,6 +92,9 @@ class Database(Protocol):
     def is_in_transaction(self) -> bool:
         """Return whether the transaction is still open and can commit."""
 
+    def sqlstate(self, error: BaseException) -> str:
+        """Return PostgreSQL's code of an error, or an empty text."""
+
     def is_outage(self, error: Exception) -> bool:
         """Return whether an error is due to the state of the database, and not to the statement."""
 
@@ -101,20 +113,32 @@ class SqlTarget:
         self._name = name
         self._reset = reset
         self._thread = HandlerThread(name)
+        self._takes_turns_until = 0.0
 
-    async def open(self, topic: str) -> str:
+    async def open(self, new: Header, update: Callable[[Header], Header]) -> None:
+        """See `Target`."""
+        await self._run(partial(self._open, new, update))
+
+    async def group(self) -> str | None:
         """See `Target`. Two databases never share a group, because each would get only some of the partitions."""
-        header = checked_header(await self._run(partial(self._header, topic)), name=self._name, topic=topic)
+        header = await self._run(self._header)
+        if header is None:
+            return None
         identity = await self._run(self._database.identity)
-        return f"projection-{self._name}-{sha256(f'{header.id} {identity}'.encode()).hexdigest()[:12]}"
+        digest = sha256(f"{decode_header(header).id} {identity}".encode()).hexdigest()
+        return f"projection-{self._name}-{digest[:12]}"
+
+    async def delete(self, topic: str) -> None:  # noqa: ARG002
+        """See `Target`. The view stays."""
+        await self._run(self._delete)
 
     async def claim(self, partition: int) -> "_SqlClaim":
         """See `Target`."""
         return _SqlClaim(self, partition, await self.value(position_key(partition)))
 
-    async def rebuild(self, topic: str) -> None:
+    async def rebuild(self, new: Header) -> None:
         """See `Target`. The view is emptied in the same transaction."""
-        await self._run(partial(self._start, topic, is_rebuild=True))
+        await self._run(partial(self._rebuild, new))
 
     async def entries(self) -> dict[str, str]:
         """See `Target`."""
@@ -136,7 +160,13 @@ class SqlTarget:
         self, partition: int, expected: str | None, apply: Callable[[Call], Progress], set_aside: FailedEvent | None
     ) -> str:
         """Commit as `Claim.commit` does if a partition's entry is the expected one, and return its new entry."""
-        return await self._run(partial(self._commit, partition, expected, apply, set_aside))
+        commit = partial(self._commit, partition, expected, apply, set_aside)
+        if time.monotonic() >= self._takes_turns_until:
+            try:
+                return await self._run(partial(commit, is_exclusive=False))
+            except ContentionError:
+                self._takes_turns_until = time.monotonic() + _TAKE_TURNS_S
+        return await self._run(partial(commit, is_exclusive=True))
 
     async def _run(self, work: Callable[[], Result]) -> Result:
         def translated() -> Result:
@@ -146,6 +176,8 @@ class SqlTarget:
             except BaseException as error:
                 is_temporary = isinstance(error, Exception) and database.is_outage(error)
                 database.close()  # a handler may have left it in any state
+                if database.sqlstate(error) in CONTENTION:
+                    raise ContentionError(f"{database.label}: {error}", hint="check what locks the view") from error
                 if is_temporary:
                     raise Retriable(
                         f"{database.label}: {error}", hint="check that the database is available"
@@ -168,33 +200,60 @@ class SqlTarget:
         rows = self._database.execute(_VALUE, [self._name, key]).fetchall()
         return rows[0][0] if rows else None
 
-    def _header(self, topic: str) -> str:
-        stored = self._value(HEADER_KEY) if self._database.has_table() else None
-        return stored or self._start(topic, is_rebuild=False)
+    def _header(self) -> str | None:
+        return self._value(HEADER_KEY) if self._database.has_table() else None
 
-    def _start(self, topic: str, *, is_rebuild: bool) -> str:
-        """Give the projection an empty view and no positions, and return its header."""
+    def _open(self, new: Header, update: Callable[[Header], Header]) -> None:
+        def updated(stored: str) -> str:
+            return encode_entry(update(checked_header(stored, name=self._name, topic=new.topic)))
+
+        stored = self._header()
+        if stored is not None and updated(stored) == stored:
+            return
+        with self._locked_header() as stored:
+            if stored is None:
+                self._start(replace(new, id=uuid4().hex))
+            else:
+                self._database.execute(_PUT, [self._name, HEADER_KEY, updated(stored)])
+
+    def _rebuild(self, new: Header) -> None:
+        with self._locked_header() as stored:
+            self._start(replace(new, id=uuid4().hex if stored is None else decode_header(stored).id))
+
+    def _delete(self) -> None:
+        with self._locked_header():
+            self._database.execute(_CLEAR, [self._name])
+
+    @contextmanager
+    def _locked_header(self) -> Iterator[str | None]:
+        """Yield the stored header in a transaction that excludes all workers."""
         database = self._database
         if not database.has_table():
             with database.transaction("", is_exclusive=True):
                 database.execute(_CREATE)
         with database.transaction(self._name, is_exclusive=True):
-            stored = self._value(HEADER_KEY)
-            if stored is not None and not is_rebuild:  # another worker was first
-                return stored
-            header = encode_entry(Header(VERSION, topic, uuid4().hex if stored is None else decode_header(stored).id))
-            database.execute(_CLEAR, [self._name])
-            database.execute(_PUT, [self._name, HEADER_KEY, header])
-            if self._reset is not None:
-                with database.lent() as connection, self._rejecting():
-                    self._finish(self._reset(connection))
-        return header
+            yield self._value(HEADER_KEY)
+
+    def _start(self, header: Header) -> None:
+        """Give the projection an empty view and no positions."""
+        self._database.execute(_CLEAR, [self._name])
+        self._database.execute(_PUT, [self._name, HEADER_KEY, encode_entry(header)])
+        if self._reset is not None:
+            with self._database.lent() as connection, self._rejecting():
+                self._finish(self._reset(connection))
 
     def _commit(
-        self, partition: int, expected: str | None, apply: Callable[[Call], Progress], set_aside: FailedEvent | None
+        self,
+        partition: int,
+        expected: str | None,
+        apply: Callable[[Call], Progress],
+        set_aside: FailedEvent | None,
+        *,
+        is_exclusive: bool,
     ) -> str:
-        database, key = self._database, position_key(partition)
-        with database.transaction(self._name, is_exclusive=False):
+        database = self._database
+        key = position_key(partition)
+        with database.transaction(self._name, is_exclusive=is_exclusive):
             row = [self._name, key]
             locked = database.execute(_LOCK_NEW, row) if expected is None else database.execute(_LOCK, [*row, expected])
             if locked.rowcount != 1:
@@ -221,6 +280,8 @@ class SqlTarget:
         try:
             yield
         except Exception as error:
+            if self._database.sqlstate(error) in LIMITS:
+                raise RejectedError(error, is_limit=True) from error
             if is_outage(error) or self._database.is_outage(error) or self._database.is_denied(error):
                 raise
             raise RejectedError(error) from error

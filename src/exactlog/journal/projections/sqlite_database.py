@@ -10,14 +10,21 @@ from exactlog.journal.projections.target import RejectedError
 from exactlog.user_paths import user_path
 
 _BUSY_TIMEOUT_S: Final = 5.0
-_PRAGMAS: Final = ("journal_mode = WAL", "synchronous = FULL", "foreign_keys = ON", "secure_delete = ON")
-_OUTAGES: Final = {
+PRAGMAS: Final = ("journal_mode = WAL", "synchronous = FULL", "secure_delete = ON")
+HAS_TABLE: Final = "SELECT 1 FROM sqlite_master WHERE name = ?"
+DENIED: Final = {sqlite3.SQLITE_READONLY, sqlite3.SQLITE_PERM}
+OUTAGES: Final = {
     sqlite3.SQLITE_BUSY,
     sqlite3.SQLITE_PROTOCOL,
     sqlite3.SQLITE_FULL,
     sqlite3.SQLITE_NOMEM,
     sqlite3.SQLITE_IOERR,
 }
+
+
+def result_code(error: object) -> int:
+    """Return SQLite's primary result code of an error, or 0."""
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF
 
 
 class _Connection(sqlite3.Connection):
@@ -53,8 +60,7 @@ class SqliteDatabase:
 
     def has_table(self) -> bool:
         """See `Database`."""
-        query = "SELECT 1 FROM sqlite_master WHERE name = ?"
-        return self._path.exists() and bool(self.execute(query, [TABLE]).fetchall())
+        return self._path.exists() and bool(self.execute(HAS_TABLE, [TABLE]).fetchall())
 
     def identity(self) -> str:
         """See `Database`."""
@@ -64,7 +70,7 @@ class SqliteDatabase:
     def transaction(self, lock: str, *, is_exclusive: bool) -> Iterator[None]:  # noqa: ARG002
         """See `Database`."""
         if not self._is_configured:  # only a writer changes the file's journal mode
-            for pragma in _PRAGMAS:
+            for pragma in (*PRAGMAS, "foreign_keys = ON"):
                 self.execute(f"PRAGMA {pragma}").fetchall()
             self._is_configured = True
         self.execute("BEGIN IMMEDIATE")
@@ -94,11 +100,15 @@ class SqliteDatabase:
 
     def is_outage(self, error: Exception) -> bool:
         """See `Database`."""
-        return isinstance(error, sqlite3.Error) and getattr(error, "sqlite_errorcode", 0) & 0xFF in _OUTAGES
+        return result_code(error) in OUTAGES
+
+    def sqlstate(self, error: BaseException) -> str:  # noqa: ARG002
+        """See `Database`."""
+        return ""
 
     def is_denied(self, error: Exception) -> bool:
         """See `Database`."""
-        return getattr(error, "sqlite_errorcode", 0) & 0xFF in {sqlite3.SQLITE_READONLY, sqlite3.SQLITE_PERM}
+        return result_code(error) in DENIED
 
     def close(self) -> None:
         """See `Database`."""

@@ -6,17 +6,19 @@ from msgspec import Struct
 
 from exactlog.client.ports import Client
 from exactlog.core.journal.projection_format import (
+    HEADER_KEY,
     FailedEvent,
     Progress,
-    decode_progress,
+    decode_header,
     decode_set_aside,
     partitions_of,
-    position_key,
+    progress_of,
 )
 from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_position
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.lag import HasOffsetLag
+from exactlog.journal.projections.log_changes import gap_reason, skipped_reason
 
 
 class PartitionStatus(HasOffsetLag, Struct, frozen=True, kw_only=True):
@@ -27,8 +29,9 @@ class PartitionStatus(HasOffsetLag, Struct, frozen=True, kw_only=True):
         offset: the next offset to apply.
         end: the partition's end offset.
         lag: the number of offsets from `offset` to `end`.
-        problem: why the projection cannot continue, or None.
+        problem: why the projection cannot continue or may be incomplete, or None.
         set_aside: the events that were set aside, in log order.
+        missed: the number of appends whose events were removed before the projection reached them.
     """
 
     partition: int
@@ -37,6 +40,7 @@ class PartitionStatus(HasOffsetLag, Struct, frozen=True, kw_only=True):
     lag: int
     problem: str | None
     set_aside: tuple[FailedEvent, ...]
+    missed: int = 0
 
 
 async def status_of(client: Client, topic: str, entries: Mapping[str, str]) -> list[PartitionStatus]:
@@ -47,9 +51,10 @@ async def status_of(client: Client, topic: str, entries: Mapping[str, str]) -> l
         count = 0
     histories = await client.describe_histories([TopicPartition(topic, number) for number in range(count)])
     set_aside, statuses = decode_set_aside(entries), []
+    classes = decode_header(entries[HEADER_KEY]).classes if HEADER_KEY in entries else ()
     for number in sorted({*range(count), *partitions_of(entries)}):
         history = histories.get(TopicPartition(topic, number))
-        progress = decode_progress(entries.get(position_key(number))) or Progress(ReadPosition(0))
+        progress = progress_of(entries, number) or Progress(ReadPosition(0))
         offset, end = progress.position.offset, 0 if history is None else history.end_offset
         statuses.append(
             PartitionStatus(
@@ -57,14 +62,15 @@ async def status_of(client: Client, topic: str, entries: Mapping[str, str]) -> l
                 offset=offset,
                 end=end,
                 lag=max(0, end - offset),
-                problem=_problem(progress, history),
+                problem=_problem(progress, history, classes),
+                missed=progress.missed,
                 set_aside=tuple(event for event in set_aside if event.partition == number),
             )
         )
     return statuses
 
 
-def _problem(progress: Progress, history: PartitionHistory | None) -> str | None:
+def _problem(progress: Progress, history: PartitionHistory | None, classes: tuple[str, ...]) -> str | None:
     if history is None:
         return "the partition no longer exists"
     if (change := check_position(progress.position, history, needs_every_record=True)) is not None:
@@ -72,4 +78,8 @@ def _problem(progress: Progress, history: PartitionHistory | None) -> str | None
     if (failed := progress.stopped_at) is not None:
         what = f"event {failed.seq_nr}" if failed.seq_nr else f"offset {failed.offset}"
         return f"stopped by {failed.error} at {what} of journal {failed.key_id!r}"
+    if lacking := set(classes).intersection(progress.skipped):
+        return skipped_reason(lacking)
+    if progress.gap is not None:
+        return gap_reason(progress.gap)
     return None

@@ -8,7 +8,7 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 
 from exactlog.client.ports import AuthenticationError
 from exactlog.client.transactions import TransactionFailedError
-from exactlog.core.journal.errors import JournalError, JournalInputError
+from exactlog.core.journal.errors import JournalError, JournalInputError, Retriable
 from exactlog.core.journal.projection_format import FailedEvent, Header, Progress, decode_header
 from exactlog.core.model.errors import ExactlogError, OutcomeUnknownError
 from exactlog.journal.scans.event_feed import SubscribedEvent
@@ -26,11 +26,20 @@ Call: TypeAlias = Callable[[Handler, SubscribedEvent], None]
 
 
 class RejectedError(Exception):
-    """A handler failed, or the target rejected what it wrote. Nothing was committed."""
+    """A handler failed, or the target rejected what it wrote. Nothing was committed.
 
-    def __init__(self, cause: Exception) -> None:
+    Attributes:
+        is_limit: whether the transaction exceeded a limit of time or size, which a smaller batch may meet.
+    """
+
+    def __init__(self, cause: Exception, *, is_limit: bool = False) -> None:
         super().__init__(cause)
         self.cause = cause
+        self.is_limit = is_limit
+
+
+class ContentionError(Retriable):
+    """A batch ran into another transaction's locks. Nothing was committed, and the claim may be used again."""
 
 
 class Claim(Protocol):
@@ -48,6 +57,8 @@ class Claim(Protocol):
     async def commit(self, apply: Callable[[Call], Progress], set_aside: FailedEvent | None = None) -> None:
         """Call `apply` in the handler thread, and commit its effects together with the progress that it returns.
 
+        `apply` may be called again after a rollback.
+
         Raises:
             RejectedError: nothing was committed. The claim may be used again.
             FencedError: the claim has ended.
@@ -61,13 +72,19 @@ class Claim(Protocol):
 class Target(Protocol):
     """The stored state of one projection."""
 
-    async def open(self, topic: str) -> str:
-        """Create the state if it is new, and return the consumer group of the workers that share it."""
+    async def open(self, new: Header, update: Callable[[Header], Header]) -> None:
+        """Create the state with a new header, or update the stored one."""
+
+    async def group(self) -> str | None:
+        """Return the consumer group of the workers that share the state, or None if there is no state."""
+
+    async def delete(self, topic: str) -> None:
+        """Delete the state, and end all claims."""
 
     async def claim(self, partition: int) -> Claim:
         """Load a partition's progress in order to advance it."""
 
-    async def rebuild(self, topic: str) -> None:
+    async def rebuild(self, new: Header) -> None:
         """Delete the positions and the set-aside events, and end all claims."""
 
     async def entries(self) -> dict[str, str]:

@@ -10,15 +10,17 @@ The header is written before any transactional id is taken. So an id without a h
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from msgspec.structs import replace
+
 from exactlog.client.ports import EARLIEST, Client
 from exactlog.client.replication import check_replication_factor
 from exactlog.client.transactions import TOO_LARGE
 from exactlog.core.journal.conflict import Conflict
 from exactlog.core.journal.errors import ForkedJournalError, JournalInputError
 from exactlog.core.journal.projection_format import (
+    DELETED_KEY,
     HEADER_KEY,
     TOPIC_PREFIX,
-    VERSION,
     FailedEvent,
     Header,
     Progress,
@@ -37,7 +39,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.journal.commit.transactor import Transaction, Transactor
 from exactlog.journal.parts import Parts
-from exactlog.journal.projections.log_changes import positions_lost
+from exactlog.journal.projections.log_changes import deleted, positions_lost
 from exactlog.journal.projections.projection_transaction import ProjectionTransaction
 from exactlog.journal.projections.target import Call, HandlerThread, RejectedError, checked_header, is_outage
 
@@ -55,33 +57,52 @@ class TopicTarget:
         self._positions = TopicPartition(TOPIC_PREFIX + name, 0)
         self._thread = HandlerThread(name)
 
-    async def open(self, topic: str) -> str:
+    async def open(self, new: Header, update: Callable[[Header], Header]) -> None:
         """See `Target`."""
-        stored = (await self.entries()).get(HEADER_KEY)
-        if stored is None and await self._claimed_partitions(topic):
-            stored = (await self.entries()).get(HEADER_KEY)  # another worker may have just started the projection
-            if stored is None:
+        entries = await self.entries()
+        if entries.keys().isdisjoint({HEADER_KEY, DELETED_KEY}) and await self._claimed_partitions(new.topic):
+            entries = await self.entries()  # another worker may have just started the projection
+            if HEADER_KEY not in entries:
                 raise positions_lost(self._name, self._positions.topic)
         await self._prepare_topic()
-        if stored is None:
-            await self._write_header(topic)
-        else:
-            checked_header(stored, name=self._name, topic=topic)
+        if HEADER_KEY not in entries:
+            await self._write_header(new)
+            return
+        stored = checked_header(entries[HEADER_KEY], name=self._name, topic=new.topic)
+        if update(stored) != stored:
+            await self._write_header(update(stored))
+
+    async def group(self) -> str:
+        """See `Target`."""
         return f"projection-{self._name}"
+
+    async def delete(self, topic: str) -> None:
+        """See `Target`. The topic stays, with an entry that tells a later run that no positions were lost."""
+        await self._prepare_topic()
+        await self._write({DELETED_KEY: "true", HEADER_KEY: None})
+        await self._clear_all(topic, await self.entries())
 
     async def claim(self, partition: int) -> "_TopicClaim":
         """See `Target`."""
         claim = await self._claim(partition) if await self._exists() else None
+        if claim is not None and DELETED_KEY in claim.entries and HEADER_KEY not in claim.entries:
+            raise deleted(self._name)
         if claim is None or HEADER_KEY not in claim.entries:
             raise positions_lost(self._name, self._positions.topic)
         return claim
 
-    async def rebuild(self, topic: str) -> None:
+    async def rebuild(self, new: Header) -> None:
         """See `Target`. The records that the handler has written stay in their topics."""
         await self._prepare_topic()
         entries = await self.entries()
         if HEADER_KEY in entries:
-            decode_header(entries[HEADER_KEY])
+            stored = decode_header(entries[HEADER_KEY])
+            if stored.starts:  # first, or a running worker would return to them
+                await self._write_header(replace(stored, starts=()))
+        await self._clear_all(new.topic, entries)
+        await self._write_header(new)
+
+    async def _clear_all(self, topic: str, entries: Mapping[str, str]) -> None:
         # A killed worker's open transaction would block the reads below, and a running one may have lost its entries.
         for partition in sorted({*partitions_of(entries), *await self._claimed_partitions(topic)}):
             await self._client.fence_producers(
@@ -89,7 +110,6 @@ class TopicTarget:
             )
         for partition in partitions_of(await self._read(await self._parts.log.end(self._positions))):
             await self._clear(partition)
-        await self._write_header(topic)
 
     async def entries(self) -> dict[str, str]:
         """See `Target`. It does not wait for the open transaction of a worker that was killed."""
@@ -166,10 +186,12 @@ class TopicTarget:
                 hint=f"run `exactlog topic alter {name} --config cleanup.policy=compact`",
             )
 
-    async def _write_header(self, topic: str) -> None:
-        record = NewRecord(encode_entry(Header(VERSION, topic)).encode(), HEADER_KEY.encode())
+    async def _write_header(self, header: Header) -> None:
+        await self._write({HEADER_KEY: encode_entry(header)})
+
+    async def _write(self, entries: Mapping[str, str | None]) -> None:
         async with self._parts.brokers() as client:  # the shared one may have sequence numbers of a deleted topic
-            await client.produce(self._positions.topic, [record], partition=0)
+            await client.produce(self._positions.topic, _records_of(entries), partition=0)
 
     async def _read(self, end: int) -> dict[str, str]:
         start = (await self._client.list_offsets({self._positions: EARLIEST}))[self._positions].offset or 0
@@ -229,9 +251,12 @@ class _TopicClaim:
 
     async def execute(self, transaction: Transaction, entries: Mapping[str, str | None]) -> None:
         """Commit a transaction together with entries of the projection's state. None deletes an entry."""
-        records = [NewRecord(None if text is None else text.encode(), key.encode()) for key, text in entries.items()]
-        transaction.records[self._positions.topic, 0] = records
+        transaction.records[self._positions.topic, 0] = _records_of(entries)
         await self._transactor.execute(transaction, self._id)
 
     async def release(self) -> None:
         await self._transactor.close()
+
+
+def _records_of(entries: Mapping[str, str | None]) -> list[NewRecord]:
+    return [NewRecord(None if text is None else text.encode(), key.encode()) for key, text in entries.items()]

@@ -11,6 +11,8 @@ import time
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from exactlog.client.groups import MemberSettings
 from exactlog.client.ports import (
     LATEST,
@@ -28,7 +30,7 @@ from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.metrics import Gauge, Registry
 from exactlog.journal.parts import Parts
 from exactlog.journal.projections.definition import Definition
-from exactlog.journal.projections.log_changes import check_store, other_log, replay_impossible
+from exactlog.journal.projections.log_changes import check_store, deleted, other_log, replay_impossible
 from exactlog.journal.projections.partition_feed import PartitionFeed
 from exactlog.journal.projections.partition_worker import PartitionWorker
 from exactlog.journal.projections.target import Target, is_outage
@@ -169,7 +171,7 @@ class Worker:
         """Give each partition one batch. Return False if none had anything to do."""
         name, topic = self._definition.name, self._definition.topic
         is_repeated, self._was_out_of_range = self._was_out_of_range, False
-        self._group = self._group or await self._target.open(topic)
+        self._group = self._group or await self._open()
         if not await self._parts.topics.exists(topic):
             await self._wait_for_topic()
             return False
@@ -190,6 +192,25 @@ class Worker:
             raise
         self._show_lag(ends)
         return any(results)
+
+    async def _open(self) -> str:
+        """Create or update the stored state, and return the workers' group."""
+        definition = self._definition
+        new = definition.new_header()
+        if definition.starts_at_end and await self._parts.topics.exists(definition.topic):
+            every = await self._partitions()
+            ends = await self._ends(every, IsolationLevel.READ_COMMITTED)
+            histories = await self._client.describe_histories(every)
+            new = replace(new, starts=tuple(histories[each].begin(ends[each]) for each in every))
+        await self._target.open(new, partial(definition.updated_header, accepts_loss=self._accepts_loss))
+        group = await self._target.group()
+        if group is None:
+            raise deleted(definition.name)
+        return group
+
+    async def _partitions(self) -> list[TopicPartition]:
+        topic = self._definition.topic
+        return [TopicPartition(topic, number) for number in range(await self._client.partition_count(topic))]
 
     async def _wait_for_topic(self) -> None:
         name, topic = self._definition.name, self._definition.topic
@@ -214,7 +235,7 @@ class Worker:
             assigned = set(await self._member.join())
             self._is_joined, self._check_at, self._reported = True, 0.0, {}
         elif self._goals is None:
-            every = [TopicPartition(topic, number) for number in range(await self._client.partition_count(topic))]
+            every = await self._partitions()
             self._goals = await self._ends(every, IsolationLevel.READ_UNCOMMITTED)
             assigned = set(every)
         else:

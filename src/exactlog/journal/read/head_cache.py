@@ -23,7 +23,7 @@ from exactlog.core.model.errors import DecodeError, ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.log.brokers import Connect
 from exactlog.journal.log.closing import closing
-from exactlog.journal.metrics import JournalMetrics
+from exactlog.journal.metrics import ConsumerTimes, JournalMetrics, timed
 from exactlog.journal.read.view import is_near
 from exactlog.journal.settings import JournalSettings
 from exactlog.journal.store_ports import EventualJournal
@@ -108,7 +108,7 @@ class HeadCache:
     def _follower(self, topic_partition: TopicPartition) -> "_Follower":
         follower = self._followers.get(topic_partition)
         if follower is None or follower.is_stopped:
-            follower = _Follower(topic_partition, self._brokers, self._store, self._settings)
+            follower = _Follower(topic_partition, self._brokers, self._store, self._settings, self._metrics.consumer)
             self._followers[topic_partition] = follower
         return follower
 
@@ -123,8 +123,14 @@ class _Follower:
     """The task that keeps the cache of one partition up to date."""
 
     def __init__(
-        self, topic_partition: TopicPartition, brokers: Connect, store: EventualJournal, settings: JournalSettings
+        self,
+        topic_partition: TopicPartition,
+        brokers: Connect,
+        store: EventualJournal,
+        settings: JournalSettings,
+        times: ConsumerTimes,
     ) -> None:
+        self._times = times
         self.cache: PartitionCache | None = None
         self._topic_partition = topic_partition
         self._brokers = brokers
@@ -204,7 +210,8 @@ class _Follower:
     async def _run(self) -> None:
         try:
             async with AsyncExitStack() as connected, asyncio.TaskGroup() as tasks:
-                start = await self._pointer() + 1
+                with timed(self._times.seek):
+                    start = await self._pointer() + 1
                 self.cache = PartitionCache(
                     self._topic_partition,
                     start=start,
@@ -212,7 +219,9 @@ class _Follower:
                     actions_max=self._settings.cache_actions_max,
                 )
                 # Use a separate client, because an open transaction can block its fetches.
-                client = await connected.enter_async_context(self._brokers())
+                with timed(self._times.init):
+                    client = await connected.enter_async_context(self._brokers())
+                    await client.partition_count(self._topic_partition.topic)
                 following = tasks.create_task(self._follow(self.cache, client))
                 await self._evict_replicated(self.cache)
                 following.cancel()
@@ -256,7 +265,8 @@ class _Follower:
                 self._wanted = max(self._wanted, int(listed[self._topic_partition].offset or 0))
             self._take_own(cache)
             if self._wanted > cache.end:
-                await self._read(cache, client, end=self._wanted)
+                with timed(self._times.poll):
+                    await self._read(cache, client, end=self._wanted)
 
     async def _read(self, cache: PartitionCache, client: Client, *, end: int) -> None:
         records = client.consume(

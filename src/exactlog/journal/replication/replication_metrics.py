@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Final
 
 from exactlog.core.model.metrics import Registry
+from exactlog.journal.metrics import ConsumerTimes
 
 _LATENCY_BOUNDS_S: Final = (0.01, 0.05, 0.1, 0.5, 1, 5, 10, 60, 600, 3600)
 
@@ -13,6 +14,7 @@ class ReplicationMetrics:
 
     Attributes:
         registry: the registry that holds them all.
+        consumer: the times of its consumers.
         records: records processed.
         actions: actions applied, including replayed ones.
         refused: actions whose expectation failed.
@@ -30,6 +32,7 @@ class ReplicationMetrics:
         count_failures: Callable[[], float] = lambda: 0,
     ) -> None:
         self.registry = registry or Registry()
+        self.consumer = ConsumerTimes(self.registry, "replicator")
         counter = self.registry.counter
         self.records = counter("exactlog_replicator_records_total", "Records processed.")
         self.actions = counter("exactlog_replicator_actions_total", "Actions applied to the store.")

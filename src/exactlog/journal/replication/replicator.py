@@ -7,6 +7,7 @@ on progress. The group's offsets are committed periodically and before a rebalan
 import asyncio
 import logging
 import random
+import time
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from contextlib import aclosing
@@ -27,13 +28,14 @@ from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ConfigError, ExactlogError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
+from exactlog.core.model.metrics import Registry
 from exactlog.core.record.record_format import Record
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.brokers import Connect
 from exactlog.journal.log.commit_markers import CommitMarkers
 from exactlog.journal.log.store_binding import checked_topic
 from exactlog.journal.log.store_positions import record_applied_end
-from exactlog.journal.metrics import JournalMetrics
+from exactlog.journal.metrics import JournalMetrics, timed
 from exactlog.journal.replication.partition_replicator import PartitionReplicator
 from exactlog.journal.replication.quarantine import QuarantinedRecord, SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
@@ -50,7 +52,8 @@ class ReplicatorSettings(Struct, frozen=True, kw_only=True):
 
     Attributes:
         group_prefix: a topic's consumer group is this prefix plus the topic name. The default is `replicator-<store
-            id>-`. Replicators of different stores must not share a prefix.
+            id>-`. Replicators of different stores must not share a prefix. Clones of a disk image or a PostgreSQL data
+            directory have the same store id, so give them different prefixes.
         discovery_ms: the interval between checks for new topics.
         poll_records_max: the most records that are applied together.
         poll_bytes_max: the limit for the value bytes of those records.
@@ -93,6 +96,7 @@ class Replicator:
         topic_prefixes: topics whose names start with one of these are replicated.
         skipped: records that an operator has chosen to skip.
         settings: the replicator's settings.
+        registry: receives the metrics. By default they get one of their own.
     """
 
     def __init__(
@@ -104,9 +108,10 @@ class Replicator:
         topic_prefixes: Collection[str] = ("",),
         skipped: Collection[SkippedRecord] = (),
         settings: ReplicatorSettings | None = None,
+        registry: Registry | None = None,
     ) -> None:
         self.metrics = ReplicationMetrics(
-            count_quarantined=lambda: len(self.quarantined), count_failures=lambda: len(self.failures)
+            registry, count_quarantined=lambda: len(self.quarantined), count_failures=lambda: len(self.failures)
         )
         self._topic_prefixes = check_topic_prefixes(topic_prefixes, what="topic_prefixes")
         self._skipped = tuple(skipped)
@@ -123,14 +128,15 @@ class Replicator:
     @property
     def quarantined(self) -> tuple[QuarantinedRecord, ...]:
         """The quarantined records of the partitions that this replicator has or had assigned."""
-        return tuple(quarantined for topic in self._topics.values() for quarantined in topic.quarantined)
+        return tuple(quarantined for topic in self._topics.copy().values() for quarantined in topic.quarantined)
 
     parked = quarantined  # former name
 
     @property
     def failures(self) -> Mapping[str | TopicPartition, Exception]:
         """The current error of each topic or partition that is not being replicated. Each one is also logged."""
-        return {scope: error for topic in self._topics.values() for scope, error in topic.failures.items()}
+        topics = self._topics.copy().values()  # the gauges are read from other threads
+        return {scope: error for topic in topics for scope, error in topic.failures.copy().items()}
 
     async def skip(self, place: TopicPartition, offset: int) -> None:
         """Skip a record from now on, and replicate the actions that it blocked.
@@ -210,6 +216,9 @@ class _TopicReplicator:
         self._unapplied: defaultdict[TopicPartition, list[Record]] = defaultdict(list)
         self._poll = _Count()  # of `_unapplied`
         self._fetch = _Count()  # of the current fetch, which may be split into several polls
+        self._times = shared.metrics.consumer
+        self._started_at: float | None = None  # until the consumer has its first partition
+        self._polled_at: float | None = None  # while it waits for a fetch
         self._log: ActionLog | None = None
         self._client: Client | None = None
         self._epochs: dict[int, int] = {}  # each partition's newest leader epoch that the store has recorded
@@ -218,7 +227,9 @@ class _TopicReplicator:
 
     @property
     def quarantined(self) -> tuple[QuarantinedRecord, ...]:
-        return tuple(record for partition in self._partitions.values() for record in partition.quarantine.records)
+        return tuple(
+            record for partition in self._partitions.copy().values() for record in partition.quarantine.records
+        )
 
     def skip_from_the_start(self, skipped: Collection[SkippedRecord]) -> None:
         for record in skipped:
@@ -237,6 +248,8 @@ class _TopicReplicator:
         """Run the group member, and restart it with exponential backoff after every failure."""
         backoff_ms = self._settings.backoff_ms
         while True:
+            self._started_at = time.monotonic()
+            self._polled_at = None
             polls = self._shared.metrics.polls.value
             try:
                 async with self._shared.brokers() as client:
@@ -277,8 +290,14 @@ class _TopicReplicator:
         assert self._log is not None, "set before the group is joined"
         if topic_partition in self._partitions:  # another replicator may have had it since the last assignment
             self._partitions[topic_partition].forget_heads()
-        log_start = await self._log.start(topic_partition)
-        pointer = await self._shared.store.topic(topic_partition.topic).partition(topic_partition.partition).pointer()
+        if self._started_at is not None:
+            self._times.init.observe(time.monotonic() - self._started_at)
+            self._started_at = None
+        with timed(self._times.seek):
+            log_start = await self._log.start(topic_partition)
+            journal = self._shared.store.topic(topic_partition.topic).partition(topic_partition.partition)
+            pointer = await journal.pointer()
+        self._polled_at = time.monotonic()
         start = 0 if pointer is None else pointer.offset + 1
         if start < log_start:
             self._report(topic_partition, head_lost(topic_partition, start, log_start))
@@ -304,6 +323,7 @@ class _TopicReplicator:
         )
         async with consumer:
             async for found in consumer.records():
+                self._end_poll()
                 batch = found.batch
                 await self._bind_epoch(client, found.topic_partition, batch.leader_epoch)
                 if batch.is_control:
@@ -342,6 +362,7 @@ class _TopicReplicator:
 
     async def _after_fetch(self) -> None:
         """Apply the rest of a fetch, before any rebalance. After a small fetch, let more records accumulate."""
+        self._end_poll()
         now = asyncio.get_running_loop().time
         next_fetch_at = now() + self._settings.linger_ms / 1000
         fetch, self._fetch = self._fetch, _Count()
@@ -349,6 +370,12 @@ class _TopicReplicator:
         await self._retry_stopped_partitions()
         if 0 < fetch.records < self._settings.poll_records_max and fetch.value_bytes < _BACKLOG_BYTES:
             await asyncio.sleep(next_fetch_at - now())
+        self._polled_at = time.monotonic()
+
+    def _end_poll(self) -> None:
+        if self._polled_at is not None:
+            self._times.poll.observe(time.monotonic() - self._polled_at)
+            self._polled_at = None
 
     # --- applying -----------------------------------------------------------------------------------------------------
 

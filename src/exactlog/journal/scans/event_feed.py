@@ -19,7 +19,7 @@ from exactlog.core.model.errors import DecodeError
 from exactlog.core.record.record_format import Record
 from exactlog.journal.encoding.typed_events import EventCodec, TypedEvents
 from exactlog.journal.event_record import EventRecord, event_record_of, resembled_class
-from exactlog.journal.scans.subscription_states import SubscriptionStates
+from exactlog.journal.scans.subscription_states import Missed, SubscriptionStates
 
 _log = logging.getLogger(__name__)
 
@@ -48,12 +48,15 @@ class SubscribedEvent(Struct, frozen=True):
 
 
 class Step(Struct):
-    """An event to apply.
+    """An event to apply, or one that a projection must record as not applied.
 
     Attributes:
-        event: the event, or None if it cannot be decoded.
-        error: the reason for that, or for the last failed attempt to apply it.
+        event: the event, or None if it is filtered out, missed, or cannot be decoded.
+        error: why it cannot be decoded, or why the last attempt to apply it failed.
         failures: the number of failed attempts.
+        skipped: the name of its class, if that is filtered out or not listed.
+        missed: why the event cannot be delivered.
+        needs_newer_worker: whether its class is unknown here, and another worker handles it.
     """
 
     offset: int
@@ -62,10 +65,24 @@ class Step(Struct):
     event: SubscribedEvent | None = None
     error: Exception | None = None
     failures: int = 0
+    skipped: str | None = None
+    missed: Missed | None = None
+    needs_newer_worker: bool = False
+
+    @property
+    def is_unreadable(self) -> bool:
+        return self.event is None and self.error is not None
 
 
 class EventFeed:
-    """Selects and decodes events. With `is_strict`, an event whose class seems renamed is unreadable."""
+    """Selects and decodes events.
+
+    With `is_strict`, an event whose class seems renamed is unreadable, and skipped and missed events get steps too.
+
+    Attributes:
+        listed: the stored names of the classes that the codec knows.
+        handled: those of them that are selected.
+    """
 
     def __init__(self, codec: EventCodec, types: Collection[type], tags: Collection[str], *, is_strict: bool) -> None:
         self._codec = codec
@@ -73,6 +90,10 @@ class EventFeed:
         self._tags = frozenset(names_of(tags, what="tags"))
         self._is_strict = is_strict
         self._warned_of: set[type] = set()
+        self.listed = self.handled = frozenset[str]()
+        if isinstance(codec, TypedEvents):
+            self.listed = codec.names_of((object,))
+            self.handled = codec.names_of(self._types or (object,))
 
     async def steps(self, states: SubscriptionStates, record: Record, start: Progress, origin: str = "") -> list[Step]:
         """Apply the next record to `states`, and return its selected events after `start`. Cursors end in `origin`."""
@@ -80,14 +101,24 @@ class EventFeed:
             action = decode_action(states.topic_partition, record)
         except DecodeError as error:
             return [Step(record.offset, (record.key or b"").decode(errors="replace"), 0, error=error)]
-        if action is None or (first_seq_nr := await states.apply(action)) is None:
+        if action is None:
             return []
-        if (erased := erased_by(action)) is not None:
+        first_seq_nr = await states.apply(action)
+        is_delivered = first_seq_nr is not None
+        if is_delivered and (erased := erased_by(action)) is not None:
             return [Step(action.offset, action.key.id, 0, _erasure_event(action, erased, origin))]
+        from_seq_nr = first_seq_nr or 1
         if action.offset == start.position.offset:
-            first_seq_nr = max(first_seq_nr, start.seq_nr + 1)
+            from_seq_nr = max(from_seq_nr, start.seq_nr + 1)
+        steps = []
+        if self._is_strict:
+            missed = await states.missed(action, is_delivered=is_delivered, from_seq_nr=from_seq_nr)
+            if missed is not None:
+                steps.append(Step(action.offset, action.key.id, from_seq_nr, missed=missed))
+        if not is_delivered:
+            return steps
         try:
-            return list(self._selected(action, first_seq_nr, origin))
+            return [*steps, *self._selected(action, from_seq_nr, origin)]
         except DecodeError as error:
             return [Step(action.offset, action.key.id, 0, error=error)]
 
@@ -105,11 +136,25 @@ class EventFeed:
                 error.hint += f"; or skip it with after={error.cursor!r}"
                 yield Step(append.offset, append.key.id, row.seq_nr, error=error)
                 continue
+            skipped = self._skipped_class(record.event)
             if not self._types or isinstance(record.event, self._types):
                 event = SubscribedEvent(append.offset, append.key.id, record, cursor)
-                yield Step(append.offset, append.key.id, row.seq_nr, event)
+                yield Step(append.offset, append.key.id, row.seq_nr, event, skipped=skipped)
+            elif skipped is not None:
+                yield Step(append.offset, append.key.id, row.seq_nr, skipped=skipped)
             else:
                 self._warn_if_renamed(append.key.topic, record.event)
+
+    def _skipped_class(self, event: object) -> str | None:
+        """Return the name of an event's class if it is filtered out, or arrives as a `dict` among typed events."""
+        codec = self._codec
+        if not self._is_strict or not isinstance(codec, TypedEvents):
+            return None
+        if isinstance(event, self._types):
+            return None
+        if not self._types and (type(event) is not dict or codec.expects_dicts):
+            return None
+        return codec.class_name_of(event)
 
     def _warn_if_renamed(self, topic: str, skipped: object) -> None:
         """Log a warning once. It cannot be an error, because a subscriber need not list the classes that it skips."""

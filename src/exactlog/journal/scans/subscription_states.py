@@ -16,6 +16,7 @@ A trimmed topic cannot be replayed. There, the journal's retained actions decide
 
 import logging
 from collections.abc import AsyncIterator
+from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from exactlog.client.ports import Client, IsolationLevel
@@ -36,6 +37,15 @@ _log = logging.getLogger(__name__)
 
 LOOKUP_COST: Final = 50
 """The number of records that a replay folds in the time of one lookup."""
+
+
+class Missed(Enum):
+    """Why a projection does not get the events of an append."""
+
+    ERASED = auto()
+    """The whole journal was erased, so the view is meant to have nothing of it."""
+    GAP = auto()
+    """A part of the journal was erased, or a purge and a trim have removed the evidence of the append's outcome."""
 
 
 class _Outcome(NamedTuple):
@@ -62,6 +72,7 @@ class SubscriptionStates:
         end: the end of the topic when the subscription started. Purges before it hide the events that they removed.
         intact_from: the first offset from which the topic has all its records. A replay is possible only if it is 0.
         erasures: whether purges and erasures are delivered too.
+        keeps_purged: deliver purged events too, unless they were erased.
         accepts_loss: assume the likely outcome of an append if the evidence was deleted, instead of raising `HeadLost`.
     """
 
@@ -74,8 +85,10 @@ class SubscriptionStates:
         end: int,
         intact_from: int = 0,
         erasures: bool = False,
+        keeps_purged: bool = False,
         accepts_loss: bool = False,
     ) -> None:
+        self._keeps_purged = keeps_purged
         self._accepts_loss = accepts_loss
         self._reports_erasures = erasures
         self._parts = parts
@@ -90,6 +103,7 @@ class SubscriptionStates:
         self._read_ahead_to = 0
         self._last_purge: dict[str, int] = {}  # among the records read ahead, with or without effect
         self._deleted_to: dict[str, int] = {}  # likewise
+        self._erased_at: dict[str, int] = {}  # likewise, the last erasure of the whole journal
         self._assumed: dict[int, int | None] = {}  # by offset, the outcomes that `accepts_loss` has guessed
 
     async def apply(self, record: ActionRecord) -> int | None:
@@ -100,6 +114,20 @@ class SubscriptionStates:
         is_reported = self._reports_erasures and erased_by(record) is not None and await self._takes_effect(record)
         first_seq_nr = await self._apply(record)
         return 0 if is_reported else first_seq_nr
+
+    async def missed(self, record: ActionRecord, *, is_delivered: bool, from_seq_nr: int) -> Missed | None:
+        """Return why the action that was just applied lacks events from a number on, or None if it lacks none."""
+        append = record.action
+        if not isinstance(append, Append):
+            return None
+        may_have_effect = is_delivered or self._intact_from > 0
+        if not self._is_purged(record) and not (may_have_effect and append.erased_to >= from_seq_nr):
+            return None
+        if self._erased_at.get(record.key.id, 0) < record.offset:
+            await self._read_ahead(record.offset)
+        if self._erased_at.get(record.key.id, 0) > record.offset:
+            return Missed.ERASED
+        return Missed.GAP
 
     async def _apply(self, record: ActionRecord) -> int | None:
         key_id, action = record.key.id, record.action
@@ -150,6 +178,9 @@ class SubscriptionStates:
                 return isinstance(record.action, Delete) and record.action.expect.holds(journal.state)
             await self._replay(record.offset)
         return record.action.expect.holds(self._states.get(record.key.id))
+
+    def _hides_events(self, purge: Purge) -> bool:
+        return purge.erase or not self._keeps_purged
 
     def _is_purged(self, record: ActionRecord) -> bool:
         return record.offset < self._purged_at.get(record.key.id, 0)
@@ -245,7 +276,9 @@ class SubscriptionStates:
                 self._deleted_to[key_id] = max(action.to, self._deleted_to.get(key_id, 0))
             elif isinstance(action, Purge):
                 self._last_purge[key_id] = record.offset
-                if action.expect.is_any and record.offset < self._end:
+                if action.erase:
+                    self._erased_at[key_id] = record.offset
+                if action.expect.is_any and record.offset < self._end and self._hides_events(action):
                     self._purged_at[key_id] = record.offset
         self._read_ahead_to = end
 
@@ -261,7 +294,8 @@ class SubscriptionStates:
         ahead = dict(self._states)
         async for record in self._actions(offset, self._end):
             before = _apply(ahead, record)
-            if isinstance(record.action, Purge) and record.action.expect.holds(before):
+            action = record.action
+            if isinstance(action, Purge) and action.expect.holds(before) and self._hides_events(action):
                 self._purged_at[record.key.id] = record.offset
         self._is_replayed = True
 

@@ -11,6 +11,8 @@ import os
 import re
 import selectors
 import socket
+import threading
+import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import cache, lru_cache
@@ -19,7 +21,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from exactlog.journal.stores import postgres_format
-from exactlog.journal.stores.postgres_driver import psycopg
+from exactlog.journal.stores.postgres_driver import is_pooled, psycopg
 from exactlog.journal.stores.postgres_format import TABLES, escape_text, lock_key, unescape_text
 from exactlog.journal.stores.postgres_location import PostgresLocation
 from exactlog.journal.stores.sql_connection import PAGE_BYTES_MAX, PAGE_ROWS_MAX, Columns, Table
@@ -29,6 +31,8 @@ _T = TypeVar("_T")
 
 STALL_MS_MAX: Final = 10_000
 """The server ends a session that is silent for this long in a transaction, which releases its lock."""
+_CANCEL_S: Final = 2.0
+_CANCEL_PAUSE_S: Final = 0.05
 _INSERT_ROWS_MAX: Final = 256
 _INSERT_BYTES_MAX: Final = 8 << 20
 """The buffered rows are sent when they reach either limit."""
@@ -55,6 +59,9 @@ class PostgresConnection:
         self._pending: dict[Table, dict[Columns, bytes]] = {}
         self._pending_rows = self._pending_bytes = 0
         self._is_inserting = False
+        self._is_interrupted = False
+        self._closing = threading.Lock()
+        self._server: object = None
         defaults = {
             name: value for name, (variable, value) in _DEFAULT_PARAMETERS.items() if variable not in os.environ
         }
@@ -67,14 +74,18 @@ class PostgresConnection:
         )
         try:
             self._driver.adapters.register_loader("uuid", psycopg.types.string.TextLoader)
-            self.server: object = self.execute("SELECT extract(epoch FROM pg_postmaster_start_time())")[0][0]
-            self.execute(
-                "SELECT set_config('synchronous_commit', 'on', false) "
-                "WHERE current_setting('synchronous_commit') = 'off'"
-            )
+            self._is_pooled = is_pooled(self._driver)
+            self._must_enable_sync = self._driver.execute("SHOW synchronous_commit").fetchall() == [("off",)]
         except BaseException:
             self.close()
             raise
+
+    @property
+    def server(self) -> object:
+        """A value that changes with a restart or failover, which a connection to a pooler outlives."""
+        if self._server is None or self._is_pooled:
+            self._server = self.execute("SELECT extract(epoch FROM pg_postmaster_start_time())")[0][0]
+        return self._server
 
     @property
     def is_broken(self) -> bool:
@@ -98,17 +109,30 @@ class PostgresConnection:
         return result
 
     def interrupt(self) -> None:
-        """Break the connection from another thread, so that a job that waits for the server fails."""
-        with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(self._driver.fileno())) as duplicate:
-            duplicate.shutdown(socket.SHUT_RDWR)
+        """Cancel the running statement from another thread, and break the connection. This blocks for a while.
+
+        Breaking it is not enough, because a session that waits for a lock does not notice that its client has left.
+        """
+        self._is_interrupted = True
+        deadline = time.monotonic() + _CANCEL_S
+        with self._closing:
+            with suppress(psycopg.Error):  # the server is unreachable, and the caller already has its error
+                # The server ignores a request that overtakes its statement.
+                while self._status == psycopg.pq.TransactionStatus.ACTIVE and time.monotonic() < deadline:
+                    self._driver.cancel_safe(timeout=_CANCEL_S)
+                    time.sleep(_CANCEL_PAUSE_S)
+            with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(self._driver.fileno())) as duplicate:
+                duplicate.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         """Close the connection."""
-        self._driver.close()
+        with self._closing:
+            self._driver.close()
 
     def execute(self, statement: str, parameters: Columns = (), /) -> list[Columns]:
         """See `SqlConnection.execute`."""
         self._flush()
+        self._before_statement(is_write=not statement.startswith("SELECT"))
         cursor = self._driver.execute(_translated(statement, self.schema), _converted(parameters, escape_text))
         return [] if cursor.rownumber is None else [_converted(row, unescape_text) for row in cursor.fetchall()]
 
@@ -135,13 +159,30 @@ class PostgresConnection:
 
     def lock(self, name: str) -> None:
         """See `SqlConnection.lock`. At a stricter isolation level, reads would miss the previous holder's writes."""
-        self._driver.execute(
+        self._before_statement(is_write=False)
+        self._driver.execute(f"{self._begin()}SELECT pg_advisory_xact_lock({lock_key(self.schema, name)})")
+
+    @property
+    def _status(self) -> int:
+        return self._driver.pgconn.transaction_status
+
+    def _begin(self) -> str:
+        """Return the statements that begin a transaction. A session's setting would reach a pooler's other clients."""
+        statements = (
             "BEGIN ISOLATION LEVEL READ COMMITTED; "
             f"SET LOCAL idle_in_transaction_session_timeout = {STALL_MS_MAX}; "
             f"SET LOCAL tcp_user_timeout = {STALL_MS_MAX}; "  # for a client that stalls while it receives a result
             f"SET LOCAL statement_timeout = {self._timeout_ms}; "
-            f"SELECT pg_advisory_xact_lock({lock_key(self.schema, name)})"
         )
+        if self._must_enable_sync:
+            statements += "SET LOCAL synchronous_commit = on; "
+        return statements
+
+    def _before_statement(self, *, is_write: bool) -> None:
+        if self._is_interrupted:
+            raise psycopg.OperationalError("the request was cancelled")
+        if is_write and self._must_enable_sync and self._status == psycopg.pq.TransactionStatus.IDLE:
+            self._driver.execute(self._begin())
 
     def _flush(self) -> None:
         if self._pending:
@@ -151,6 +192,7 @@ class PostgresConnection:
     def _start_insert(self) -> None:
         """Send the buffered rows through libpq, because a cursor would wait for the result."""
         self._wait_for_insert()
+        self._before_statement(is_write=True)
         pending, self._pending, self._pending_rows, self._pending_bytes = self._pending, {}, 0, 0
         arrays = [b"[%b]" % b",".join(rows.values()) for rows in pending.values()]
         libpq = self._driver.pgconn

@@ -1,7 +1,7 @@
 """Imports psycopg, and translates its errors into exactlog errors."""
 
 import re
-from typing import Final
+from typing import Any, Final
 
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.model.errors import ExactlogError
@@ -24,7 +24,7 @@ except ImportError as error:
         hint=install_hint("postgres"),
     ) from error
 
-__all__ = ["check_parameters", "connection_error", "psycopg", "statement_error"]
+__all__ = ["check_parameters", "connection_error", "is_pooled", "psycopg", "statement_error"]
 
 _LOGIN: Final = "check the user, and the password in the URL, in PGPASSWORD or in ~/.pgpass"
 _REJECTIONS: Final = (
@@ -55,6 +55,12 @@ def check_parameters(location: PostgresLocation) -> None:
             f"the URL of {location} has an unknown option{names}",
             hint="the options are schema, request_timeout, and libpq's connection parameters, such as sslmode",
         )
+
+
+def is_pooled(connection: psycopg.Connection[Any]) -> bool:
+    """Return whether a pooler such as pgbouncer is in between. It announces a process id of its own at the login."""
+    cursor = connection.cursor(row_factory=psycopg.rows.tuple_row)
+    return cursor.execute("SELECT pg_backend_pid()", prepare=False).fetchall() != [(connection.info.backend_pid,)]
 
 
 def connection_error(error: psycopg.Error, location: PostgresLocation) -> ExactlogError:

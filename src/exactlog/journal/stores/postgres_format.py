@@ -82,6 +82,12 @@ CREATE_STATEMENTS: Final = (
     """,
 )
 
+CONTENT_COLUMNS: Final = {
+    "journal": ("event_id", "tags", "metadata", "payload_txt", "payload_bin", "headers"),
+    "snapshot": ("metadata", "payload_txt", "payload_bin"),
+}
+"""These columns have no planner statistics, because the samples in `pg_stats` would outlive an erasure."""
+
 ID_CHARACTERS_MAX: Final = 500
 """At up to 4 bytes each, these fit into an index entry of 2,704 bytes together with a topic name."""
 

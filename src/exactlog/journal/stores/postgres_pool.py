@@ -84,7 +84,7 @@ class _Worker:
     def stop(self, *, is_interrupted: bool) -> "Future[None]":
         self._is_interrupted = is_interrupted
         if is_interrupted and (connection := self._connection) is not None:
-            connection.interrupt()
+            threading.Thread(target=connection.interrupt, name="exactlog-journal-cancel", daemon=True).start()
         self._jobs.put(None)
         return self._stopped
 

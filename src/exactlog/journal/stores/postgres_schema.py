@@ -1,11 +1,22 @@
 """Creates the tables of a PostgreSQL store, or checks that the existing ones are a store of a known version."""
 
+import logging
+
 from exactlog.core.model.errors import NotFoundError
 from exactlog.journal.stores import sql_tables as tables
 from exactlog.journal.stores.errors import NewerSchemaError, StoreSchemaError
 from exactlog.journal.stores.postgres_connection import PostgresConnection
-from exactlog.journal.stores.postgres_format import CREATE_STATEMENTS, SCHEMA_VERSION, SCHEMA_VERSION_KEY, TABLES
+from exactlog.journal.stores.postgres_driver import psycopg
+from exactlog.journal.stores.postgres_format import (
+    CONTENT_COLUMNS,
+    CREATE_STATEMENTS,
+    SCHEMA_VERSION,
+    SCHEMA_VERSION_KEY,
+    TABLES,
+)
 from exactlog.journal.stores.postgres_location import PostgresLocation
+
+_log = logging.getLogger(__name__)
 
 
 def prepare_schema(connection: PostgresConnection, location: PostgresLocation, *, may_create: bool) -> None:
@@ -36,7 +47,43 @@ def prepare_schema(connection: PostgresConnection, location: PostgresLocation, *
         connection.execute(f'CREATE SCHEMA "{location.schema}"')
     for statement in CREATE_STATEMENTS:
         connection.execute(statement.format(schema=f'"{location.schema}"'))
+    for statement in _statements_against_statistics(connection):
+        connection.execute(statement)
     tables.put_setting(connection, SCHEMA_VERSION_KEY, str(SCHEMA_VERSION), replace=False)
+
+
+def drop_statistics(connection: PostgresConnection) -> None:
+    """Remove the statistics of the content columns, which a store of release 0.2.0 has. Only its owner can."""
+    statements = "; ".join(_statements_against_statistics(connection))
+    if not statements:
+        return
+    connection.lock("schema")
+    connection.execute("SET LOCAL lock_timeout = '2s'")  # readers queue behind a waiting ALTER TABLE
+    try:
+        connection.execute(statements)
+    except (psycopg.errors.InsufficientPrivilege, psycopg.errors.FeatureNotSupported) as error:
+        connection.execute("ROLLBACK")
+        _log.warning(
+            "pg_stats may keep erased events (%s); as the tables' owner, and without views on them, run once: %s",
+            error.diag.message_primary,
+            statements,
+        )
+
+
+def _statements_against_statistics(connection: PostgresConnection) -> list[str]:
+    """Build the statements. Giving a column its own type deletes its statistics, and does not rewrite the table."""
+    statements = []
+    for table, columns in CONTENT_COLUMNS.items():
+        name = f'"{connection.schema}".{table}'
+        sampled = connection.execute(
+            "SELECT attname, format_type(atttypid, NULL) FROM pg_attribute "
+            "WHERE attrelid = to_regclass(?) AND attname = ANY (?) AND attstattarget IS DISTINCT FROM 0",
+            (name, list(columns)),
+        )
+        changes = [f"ALTER {column} TYPE {kind}, ALTER {column} SET STATISTICS 0" for column, kind in sampled]
+        if changes:
+            statements.append(f"ALTER TABLE {name} {', '.join(changes)}")
+    return statements
 
 
 def _exists(connection: PostgresConnection, location: PostgresLocation) -> bool:

@@ -19,7 +19,7 @@ from exactlog.journal.stores.postgres_connection import PostgresConnection
 from exactlog.journal.stores.postgres_driver import check_parameters
 from exactlog.journal.stores.postgres_location import PostgresLocation
 from exactlog.journal.stores.postgres_pool import PostgresPool
-from exactlog.journal.stores.postgres_schema import prepare_schema
+from exactlog.journal.stores.postgres_schema import drop_statistics, prepare_schema
 from exactlog.journal.stores.sql_store import SqlJournalStore
 
 ROW_BYTES_MAX: Final = 100 << 20
@@ -96,6 +96,10 @@ class PostgresJournalStore(SqlJournalStore):
         stored = await self.put_setting(STORE_ID_SETTING, str(uuid4()))
         return uuid5(UUID(stored), await self._reader.run(_identity))
 
+    async def drop_statistics(self) -> None:
+        """See `SamplingStore`."""
+        await self._writer.run(drop_statistics)
+
     async def pointer(self, topic_partition: TopicPartition) -> PointerRow | None:
         """See `EventualJournal.pointer`."""
         highest = self._highest_pointers.get(topic_partition, -1)
@@ -110,9 +114,10 @@ class PostgresJournalStore(SqlJournalStore):
         """See `EventualJournal.head`. Raises `Retriable` while a failover or restore has left the store behind."""
 
         def select(connection: PostgresConnection) -> HeadRow | None:
-            if self._checked_on.get(key.topic) != connection.server:
+            server = connection.server
+            if self._checked_on.get(key.topic) != server:
                 self._check_not_behind(connection, key.topic)
-                self._checked_on[key.topic] = connection.server
+                self._checked_on[key.topic] = server
             return tables.select_head(connection, key)
 
         return await self._reader.run(select)

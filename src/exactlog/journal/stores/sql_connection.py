@@ -27,12 +27,14 @@ class SqlConnection(Protocol):
     """A connection that one thread uses for one job.
 
     Attributes:
-        server: a value that changes when the database may have been replaced by an older copy.
         full_id: the SQL expression for the journal id of a head row. See `stored_id`.
     """
 
-    server: object
     full_id: str
+
+    @property
+    def server(self) -> object:
+        """A value that changes when the database may have been replaced by an older copy."""
 
     def execute(self, statement: str, parameters: Columns = (), /) -> Iterable[Columns]:
         """Run a statement with `?` placeholders and return its rows."""

@@ -5,7 +5,8 @@ from datetime import UTC, date, datetime
 
 import pytest
 
-from exactlog.journal import NO_STREAM, Conflict, Journals
+from exactlog.journal import NO_STREAM, Conflict, Journals, Retriable
+from exactlog.journal.maintenance import expiry_erasure, purge_expired
 from exactlog.journal.maintenance.purge_expired import expiry_cutoff_ms
 from tests.unit.journal.replicating import pointer_at, replicating
 
@@ -92,3 +93,38 @@ def test_local_date_means_now_even_if_it_is_tomorrow_in_utc(monkeypatch, caplog)
 
     assert [cutoff - EVENING_MS for cutoff in cutoffs] == [-23 * HOUR_MS - 1, 0, 0, 49 * HOUR_MS - 1]
     assert caplog.text.count("in the future") == 1
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+async def test_expiry_erases_only_journals_that_it_has_purged(
+    broker, journals, topic, clock, monkeypatch, *, is_interrupted
+):
+    async def purge_after_an_append(parts, due, **options):
+        if due.key.id == "renewed":
+            await journals[due.key].append(["later"])
+        await purge(parts, due, **options)
+        if due.key.id == "reused":
+            await journals[due.key].append(["afresh"])
+
+    async def failing(*_):
+        raise Retriable("the broker is down")
+
+    await journals.parts.client.alter_topic_configs(topic, {"retention.ms": "-1"})  # the clock is in the past
+    names = ["expired", "renewed", "reused"]
+    for name in names:
+        await journals[topic, name].append([name], expire_after=HOUR_MS)
+    clock.at_ms += HOUR_MS
+    purge = purge_expired._purge
+    monkeypatch.setattr(purge_expired, "_purge", purge_after_an_append)
+    if is_interrupted:
+        with monkeypatch.context() as patch:
+            patch.setattr(expiry_erasure, "_erase_from_log", failing)
+            with pytest.raises(Retriable):
+                await journals.purge_expired([topic], erase=True)
+
+    await journals.purge_expired([topic], erase=True)
+
+    stored = b"".join(record.value or b"" for record in broker.records(topic)).decode()
+    assert [name for name in names if name in stored] == ["renewed"]
+    events = [[record.event async for record in journals[topic, name].read()] for name in names]
+    assert events == [[], ["renewed", "later"], ["afresh"]]

@@ -439,7 +439,7 @@ async def test_postgresql_crash_in_a_handler_is_not_blamed_on_the_event(journals
 
 @pytest.mark.peer
 async def test_postgresql_ends_the_transaction_of_a_stalled_worker(journals, topic, postgres_view, monkeypatch):
-    monkeypatch.setattr("exactlog.journal.projections.postgres_database.IDLE_MS_MAX", 1_000)
+    monkeypatch.setattr("exactlog.journal.projections.postgres_rules.IDLE_MS_MAX", 1_000)
     is_stalled, may_continue = threading.Event(), threading.Event()
 
     def stalling(event, db):
@@ -636,6 +636,6 @@ async def test_command_prints_the_lag_and_the_events_that_were_set_aside(broker,
 
     source = {"projection": view.name, "topic": topic, "partition": 0}
     position = {"offset": 2, "end": 3, "lag": 1, "offset_lag": 1}
-    assert await run() == (0, [source | position | {"set_aside": 1, "problem": None}])
+    assert await run() == (0, [source | position | {"set_aside": 1, "missed": 0, "problem": None}])
     failed = {"offset": 0, "key_id": "a", "seq_nr": 1, "error": "KeyError"}
     assert await run(view.name, "--set-aside") == (0, [source | failed])

@@ -47,6 +47,17 @@ async def test_conditional_purge_is_applied(trimmed, later):
     assert await catch_up() == [*later, "b1"]
 
 
+async def test_purged_append_without_evidence_is_reported(trimmed, journals, topic, sqlite_view):
+    a, _, catch_up = trimmed
+    await a.append(["a2"])
+    await a.purge()
+    await catch_up()
+
+    (status,) = await sqlite_view.projection(journals, topic).status()
+    assert status.missed == 1
+    assert "journal 'a'" in status.problem
+
+
 async def test_failed_purge_changes_nothing(trimmed):
     a, _, catch_up = trimmed
     for seq_nr in (2, 3):

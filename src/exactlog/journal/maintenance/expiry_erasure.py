@@ -1,0 +1,71 @@
+"""Erases the journals that an expiry has purged with `erase` set.
+
+A purged journal is no longer due, so a later run could not find it in the store. The purges in the log are therefore
+the list of work, and a setting of the store holds the offset up to which it is done.
+"""
+
+import asyncio
+from typing import Final
+
+from exactlog.client.tasks import all_of
+from exactlog.core.journal.actions import ActionRecord, Purge
+from exactlog.core.model.ids import TopicPartition
+from exactlog.journal.log.closing import closing
+from exactlog.journal.maintenance.erasure import check_broker_erases, check_topic_is_erasable, erase_from_store
+from exactlog.journal.parts import Parts
+from exactlog.journal.scans.retained_actions import RetainedJournal
+from exactlog.journal.scans.subscription_states import committed_actions
+from exactlog.journal.store_ports import IdentifiedStore
+
+_CONCURRENT_MAX: Final = 32
+"""Concurrent erasures share the broker's pass over the partition, and each needs a connection."""
+
+
+async def erasable_partitions(parts: Parts, topic: str, *, allow_remnants: bool) -> list[TopicPartition]:
+    """Return a topic's partitions. Raise the errors of `Journal.erase` now, before any journal is purged."""
+    if not await parts.topics.exists(topic):
+        return []
+    what = f"the expired journals of topic {topic}"
+    await check_topic_is_erasable(parts, topic, what=what, allow_remnants=allow_remnants)
+    await check_broker_erases(parts.client, TopicPartition(topic, 0), what=what, allow_remnants=allow_remnants)
+    return [TopicPartition(topic, number) for number in range(await parts.client.partition_count(topic))]
+
+
+async def erase_expired(parts: Parts, topic_partition: TopicPartition) -> None:
+    """Complete the erasures that this run or an interrupted one has written to a partition."""
+    store = parts.store
+    setting = f"exactlog-expiry-erased:{topic_partition.topic}:{topic_partition.partition}"
+    history = (await parts.client.describe_histories([topic_partition]))[topic_partition]
+    start: int = history.start_offset
+    if isinstance(store, IdentifiedStore):
+        start = max(start, int(await store.setting(setting) or 0))
+    if start >= history.end_offset:
+        return
+    async with (
+        parts.topics.ids.connect() as client,  # its own, because an open transaction blocks its fetches
+        closing(committed_actions(client, topic_partition, start, history.end_offset)) as actions,
+    ):
+        purges = [record async for record in actions if await _is_due(parts, record)]
+    if purges:
+        slots = asyncio.Semaphore(_CONCURRENT_MAX)
+        await all_of(_erase_from_log(parts, topic_partition, record.offset, slots) for record in purges)
+        await erase_from_store(parts, topic_partition, purges)
+    if isinstance(store, IdentifiedStore):
+        await parts.topics.bind_store(topic_partition, history.end_offset)
+        await store.put_setting(setting, str(history.end_offset), replace=True)
+
+
+async def _is_due(parts: Parts, record: ActionRecord) -> bool:
+    """Return whether an action is an expiry's erasure before which the journal has no live event.
+
+    An append may have made the purge fail, and the broker does not evaluate expectations.
+    """
+    action = record.action
+    if not isinstance(action, Purge) or not action.erase or action.expect.seq_nr is None:
+        return False
+    return (await RetainedJournal.load(parts, record)).live_from > record.offset
+
+
+async def _erase_from_log(parts: Parts, topic_partition: TopicPartition, offset: int, slots: asyncio.Semaphore) -> None:
+    async with slots, parts.topics.ids.connect() as client:
+        await client.erase(topic_partition, offset)

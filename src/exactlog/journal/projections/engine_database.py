@@ -1,0 +1,209 @@
+"""A projection's connection from an application's SQLAlchemy engine, to SQLite or PostgreSQL."""
+
+import sqlite3
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from sqlalchemy import Connection, Engine, Result, StaticPool, event, exc
+
+from exactlog.core.journal.errors import JournalInputError, Retriable
+from exactlog.journal.projections import postgres_rules, sqlite_database
+from exactlog.journal.projections.sql_target import TABLE, Database
+from exactlog.journal.projections.target import RejectedError
+
+
+def engine_database(engine: object) -> Database:
+    """Return the database of an engine, without connecting to it. Raises `JournalInputError`."""
+    hint = "pass create_engine(URL) for a SQLite file, or for PostgreSQL with psycopg or psycopg2"
+    if not isinstance(engine, Engine) or engine.dialect.is_async:
+        raise JournalInputError(
+            f"database must be a URL or a synchronous Engine, not {type(engine).__name__}", hint=hint
+        )
+    if engine.driver in {"psycopg", "psycopg2"}:
+        return _PostgresEngine(engine)
+    if engine.driver != "pysqlite":
+        raise JournalInputError(f"a projection cannot use the driver {engine.name}+{engine.driver}", hint=hint)
+    is_in_memory = ":memory:" in (engine.url.database or ":memory:") or engine.url.query.get("mode") == "memory"
+    if is_in_memory or isinstance(engine.pool, StaticPool):
+        raise JournalInputError(
+            "a projection needs a connection of its own, which an in-memory database or a StaticPool lacks", hint=hint
+        )
+    return _SqliteEngine(engine)
+
+
+class _EngineDatabase(ABC):
+    """See `Database`. A reader borrows a pooled connection, and a writer takes its own out of the pool for good."""
+
+    error: type[Exception] = exc.DBAPIError
+    _placeholder: str
+    _has_table: str
+    _isolation_level: str
+
+    def __init__(self, engine: Engine) -> None:
+        self.label = f"the database {engine.url.set(query={}).render_as_string(hide_password=True)}"
+        self._engine = engine
+        self._connection: Connection | None = None
+        self._driver: Any = None
+        self._is_lent = False
+
+    def execute(self, statement: str, parameters: Sequence[str] = ()) -> Result[Any]:
+        statement = statement.replace("?", self._placeholder)
+        if self._connection is None:
+            with self._connect() as borrowed:
+                return borrowed.exec_driver_sql(statement, tuple(parameters)).freeze()()
+        if self._connection.in_transaction():
+            return self._connection.exec_driver_sql(statement, tuple(parameters))
+        with self._connection.begin():
+            return self._connection.exec_driver_sql(statement, tuple(parameters)).freeze()()
+
+    def has_table(self) -> bool:
+        return bool(self.execute(self._has_table, [TABLE]).fetchall())
+
+    @contextmanager
+    def transaction(self, lock: str, *, is_exclusive: bool) -> Iterator[None]:
+        is_committing = False
+        try:
+            # Inside this block, SQLAlchemy rejects every statement after a handler's rollback.
+            with self._own_connection().begin():
+                self._begin(lock, is_exclusive=is_exclusive)
+                yield
+                is_committing = True
+        except exc.DBAPIError as error:
+            if is_committing and not self.is_outage(error):  # a deferred constraint or trigger
+                raise RejectedError(error) from error
+            raise
+
+    @contextmanager
+    def lent(self) -> Iterator[Connection]:
+        self._is_lent = True
+        try:
+            yield self._own_connection()
+        finally:
+            self._is_lent = False
+
+    def sqlstate(self, error: BaseException) -> str:
+        cause = _driver_error(error)
+        return getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None) or ""
+
+    def close(self) -> None:
+        connection = self._connection
+        self._connection = None
+        self._driver = None
+        if connection is not None:
+            connection.close()
+
+    @abstractmethod
+    def is_outage(self, error: Exception) -> bool: ...
+
+    @abstractmethod
+    def _configure(self) -> None:
+        """Prepare the driver's connection for a writer."""
+
+    @abstractmethod
+    def _begin(self, lock: str, *, is_exclusive: bool) -> None:
+        """Take the locks of a new transaction."""
+
+    def _connect(self) -> Connection:
+        try:
+            return self._engine.connect()
+        except exc.TimeoutError as error:
+            raise Retriable(f"{self.label}: {error}", hint="enlarge the engine's pool") from error
+
+    def _own_connection(self) -> Connection:
+        if self._connection is None:
+            self._connection = self._connect()
+            self._connection.execution_options(isolation_level=self._isolation_level)  # it may have been AUTOCOMMIT
+            self._driver = self._connection.connection.driver_connection
+            self._connection.detach()
+            event.listen(self._connection, "commit", self._check_commit)
+            self._configure()
+        return self._connection
+
+    def _check_commit(self, _: Connection) -> None:
+        if self._is_lent:
+            raise exc.InvalidRequestError(postgres_rules.NO_COMMIT)
+
+
+class _SqliteEngine(_EngineDatabase):
+    _placeholder = "?"
+    _has_table = sqlite_database.HAS_TABLE
+    _isolation_level = "SERIALIZABLE"
+
+    def identity(self) -> str:
+        file = self.execute("SELECT file FROM pragma_database_list WHERE name = 'main'").scalar_one()
+        return str(Path(file).stat().st_ino)
+
+    def is_in_transaction(self) -> bool:
+        return bool(self._driver.in_transaction)
+
+    def is_outage(self, error: Exception) -> bool:
+        return sqlite_database.result_code(_driver_error(error)) in sqlite_database.OUTAGES
+
+    def is_denied(self, error: Exception) -> bool:
+        return sqlite_database.result_code(_driver_error(error)) in sqlite_database.DENIED
+
+    def _configure(self) -> None:
+        if legacy := getattr(sqlite3, "LEGACY_TRANSACTION_CONTROL", None):  # from Python 3.12 on
+            self._driver.autocommit = legacy
+        self._driver.rollback()
+        for pragma in sqlite_database.PRAGMAS:
+            self._driver.execute(f"PRAGMA {pragma}").fetchall()
+        self._driver.set_authorizer(self._authorize)
+
+    def _begin(self, lock: str, *, is_exclusive: bool) -> None:  # noqa: ARG002  SQLite locks the whole file
+        if not self._driver.in_transaction:  # the application's own listener may have begun it
+            self.execute("BEGIN IMMEDIATE")
+
+    def _authorize(self, action: int, operation: str | None, *_: str | None) -> int:
+        """Deny BEGIN and COMMIT in user code. ROLLBACK is allowed, because a Session sends it when its flush fails."""
+        if self._is_lent and action == sqlite3.SQLITE_TRANSACTION and operation != "ROLLBACK":
+            return sqlite3.SQLITE_DENY
+        return sqlite3.SQLITE_OK
+
+
+class _PostgresEngine(_EngineDatabase):
+    _placeholder = "%s"
+    _has_table = postgres_rules.HAS_TABLE
+    _isolation_level = "READ COMMITTED"
+
+    def identity(self) -> str:
+        return str([tuple(self.execute(postgres_rules.IDENTITY, [TABLE]).one())])
+
+    @contextmanager
+    def lent(self) -> Iterator[Connection]:
+        self.execute(postgres_rules.FORBID_COMMIT)
+        with super().lent() as connection:
+            yield connection
+        self.execute(postgres_rules.ALLOW_COMMIT)
+
+    def is_in_transaction(self) -> bool:
+        in_transaction = 2  # libpq's PQTRANS_INTRANS
+        return bool(self._driver.info.transaction_status == in_transaction)
+
+    def is_outage(self, error: Exception) -> bool:
+        if state := self.sqlstate(error):
+            return state.startswith(postgres_rules.OUTAGES)
+        if isinstance(error, exc.DBAPIError) and error.connection_invalidated:
+            return True
+        return isinstance(_driver_error(error), self._engine.dialect.loaded_dbapi.OperationalError)
+
+    def is_denied(self, error: Exception) -> bool:
+        return self.sqlstate(error) == postgres_rules.DENIED
+
+    def _configure(self) -> None:
+        if self._engine.driver == "psycopg":  # psycopg2 prepares no statements
+            from exactlog.journal.stores.postgres_driver import is_pooled  # noqa: PLC0415  optional dependency
+
+            if is_pooled(self._driver):
+                self._driver.prepare_threshold = None
+            self._driver.rollback()
+
+    def _begin(self, lock: str, *, is_exclusive: bool) -> None:
+        self.execute(postgres_rules.opening_statements(lock, is_exclusive=is_exclusive))
+
+
+def _driver_error(error: BaseException) -> BaseException | None:
+    return error.orig if isinstance(error, exc.DBAPIError) else error
