@@ -1,51 +1,51 @@
-"""A small bank. Each account is an event journal, and workers keep a table of balances in SQLite.
+"""A small bank as a FastAPI service. Each account is an event journal, and workers keep two SQLAlchemy views.
 
-    python examples/bank.py demo                          start a broker and two workers, and show all of the below
-    python examples/bank.py ADDRESS DIR open NAME...      open accounts as the first release did, with 10 euros each
-    python examples/bank.py ADDRESS DIR transfer COUNT    make COUNT transfers between the accounts
-    python examples/bank.py ADDRESS DIR erase ACCOUNT     forget a customer
-    python examples/bank.py ADDRESS DIR worker            update the table until SIGTERM or Ctrl-C
+    python examples/bank.py serve PORT     serve the API on 127.0.0.1; open /docs to try it
+    python examples/bank.py worker         replicate, and update the views, until SIGTERM or Ctrl-C
+    python examples/bank.py rebuild        build the views again from the events
 
-ADDRESS is the HOST:PORT of `exactlog serve`. DIR gets the journals' store and the table.
+It needs `exactlog serve`, and `pip install fastapi uvicorn sqlalchemy`. Run any number of servers and workers. The
+variables BANK_LOG, BANK_TOPIC, BANK_STORE and BANK_VIEWS replace the defaults below.
 """
-# ruff: noqa: INP001, T201  a standalone script that prints
+# ruff: noqa: INP001  a standalone script
 
-import random
+import asyncio
+import os
 import signal
-import sqlite3
-import subprocess
 import sys
-import tempfile
-import time
-from contextlib import AbstractContextManager, ExitStack, closing
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
-from pathlib import Path
+from typing import Annotated
+from uuid import UUID, uuid4
 
-import msgspec
+import uvicorn
+from fastapi import Body, FastAPI, HTTPException, Response
+from sqlalchemy import BigInteger, Connection, create_engine, delete, select
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-from exactlog.journal import EXISTS, NO_STREAM, Journals, SubscribedEvent
-from exactlog.journal.blocking import BlockingJournals, BlockingProjection
-from exactlog.testing import Broker
+from exactlog.journal import NO_STREAM, Appended, Conflict, Journals, NotYetReplicated, Projection, SubscribedEvent
 
-TOPIC = "accounts"
+LOG = os.environ.get("BANK_LOG", "kafka://127.0.0.1:9092")
+TOPIC = os.environ.get("BANK_TOPIC", "accounts")
+STORE = os.environ.get("BANK_STORE", "sqlite:///bank-store.db")
+engine = create_engine(os.environ.get("BANK_VIEWS", "sqlite:///bank-views.db"))
+
+TRANSFER_ATTEMPTS = 50
+
+# --- events and the entity --------------------------------------------------------------------------------------------
 
 
 @dataclass
 class Opened:
-    """An account was opened. The name is personal data, so the account's id is only a number."""
+    """The name is personal data, so the account's id is a UUID."""
 
     name: str
 
 
-class DepositedInEuros(msgspec.Struct, tag="Deposited"):
-    """`Deposited` as the bank's first release wrote it."""
-
-    euros: int
-
-
 @dataclass
 class Deposited:
-    """Money was paid in."""
+    """The first revision stored euros."""
 
     __revision__ = 2
     __upcasters__ = {1: lambda old: {"cents": old["euros"] * 100}}  # noqa: RUF012
@@ -55,124 +55,213 @@ class Deposited:
 
 @dataclass
 class Withdrawn:
-    """Money was paid out."""
-
     cents: int
 
 
-EVENTS = [Opened, Deposited, Withdrawn]
+@dataclass
+class FeeCharged:
+    cents: int
+    reason: str
 
 
-def reset(db: sqlite3.Connection) -> None:
-    """Create the empty view."""
-    db.execute("DROP TABLE IF EXISTS balances")
-    db.execute("CREATE TABLE balances (account TEXT PRIMARY KEY, name TEXT, cents INTEGER)")
+@dataclass
+class Account:
+    is_open: bool = False
+    cents: int = 0
 
 
-def handle(event: SubscribedEvent, db: sqlite3.Connection) -> None:
-    """Apply an event. Repeating it would give a wrong balance, which the projection rules out."""
-    match event.record.event:
-        case Opened(name):
-            db.execute("INSERT INTO balances VALUES (?, ?, 0)", (event.key_id, name))
+EVENTS = [Opened, Deposited, Withdrawn, FeeCharged]
+
+
+def change_of(event: object) -> int:
+    """Return what an event adds to the balance. An event of a newer release fails, so that it is never left out."""
+    match event:
+        case Opened():
+            return 0
         case Deposited(cents):
-            db.execute("UPDATE balances SET cents = cents + ? WHERE account = ?", (cents, event.key_id))
-        case Withdrawn(cents):
-            db.execute("UPDATE balances SET cents = cents - ? WHERE account = ?", (cents, event.key_id))
+            return cents
+        case Withdrawn(cents) | FeeCharged(cents):
+            return -cents
+    raise TypeError("the account has an event that this release does not know")
 
 
-def forget(event: SubscribedEvent, db: sqlite3.Connection) -> None:
-    """Remove an erased account. The bank only erases whole journals."""
-    db.execute("DELETE FROM balances WHERE account = ?", (event.key_id,))
+def evolve(account: Account, event: object) -> Account:
+    return Account(is_open=True, cents=account.cents + change_of(event))
 
 
-class Bank:
-    """The bank's commands."""
-
-    def __init__(self, address: str, directory: Path) -> None:
-        directory.mkdir(parents=True, exist_ok=True)
-        self._address = address
-        self._directory = directory
-
-    def open(self, *names: str) -> None:
-        """Open an account for each name."""
-        with self._journals([Opened, DepositedInEuros]) as journals:
-            for name in names:
-                account = str(random.randrange(10**9, 10**10))  # noqa: S311  not a secret
-                journals[TOPIC, account].append([Opened(name), DepositedInEuros(10)], NO_STREAM)
-                print(account)
-
-    def transfer(self, count: str) -> None:
-        """Move random amounts between random accounts. Both sides of a transfer commit together."""
-        with self._journals(EVENTS) as journals:
-            accounts = [journals[TOPIC, account] for account in journals.ids(TOPIC)]
-            for _ in range(int(count)):
-                (payer, payee), cents = random.sample(accounts, 2), random.randint(1, 99)  # noqa: S311
-                with journals.transaction() as transaction:
-                    transaction.append(payer, [Withdrawn(cents)], EXISTS)
-                    transaction.append(payee, [Deposited(cents)], EXISTS)
-
-    def erase(self, account: str) -> None:
-        """Remove an account's events from the log and the store. The workers then remove its row."""
-        with self._journals(EVENTS) as journals:
-            journals[TOPIC, account].erase()
-
-    def worker(self) -> None:
-        """Share the partitions with the other workers."""
-        with self._journals(EVENTS, replicate=(TOPIC,)) as journals:
-            balances = self._balances(journals)
-            for number in (signal.SIGTERM, signal.SIGINT):
-                signal.signal(number, lambda *_: balances.stop())
-            balances.run()
-
-    def show(self, title: str) -> None:
-        """Wait until the workers have caught up, and print the table."""
-        with self._journals(EVENTS) as journals:
-            while any(partition.offset_lag for partition in self._balances(journals).status()):
-                time.sleep(0.1)
-        print(title)
-        with closing(sqlite3.connect(self._directory / "view.db")) as db:
-            for account, name, cents in db.execute("SELECT * FROM balances ORDER BY name"):
-                print(f"  {account}  {name:<6}{cents / 100:8.2f}")
-
-    def accounts_of(self, name: str) -> list[str]:
-        """Look up a customer in the table."""
-        with closing(sqlite3.connect(self._directory / "view.db")) as db:
-            return [account for (account,) in db.execute("SELECT account FROM balances WHERE name = ?", (name,))]
-
-    def _journals(
-        self, events: list[type], replicate: tuple[str, ...] = ()
-    ) -> AbstractContextManager[BlockingJournals]:
-        store = f"sqlite:///{self._directory / 'journals.db'}"
-        return Journals.open_sync(f"kafka://{self._address}", store=store, events=events, replicate=replicate)
-
-    def _balances(self, journals: BlockingJournals) -> BlockingProjection:
-        database = f"sqlite:///{self._directory / 'view.db'}"
-        return journals.projection("balances", TOPIC, handle, database=database, reset=reset, forget=forget)
+def require(account: Account, *, cents: int = 0) -> None:
+    if not account.is_open:
+        raise HTTPException(404, "there is no such account")
+    if account.cents < cents:
+        raise HTTPException(409, "the balance is too low")
 
 
-def demo() -> None:
-    """Run the bank in a temporary directory."""
-    with ExitStack() as stack:
-        directory = stack.enter_context(tempfile.TemporaryDirectory())
-        broker = stack.enter_context(Broker())
-        broker.create_topic(TOPIC, partitions=4, config={"retention.ms": -1})
-        for _ in range(2):
-            command = [sys.executable, __file__, broker.bootstrap_servers, directory, "worker"]
-            stack.callback(stack.enter_context(subprocess.Popen(command)).terminate)  # noqa: S603
-        bank = Bank(broker.bootstrap_servers, Path(directory))
-        bank.open("Ann", "Ben", "Cleo")
-        bank.show("The first release stored euros, and an upcaster turns them into cents:")
-        bank.transfer("20")
-        bank.show("After 20 transfers:")
-        bank.erase(*bank.accounts_of("Ben"))
-        bank.show("After Ben was erased:")
+# --- views ------------------------------------------------------------------------------------------------------------
+
+
+class View(DeclarativeBase):
+    account: Mapped[str] = mapped_column(primary_key=True, sort_order=-1)
+    cents: Mapped[int] = mapped_column(BigInteger)
+
+    @classmethod
+    def reset(cls, db: Connection) -> None:
+        cls.__table__.drop(db, checkfirst=True)
+        cls.__table__.create(db)
+
+    @classmethod
+    def forget(cls, event: SubscribedEvent, db: Connection) -> None:
+        """Remove an erased account. The bank only erases whole journals."""
+        db.execute(delete(cls).where(cls.account == event.key_id))
+
+
+class Balance(View):
+    __tablename__ = "balances"
+
+    name: Mapped[str]
+
+    @classmethod
+    def handle(cls, event: SubscribedEvent, db: Connection) -> None:
+        """Apply an event. Repeating it would give a wrong balance, which the projection rules out."""
+        with Session(db) as session, session.begin():
+            if isinstance(event.record.event, Opened):
+                session.add(cls(account=event.key_id, name=event.record.event.name, cents=0))
+            else:
+                session.get_one(cls, event.key_id).cents += change_of(event.record.event)
+
+
+class StatementLine(View):
+    __tablename__ = "statements"
+
+    number: Mapped[int] = mapped_column(primary_key=True)
+
+    @classmethod
+    def handle(cls, event: SubscribedEvent, db: Connection) -> None:
+        if cents := change_of(event.record.event):
+            with Session(db) as session, session.begin():
+                session.add(cls(account=event.key_id, number=event.record.seq_nr, cents=cents))
+
+
+def projections_of(journals: Journals) -> list[Projection]:
+    return [
+        journals.projection(
+            view.__tablename__, TOPIC, view.handle, database=engine, reset=view.reset, forget=view.forget, types=EVENTS
+        )
+        for view in (Balance, StatementLine)
+    ]
+
+
+# --- the API ----------------------------------------------------------------------------------------------------------
+
+
+@asynccontextmanager
+async def lifespan(app: FastAPI) -> AsyncIterator[None]:
+    async with Journals.open(LOG, store=STORE, events=[*EVENTS, Account]) as journals:
+        app.state.journals = journals
+        app.state.projections = projections_of(journals)
+        yield
+
+
+app = FastAPI(title="Bank", lifespan=lifespan)
+Cents = Annotated[int, Body(gt=0, le=10**12)]
+Text = Annotated[str, Body(max_length=200, pattern=r"^[^\x00]+$")]  # PostgreSQL cannot store NUL
+AccountId = Annotated[UUID, Body()]
+
+
+async def wait_for_views(response: Response, *writes: Appended | None) -> None:
+    """Let the client's next request see these writes. They are stored even if the views lag, which gives a 202."""
+    try:
+        for projection in app.state.projections:
+            for written in writes:
+                await projection.wait_for(written, timeout_s=5)
+    except NotYetReplicated:
+        response.status_code = 202
+
+
+@app.post("/accounts")
+async def open_account(name: Text, cents: Cents, response: Response) -> UUID:
+    account = uuid4()
+    appended = await app.state.journals[TOPIC, account].append([Opened(name), Deposited(cents)], NO_STREAM)
+    await wait_for_views(response, appended)
+    return account
+
+
+@app.post("/accounts/{account}/fees")
+async def charge_fee(account: UUID, cents: Cents, reason: Text, response: Response) -> None:
+    def decide(state: Account) -> list[FeeCharged]:
+        require(state, cents=cents)
+        return [FeeCharged(cents, reason)]
+
+    entity = await app.state.journals[TOPIC, account].update(Account, evolve, decide, snapshot_every=100)
+    await wait_for_views(response, entity.appended)
+
+
+@app.post("/transfers")
+async def transfer(payer: AccountId, payee: AccountId, cents: Cents, response: Response) -> None:
+    """Move money. Both sides commit together, and only if neither account has changed since it was loaded."""
+    journals = app.state.journals
+    for _ in range(TRANSFER_ATTEMPTS):
+        with suppress(Conflict):
+            async with journals.transaction() as transaction:
+                async with transaction.for_writing(journals[TOPIC, payer], Account, evolve) as source:
+                    require(source.state, cents=cents)
+                    source.append(Withdrawn(cents))
+                async with transaction.for_writing(journals[TOPIC, payee], Account, evolve) as target:
+                    require(target.state)
+                    target.append(Deposited(cents))
+            await wait_for_views(response, source.appended, target.appended)
+            return
+    raise HTTPException(503, "the accounts are busy, and nothing was transferred")
+
+
+@app.get("/accounts/{account}")
+def show_account(account: UUID) -> dict[str, object]:
+    with Session(engine) as session:
+        balance = session.get(Balance, str(account))
+        if balance is None:
+            raise HTTPException(404, "there is no such account")
+        lines = select(StatementLine.cents).filter_by(account=str(account)).order_by(StatementLine.number)
+        return {"name": balance.name, "cents": balance.cents, "statement": list(session.scalars(lines))}
+
+
+@app.delete("/accounts/{account}", status_code=202)
+async def erase_account(account: UUID) -> None:
+    """Remove an account's events from the log and the store. The workers then remove its rows."""
+    await app.state.journals[TOPIC, account].erase()
+
+
+# --- commands ---------------------------------------------------------------------------------------------------------
+
+
+async def work() -> None:
+    """Share the partitions with the other workers. If a projection fails, the process ends."""
+
+    def stop() -> None:
+        for projection in projections:
+            projection.stop()
+
+    async with Journals.open(LOG, store=STORE, events=EVENTS, replicate=[TOPIC]) as journals:
+        projections = projections_of(journals)
+        for number in (signal.SIGTERM, signal.SIGINT):
+            asyncio.get_running_loop().add_signal_handler(number, stop)
+        async with asyncio.TaskGroup() as tasks:
+            for projection in projections:
+                tasks.create_task(projection.run())
+
+
+async def rebuild() -> None:
+    async with Journals.open(LOG, store=STORE, events=EVENTS) as journals:
+        for projection in projections_of(journals):
+            await projection.rebuild()
+            await projection.run(follow=False)
 
 
 if __name__ == "__main__":
     match sys.argv[1:]:
-        case ["demo"]:
-            demo()
-        case [address, directory, ("open" | "transfer" | "erase" | "worker") as name, *arguments]:
-            getattr(Bank(address, Path(directory)), name)(*arguments)
+        case ["serve", port] if port.isdecimal():
+            uvicorn.run(app, host="127.0.0.1", port=int(port))
+        case ["worker"]:
+            asyncio.run(work())
+        case ["rebuild"]:
+            asyncio.run(rebuild())
         case _:
             sys.exit(__doc__)

@@ -1,18 +1,21 @@
-"""`examples/bank.py`: its view equals a fold of the log after its workers and its broker were killed."""
+"""`examples/bank.py` through concurrent transfers, a rolling deployment, kills, a re-partition and an erasure."""
 
-import asyncio
-import json
-import signal
+import os
+import random
 import sqlite3
 import subprocess
 import sys
-from contextlib import ExitStack, closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from uuid import uuid4
 
+import httpx2
 import pytest
 
+from demo.ports import reserve_ports
 from demo.served_broker import ServedBroker
-from exactlog.client import connect
+from exactlog.cli.main import main
 from exactlog.journal import Journals
 from tests.support.waiting import wait_until
 
@@ -21,81 +24,144 @@ pytestmark = pytest.mark.slow
 PROGRAM = Path(__file__).parents[4] / "examples" / "bank.py"
 
 
-def fold(url):
-    """Compute the table from the stored events, without the example's classes, its upcaster or its store."""
-    rows = []
-    with Journals.open_sync(url) as journals:
-        for account in journals.ids("accounts"):
-            opened, *changes = (record.event for record in journals["accounts", account].read())
-            signs = {"Deposited": 1, "Withdrawn": -1}
-            cents = sum(signs[each["type"]] * (each.get("cents") or each["euros"] * 100) for each in changes)
-            rows.append((account, opened["name"], cents))
-    return sorted(rows)
+class Bank:
+    """The bank's processes and its clients."""
 
+    def __init__(self, stack, folder):
+        self.stack = stack
+        self.folder = folder
+        self.broker = stack.enter_context(ServedBroker(folder / "log", log=folder / "broker.log"))
+        self.url = f"kafka://{self.broker.address}"
+        self.topic = "accounts"
+        self.accounts = []
+        self.chance = random.Random(1)
 
-async def create_topic(url):
-    async with connect(url) as client:
-        await client.create_topic("accounts", partition_count=4, configs={"retention.ms": "-1"})
+    def exactlog(self, *arguments):
+        assert main([*arguments, "-b", self.broker.address]) == 0
 
-
-@pytest.mark.timeout(300)
-def test_view_equals_a_fold_of_the_log_after_kills_and_an_erasure(tmp_path):
-    def start(*arguments):
-        command = [sys.executable, PROGRAM, broker.address, tmp_path / "bank", *arguments]
-        process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
-        stack.callback(process.kill)
+    def start(self, *arguments, program=PROGRAM):
+        environment = os.environ | {"BANK_LOG": self.url, "BANK_TOPIC": self.topic}
+        process = subprocess.Popen([sys.executable, program, *arguments], cwd=self.folder, env=environment)
+        self.stack.callback(self.stack.enter_context(process).kill)
         return process
 
-    def run(*arguments):
-        process = start(*arguments)
-        output = process.communicate()[0]
-        assert process.returncode == 0
-        return output.split()
+    def serve(self):
+        def is_up():
+            assert server.poll() is None
+            with suppress(httpx2.ConnectError):
+                return self.http.get("/openapi.json").is_success
 
-    def query(statement):
-        with closing(sqlite3.connect(tmp_path / "bank" / "view.db", timeout=60)) as db:
-            return db.execute(statement).fetchall() if db.execute("SELECT * FROM sqlite_master").fetchall()[2:] else []
+        (port,) = reserve_ports(1)
+        server = self.start("serve", str(port))
+        client = httpx2.Client(base_url=f"http://127.0.0.1:{port}", timeout=120, trust_env=False)
+        self.http = self.stack.enter_context(client)
+        wait_until(is_up)
+        return server
 
-    def applied():
-        values = query("SELECT value FROM exactlog_projections WHERE key LIKE 'position/%'")
-        return sum(json.loads(value)["position"]["offset"] for (value,) in values)
+    def post(self, path, **body):
+        return self.http.post(path, json=body).raise_for_status()
 
-    def wait_for_progress():
-        before = applied()
-        wait_until(lambda: applied() > before + 20, timeout_s=120)
+    def transfer(self, count, meanwhile=lambda: None):
+        with ThreadPoolExecutor(8) as clients:
+            requests = []
+            for _ in range(count):
+                payer, payee = self.chance.sample(self.accounts, 2)
+                cents = self.chance.randint(1, 99)
+                requests.append(clients.submit(self.post, "/transfers", payer=payer, payee=payee, cents=cents))
+            requests[0].result()
+            meanwhile()
+            for request in requests:
+                request.result()
 
+    def query(self, statement):
+        with closing(sqlite3.connect(self.folder / "bank-views.db", timeout=60)) as db:
+            return sorted(db.execute(statement))
+
+    def views(self):
+        balances = self.query("SELECT account, name, cents FROM balances")
+        return balances, self.query("SELECT account, number, cents FROM statements")
+
+    def fold(self):
+        """Compute the views from the stored events, without the example's classes, its upcaster or its store."""
+        signs = {"Deposited": 1, "Withdrawn": -1, "FeeCharged": -1}
+        balances = []
+        lines = []
+        with Journals.open_sync(self.url) as journals:
+            for account in sorted(journals.ids(self.topic)):
+                opened, *events = (record.event for record in journals[self.topic, account].read())
+                changes = [signs[each["type"]] * (each.get("cents") or each["euros"] * 100) for each in events]
+                balances.append((account, opened["name"], sum(changes)))
+                lines += [(account, number, cents) for number, cents in enumerate(changes, start=2)]
+        return balances, lines
+
+    def check(self, *, cents, lines):
+        expected = self.fold()
+        assert sum(row[2] for row in expected[0]) == cents
+        assert len(expected[1]) == lines
+        return wait_until(self.views, accept=lambda found: found == expected)
+
+
+@pytest.fixture
+def bank(tmp_path):
     with ExitStack() as stack:
-        broker = stack.enter_context(ServedBroker(tmp_path / "log", log=tmp_path / "broker.log"))
-        url = f"kafka://{broker.address}"
-        asyncio.run(create_topic(url))
-        erased, *_ = run("open", "Forget Me", *(f"customer {number}" for number in range(11)))
-        workers, transfers = [start("worker"), start("worker")], start("transfer", "1000000")
-        wait_for_progress()
-        broker.kill()
-        broker.start()
-        wait_for_progress()
-        for worker in workers:
-            worker.kill()
-        workers = [start("worker"), start("worker")]
-        wait_for_progress()
-        transfers.send_signal(signal.SIGINT)
-        transfers.wait()
-        wait_until(lambda: (erased,) in query("SELECT account FROM balances"))
-        assert sum(cents for _, _, cents in fold(url)) == 12 * 1000
-        run("erase", erased)
-        run("transfer", "10")
-
-        expected = fold(url)
-        assert len(expected) == 11
-        wait_until(lambda: query("SELECT * FROM balances ORDER BY account") == expected)
-        for worker in workers:
-            worker.terminate()
-        assert [worker.wait() for worker in workers] == [0, 0]
+        yield Bank(stack, tmp_path)
 
 
-def test_demo_prints_the_table_without_the_erased_customer():
-    output = subprocess.run([sys.executable, PROGRAM, "demo"], capture_output=True, text=True, check=True).stdout
+def deploy_fees(bank, old_workers):
+    """Replace the workers one at a time, and charge each account a fee while an old one is still running."""
+    first, second = old_workers
+    first.terminate()
+    assert first.wait() == 0
+    new = bank.start("worker")
+    wait_until(lambda: len(bank.query("SELECT name FROM exactlog_projections WHERE value LIKE '%FeeCharged%'")) == 2)
+    for account in bank.accounts:
+        bank.post(f"/accounts/{account}/fees", cents=5, reason="monthly")
+    bank.transfer(16)
+    second.terminate()
+    second.wait()
+    return [new, bank.start("worker")]
 
-    first, last = output.split("After 20")[0], output.split("erased:")[1]
-    assert first.count("10.00") == 3
-    assert [line.split()[1] for line in last.strip().splitlines()] == ["Ann", "Cleo"]
+
+@pytest.mark.timeout(400)
+def test_money_adds_up_and_each_view_equals_its_rebuild(bank, tmp_path):
+    def crash():
+        workers[0].kill()
+        bank.broker.kill()
+        bank.broker.start()
+
+    old_release = tmp_path / "old_bank.py"
+    old_release.write_text(PROGRAM.read_text().replace("Withdrawn, FeeCharged]", "Withdrawn]"))
+    assert old_release.read_text() != PROGRAM.read_text()
+    bank.exactlog("topic", "create", "accounts", "--partitions", "2", "--config", "retention.ms=-1")
+    workers = [bank.start("worker", program=old_release) for _ in range(2)]
+    server = bank.serve()
+    first = str(uuid4())
+    with Journals.open_sync(bank.url) as journals:
+        journals["accounts", first].append([{"type": "Opened", "name": "Ann"}, {"type": "Deposited", "euros": 100}])
+    bank.accounts = [first, *(bank.post("/accounts", name=name, cents=10_000).json() for name in "BCDEFGH")]
+    assert bank.http.post("/transfers", json={"payer": first, "payee": str(uuid4()), "cents": 1}).status_code == 404
+    assert bank.http.post("/transfers", json={"payer": first, "payee": first, "cents": 10_001}).status_code == 409
+    bank.transfer(16)
+
+    workers = deploy_fees(bank, workers)
+    bank.transfer(16, meanwhile=crash)
+    before = bank.check(cents=8 * 9_995, lines=16 + 2 * 48)
+
+    for process in (server, workers[1]):
+        process.terminate()
+        process.wait()
+    store = f"sqlite:///{tmp_path}/bank-store.db"
+    bank.exactlog("journal", "copy", "accounts", "wider", "--partitions", "5", "--store", store)
+    bank.topic = "wider"
+    assert bank.start("rebuild").wait() == 0
+    assert bank.views() == before
+
+    bank.start("worker")
+    bank.serve()
+    bank.transfer(16)
+    bank.check(cents=8 * 9_995, lines=16 + 2 * 64)
+    shown = bank.http.get(f"/accounts/{first}").json()
+    bank.http.delete(f"/accounts/{first}").raise_for_status()
+    after = bank.check(cents=8 * 9_995 - shown["cents"], lines=16 + 2 * 64 - len(shown["statement"]))
+    assert bank.start("rebuild").wait() == 0
+    assert bank.views() == after
