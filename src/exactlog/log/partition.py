@@ -4,6 +4,7 @@ import os
 import threading
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
+from datetime import datetime
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Literal, Self, TypedDict, Unpack
@@ -18,6 +19,7 @@ from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.payload_crc import payload_crc
 from exactlog.core.record.record_format import Record
+from exactlog.core.text.quantities import time_in_ms
 from exactlog.log.directory_owner import Claim, claim_partition
 from exactlog.log.errors import InvalidArgumentError, PartitionClosedError, ReadOnlyError, TransactionEndedError
 from exactlog.log.new_records import RecordLike, build_stamped_batch, copy_records
@@ -139,7 +141,7 @@ class Partition:
         to_offset: int | None = None,
         *,
         as_of_version: int | None = None,
-        as_of_timestamp: int | None = None,
+        as_of_timestamp: int | str | datetime | None = None,
         isolation: Isolation = "read_committed",
         include_control: bool = False,
     ) -> Iterator[Record]:
@@ -149,7 +151,8 @@ class Partition:
             from_offset: the first offset. If it has been deleted, reading starts at the log start offset.
             to_offset: the exclusive end offset.
             as_of_version: read the table as of this delta version.
-            as_of_timestamp: read the table as of this time, in milliseconds since the Unix epoch.
+            as_of_timestamp: read the table as of this time: milliseconds since the Unix epoch, or a `datetime` or an
+                ISO 8601 string with a time zone.
             isolation: `read_committed` skips aborted transactions and stops at the version's last stable offset, even
                 if the open transaction has ended since. As of a time, it returns every transaction that had committed
                 by then. `read_uncommitted` returns everything.
@@ -158,19 +161,16 @@ class Partition:
         Raises:
             VersionExpiredError, VersionUnknownError: the version has been vacuumed or does not exist yet.
             OffsetOutOfRangeError: records of that version have since been deleted. The error names the oldest offset.
-            InvalidArgumentError: a number is negative, the isolation is unknown, or both a version and a time are
-                given.
+            InvalidArgumentError: a number is negative, the time or the isolation is invalid, or both a version and a
+                time are given.
             DamageError: the stored data is corrupt.
         """
         check_flags(include_control=include_control)
         self._check_open()
         level = _check_isolation(isolation)
         _check_number("from_offset", from_offset)
-        _check_numbers(
-            to_offset=to_offset,
-            as_of_version=as_of_version,
-            as_of_timestamp=as_of_timestamp,
-        )
+        _check_numbers(to_offset=to_offset, as_of_version=as_of_version)
+        time_ms = _parse_time(as_of_timestamp)
         if as_of_version is not None and as_of_timestamp is not None:
             raise InvalidArgumentError(
                 "as_of_version and as_of_timestamp cannot be used together", hint="pass only one of them"
@@ -182,7 +182,7 @@ class Partition:
             directory = Path(self.directory)
             if self._claim is not None and as_of_version is None and as_of_timestamp is None:
                 as_of_version = self._reader.table(directory).snapshot().version  # A writer leaves nothing unpublished.
-            view = self._reader.view(directory, level, version=as_of_version, time_ms=as_of_timestamp)
+            view = self._reader.view(directory, level, version=as_of_version, time_ms=time_ms)
             records = view.read(from_offset, to_offset, include_control=include_control)
         return self._iterate_locked(records, self._reading)
 
@@ -392,6 +392,17 @@ class Transaction:
     def _check_not_ended(self) -> None:
         if self._end is not None:
             raise TransactionEndedError(f"the transaction was already {self._end}", hint="begin a new transaction")
+
+
+def _parse_time(time: int | str | datetime | None) -> int | None:
+    if time is None:
+        return None
+
+    def reject(reason: str) -> InvalidArgumentError:
+        hint = "pass milliseconds since 1970 as an int, or a time with a zone, such as 2026-11-27T10:00:00Z"
+        return InvalidArgumentError(f"as_of_timestamp {time} {reason}", hint=hint)
+
+    return time_in_ms(str(time), reject, needs_zone=True)
 
 
 def _check_isolation(isolation: object) -> IsolationLevel:

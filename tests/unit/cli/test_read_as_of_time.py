@@ -3,6 +3,7 @@
 import json
 import shutil
 import time
+from datetime import datetime
 
 import pytest
 
@@ -10,6 +11,7 @@ from exactlog.client import NewRecord, connect
 from exactlog.core.deltalog.timestamps import format_timestamp
 from exactlog.errors import VersionExpiredError
 from exactlog.log import open_partition
+from exactlog.log.errors import InvalidArgumentError
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.storage.deltalog.table_reader import open_table
@@ -114,6 +116,21 @@ def test_time_selects_the_records_written_by_then(run, crashed, is_restarted):
         assert [row["offset"] for row in json.loads(printed.out)] == expected
         assert [row["offset"] for row in read_as_spark(path, timestamp_as_of_ms=times[step])] == expected
     assert offsets(path, as_of_timestamp=times["second open"], isolation="read_uncommitted") == [0, 2, 4]
+
+
+def test_notations_of_a_time_select_the_same_records(run, crashed):
+    path, times = crashed
+    text = format_timestamp(times["second"])
+    assert offsets(path, as_of_timestamp=text) == [0, 4]
+    assert offsets(path, as_of_timestamp=datetime.fromisoformat(text)) == [0, 4]
+    printed = run("log", "read", path, "--json", "--as-of", str(times["second"]))
+    assert [row["offset"] for row in json.loads(printed.out)] == [0, 4]
+
+
+@pytest.mark.parametrize("given", [1_795_773_600, 1_795_773_600 * 10**6, 1_795_773_600 * 10**9, "2026-11-27 10:00"])
+def test_table_rejects_a_time_in_another_unit_or_without_a_zone(tmp_path, given):
+    with open_partition(tmp_path / PARTITION) as partition, pytest.raises(InvalidArgumentError):
+        partition.read(as_of_timestamp=given)
 
 
 async def test_log_read_has_the_transactions_after_an_open_one_and_skips_newer_topics(run, tmp_path):

@@ -9,6 +9,7 @@ from exactlog.cli.errors import InvalidUsageError
 from exactlog.core.model.ids import DeltaVersion, Offset, TimestampMs
 from exactlog.core.text.quantities import duration_in_ms, time_in_ms, whole_number
 
+_EPOCH_MS: Final = range(10**12, 10**13)  # the years 2001 to 2286; no table has that many versions
 _TIME_HINT: Final = (
     "Use a relative time (@-1h30m), RFC 3339 (@2026-11-27T10:00:00Z) or epoch milliseconds (@1795773600000)."
 )
@@ -78,8 +79,8 @@ def parse_start(text: str, *, now_ms: TimestampMs) -> Position | Last:
 
 
 def parse_as_of(text: str) -> AsOfVersion | AsOfTime:
-    """Parse a delta version or a time. A number is a time only after `@`. Raises `InvalidUsageError`."""
-    if (version := whole_number(text)) is not None:
+    """Parse a delta version or a time. A number is a time after `@`, or with 13 digits. Raises `InvalidUsageError`."""
+    if (version := whole_number(text)) is not None and version not in _EPOCH_MS:
         return AsOfVersion(DeltaVersion(version))
     return AsOfTime(parse_time(text, now_ms=TimestampMs(time.time_ns() // 1_000_000)))
 
