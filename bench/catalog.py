@@ -23,6 +23,7 @@ from bench import (
     spark,
     spark_writes,
     stalls,
+    table_age,
     updates,
     wal,
 )
@@ -49,6 +50,7 @@ SECTIONS: Final = (
     Section("Pauses", stalls.ROWS),
     Section("Pauses", soak.ROWS),
     Section("Cluster", cluster.ROWS),
+    Section("Spark", table_age.ROWS),
     Section("Spark", (*spark.ROWS, *spark_writes.ROWS)),  # last, because its JVM lives until this process ends
 )
 ROWS: Final = tuple(row for section in SECTIONS for row in section.rows)

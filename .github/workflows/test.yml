@@ -52,6 +52,7 @@ jobs:
           - cluster
           - failover
           - kafka
+          - lakes
           - spark-journal
           - spark-sink
           - spark-programs

@@ -110,6 +110,7 @@ if TYPE_CHECKING:
     from exactlog.pipeline.export.iceberg_catalog import IcebergError
     from exactlog.pipeline.export.plan import LogReplacedError, RecordsLostError
     from exactlog.pipeline.export.table_events import ChangeNotAppliedError
+    from exactlog.pipeline.export.table_rules import TableRuleError
     from exactlog.pipeline.export.target import (
         ExportConflictError,
         KeyOrderUnknownError,
@@ -213,6 +214,7 @@ __all__ = [
     "StoreUrlError",
     "TableDroppedError",
     "TableNotFoundError",
+    "TableRuleError",
     "TargetChangedError",
     "TargetError",
     "TargetRestoredError",

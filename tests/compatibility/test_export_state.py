@@ -11,13 +11,15 @@ from exactlog.core.log.commit_spans import CommitSpan
 from exactlog.errors import KeyOrderUnknownError
 from exactlog.pipeline.export.transform import Transformation
 from tests.compatibility.write_export_fixture import COLUMNS, HERE, TARGETS
-from tests.support.export_targets import Exporter, Record
+from tests.support.export_targets import KINDS, Exporter, Record
+from tests.unit.pipeline.export.test_mirror import UNSENT, cells, change, columns_of, key_of
 
 
 @pytest.mark.skipif(not Path(HERE).exists(), reason="the Iceberg table's paths need /proc")
 @pytest.mark.parametrize(("name", "numbers"), [("upsert", [1]), ("iceberg", [1, 2]), ("parquet", [1, 2])])
-def test_export_of_format_1_resumes(tmp_path, monkeypatch, name, numbers):
-    shutil.unpack_archive(Path(__file__).with_name("export_1.tar.gz"), tmp_path, filter="data")
+@pytest.mark.parametrize("writer", ["1", "691448e3"])
+def test_stored_export_resumes(tmp_path, monkeypatch, name, numbers, writer):
+    shutil.unpack_archive(Path(__file__).with_name(f"export_{writer}.tar.gz"), tmp_path, filter="data")
     monkeypatch.chdir(tmp_path)
     kind, options = TARGETS[name]
 
@@ -25,6 +27,7 @@ def test_export_of_format_1_resumes(tmp_path, monkeypatch, name, numbers):
         export = Exporter(target, COLUMNS)
         assert export.offset() == 2
         export.commit(Record(b"b", b'{"n": 2, "shop": "y"}', 10), partition=1)
+        target.maintain()
 
     assert sorted(kind.rows()["n"].drop_null().to_pylist()) == numbers
 
@@ -49,3 +52,18 @@ def test_stored_input_of_a_transform_is_read():
     table = StructType().add("half", "double", metadata={"exactlog.input.v1": text})
 
     assert Transformation.earlier_input(table) == StructType().add("n", "long")
+
+
+@pytest.mark.skipif(not Path(HERE).exists(), reason="the targets' paths need /proc")
+@pytest.mark.parametrize("name", ["delta", "iceberg"])
+def test_stored_mirror_finds_its_rows_and_deleted_keys(tmp_path, monkeypatch, name):
+    shutil.unpack_archive(Path(__file__).with_name("mirror_1.tar.gz"), tmp_path, filter="data")
+    monkeypatch.chdir(tmp_path)
+    kind = KINDS[name](f"{HERE}/{name}")
+
+    with closing(kind.target(upsert=True)) as target:
+        export = Exporter(target, columns_of())
+        assert export.offset() == 2
+        export.commit(change(key_of(1, "int64"), n=3, text=UNSENT), change(key_of(2, "int64"), n=4), partition=1)
+
+    assert cells(kind) == [(3, "long", None)]

@@ -13,8 +13,10 @@ from tests.peers.toolchain import require_tools
 _SOURCES = Path(__file__).with_name("java") / "iceberg"
 
 
-def rows_read_by_java(metadata_file: str) -> list[dict[str, Any]]:
+def rows_read_by_java(location: str, *actions: str) -> list[dict[str, Any]]:
     """Return the table's rows. Scalars are Java's text for them, and bytes are in hex.
+
+    The action `delete-first-row` first commits a position delete file to an unpartitioned table.
 
     Raises:
         PeerMissingError: a JDK or Maven is not installed.
@@ -23,7 +25,7 @@ def rows_read_by_java(metadata_file: str) -> list[dict[str, Any]]:
     require_tools("java", "javac")
     jars = jars_of_pom("iceberg-jars", _SOURCES / "pom.xml", "-DexcludeTransitive=true")
     class_path = f"{jars}/*:{spark_home()}/jars/*"  # PySpark has the Hadoop classes.
-    command = ["java", *QUICK_START, "-cp", class_path, _SOURCES / "ReadTable.java", metadata_file]
+    command = ["java", *QUICK_START, "-cp", class_path, _SOURCES / "ReadTable.java", location, *actions]
     done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
     if done.returncode:
         raise RuntimeError(f"the Java reader failed:\n{done.stderr}")

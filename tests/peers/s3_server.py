@@ -22,7 +22,16 @@ from moto.server import DomainDispatcherApplication, create_backend_app
 from werkzeug.serving import make_server
 
 logging.getLogger("werkzeug").setLevel(logging.ERROR)
-application = DomainDispatcherApplication(create_backend_app)
+store = DomainDispatcherApplication(create_backend_app)
+requests = []
+
+def application(request, respond):
+    if request["PATH_INFO"] == "/_requests":
+        respond("200 OK", [])
+        return [b"%d" % len(requests)]
+    requests.append(None)
+    return store(request, respond)
+
 server = make_server("127.0.0.1", 0, application, threaded=True, ssl_context=tuple(sys.argv[1:]) or None)
 threading.Thread(target=server.serve_forever, daemon=True).start()
 print(server.server_port, flush=True)
@@ -56,6 +65,11 @@ class S3Server:
             monkeypatch.delenv(name)
         for name, value in self.environment.items():
             monkeypatch.setenv(name, value)
+
+    def request_count(self) -> int:
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(f"{self.endpoint}/_requests", timeout=60) as response:
+            return int(response.read())
 
     def create_bucket(self, name: str | None = None) -> str:
         """Create a bucket and return its name, which is a new one by default."""

@@ -10,6 +10,8 @@ from deltalake import DeltaTable
 from exactlog.cli.main import main
 from exactlog.errors import ChangeNotAppliedError, FilesMissingError, InvalidOptionError, NotFoundError
 from exactlog.pipeline import export_delta, export_topics
+from exactlog.pipeline.export import driver
+from exactlog.pipeline.export.commit_order import CommitOrder
 from exactlog.testing import Broker
 from tests.support.export_targets import TARGETS, Delta, Iceberg, new_kind
 
@@ -125,7 +127,11 @@ def test_following_upsert_deletes_keys_of_another_partitioner_next_to_an_optimiz
     assert numbers(delta) == [7, 8]
 
 
-def test_upsert_fails_at_a_key_that_only_timestamps_order_unless_the_user_chooses_them(spark, broker, tmp_path):
+def test_upsert_fails_at_a_key_that_only_timestamps_order_unless_the_user_chooses_them(
+    spark, broker, tmp_path, monkeypatch
+):
+    # As with Apache Kafka, no commit times are known. Ours would order records that arrive a millisecond apart.
+    monkeypatch.setattr(driver, "CommitOrder", lambda options, _: CommitOrder(options, {}))
     broker.create_topic("stock", partitions=2)
     producer = Producer({"bootstrap.servers": broker.bootstrap_servers})
     for partition, time_ms in enumerate((2_000, 1_000)):

@@ -210,8 +210,8 @@ def test_following_upsert_mirrors_avro_change_events_with_decoded_keys(spark, br
     key_schema = record("Key", id="long")
     produce(broker, topic, change(V2, "d", 2, unit=""))
     where = {"bootstrap": broker.bootstrap_servers, "topics": [topic], "registry": broker.registry_url}
-    with pytest.raises(errors.SchemaDiffersError, match="have the schema ids"):
-        pipeline.export_delta(spark, **where, target=tmp_path, key_schema="registry", unwrap="debezium", upsert=True)
+    pipeline.export_delta(spark, **where, target=tmp_path, key_schema="registry", unwrap="debezium", upsert=True)
+    assert Delta(tmp_path).rows()["_decoded_key"].to_pylist() == [{"id": 3}]
 
 
 def test_upsert_rejects_a_new_key_schema_that_confluent_names_in_a_header(spark, broker, topic, tmp_path):

@@ -325,7 +325,8 @@ def test_upsert_of_change_events_mirrors_the_source_table(spark, broker, tmp_pat
     table = DeltaTable(tmp_path)
     assert table.to_pyarrow_table(columns=["id", "born", "price"]).sort_by("id").to_pylist() == [
         {"id": 0, "born": date(2024, 1, 15), "price": Decimal("-12.50")},
-        {"id": 3, "born": date(1969, 12, 31), "price": Decimal("-12.50")},
+        {"id": 3, "born": date(1969, 12, 31), "price": None},
     ]
+    assert table.to_pyarrow_table().sort_by("id")["_corrupt_record"].to_pylist() == [None, steps[1][-1][1]]
     assert table.to_pyarrow_table(filters=[("born", ">", date(2000, 1, 1))])["id"].to_pylist() == [0]
     assert max(pa.table(table.get_add_actions(flatten=True))["max.born"].to_pylist()) == date(2024, 1, 15)

@@ -1,7 +1,7 @@
 """The kinds of export targets with an independent reader for each, and exports into them that need no JVM."""
 
-from collections.abc import Mapping, Sequence
-from contextlib import closing
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -13,13 +13,12 @@ from deltalake import DeltaTable
 from exactlog.pipeline import export_delta, export_iceberg, export_parquet
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.delta_log import commit_file, storage_options
-from exactlog.pipeline.export.driver import ExportTarget
 from exactlog.pipeline.export.files import WrittenFile
 from exactlog.pipeline.export.formats import new_target
 from exactlog.pipeline.export.iceberg_catalog import open_catalog, table_address
 from exactlog.pipeline.export.plan import ExportedUpTo
-from exactlog.pipeline.export.state import ExportState
-from exactlog.pipeline.export.target import TargetOptions
+from exactlog.pipeline.export.state import ExportState, Key
+from exactlog.pipeline.export.target import ExportTarget, TargetOptions
 from exactlog.pipeline.export.tasks import write_rows
 from exactlog.pipeline.locations import parse_location
 from tests.support.local_tasks import LocalTasks
@@ -40,9 +39,13 @@ class Kind:
         tasks = LocalTasks(attempts=attempts)
         return new_target(type(self).__name__.lower(), self.address, TargetOptions(tasks, **options))
 
+    def rows(self) -> pa.Table:
+        raise NotImplementedError
+
     def data_files(self) -> list[str]:
         """List the Parquet files under the address, committed or not."""
-        return [each.path for each in self.location.list_files() if each.extension == "parquet"]
+        paths = [each.path for each in self.location.list_files() if each.extension == "parquet"]
+        return [path for path in paths if "/_delta_log/" not in path]
 
 
 class Delta(Kind):
@@ -67,9 +70,19 @@ class Iceberg(Kind):
     run = staticmethod(export_iceberg)
 
     def table(self) -> Any:
-        address = table_address(self.address, None)
-        with closing(open_catalog(address)) as catalog:
-            return catalog.load_table(address.identifier)
+        with self.editing() as table:
+            return table
+
+    @contextmanager
+    def catalog(self) -> Iterator[Any]:
+        with closing(open_catalog(table_address(self.address, None))) as catalog:
+            yield catalog
+
+    @contextmanager
+    def editing(self) -> Iterator[Any]:
+        """Open the table as another program would."""
+        with self.catalog() as catalog:
+            yield catalog.load_table(table_address(self.address, None).identifier)
 
     def rows(self) -> pa.Table:
         return self.table().scan().to_arrow()
@@ -103,7 +116,13 @@ def exported(target: ExportTarget, topic_id: str, partition: int) -> ExportedUpT
     return target.state([(topic_id, partition)]).positions.get((topic_id, partition))
 
 
-def commit(target, files, reached, *, before=None):
+def commit(
+    target: ExportTarget,
+    files: Sequence[WrittenFile],
+    reached: dict[Key, ExportedUpTo],
+    *,
+    before: Mapping[Key, int] | None = None,
+) -> None:
     """Commit the files. `before` has offsets, and defaults to those that the target currently reports."""
     planned = target.state(reached)
     if before is not None:

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from exactlog.pipeline.export.parquet import export_parquet
     from exactlog.pipeline.export.plan import LogReplacedError, RecordsLostError
     from exactlog.pipeline.export.table_events import ChangeNotAppliedError
+    from exactlog.pipeline.export.table_rules import TableRuleError
     from exactlog.pipeline.export.target import (
         ExportConflictError,
         KeyOrderUnknownError,
@@ -75,6 +76,7 @@ __all__ = [
     "SchemaDiffersError",
     "StorageError",
     "StoreUrlError",
+    "TableRuleError",
     "TargetChangedError",
     "TargetError",
     "TargetRestoredError",

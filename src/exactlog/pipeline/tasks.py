@@ -16,6 +16,7 @@ from exactlog.pipeline.locations import StorageError
 if TYPE_CHECKING:
     import pyarrow as pa
     from pyspark.sql import DataFrame, SparkSession
+    from pyspark.sql.types import StructType
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
@@ -34,6 +35,15 @@ class Tasks(Protocol):
         The function, the items and the results must be picklable. An item may run twice, even concurrently, and only
         one attempt's result is used.
         """
+
+    def failed_condition(
+        self,
+        conditions: Sequence[str],
+        read: "Callable[[Item], Iterable[pa.Table]]",
+        items: Sequence[Item],
+        schema: "StructType",
+    ) -> str | None:
+        """Return a condition in Spark SQL that is false or NULL for a row of the items, if there is one."""
 
 
 class SparkTasks:
@@ -56,6 +66,25 @@ class SparkTasks:
         for result in results:
             if isinstance(result, PackedError):
                 raise result.error()
+
+    def failed_condition(
+        self,
+        conditions: Sequence[str],
+        read: "Callable[[Item], Iterable[pa.Table]]",
+        items: Sequence[Item],
+        schema: "StructType",
+    ) -> str | None:
+        from pyspark.sql.functions import coalesce, expr, lit, when  # noqa: PLC0415  optional dependency
+
+        indexes = self._spark.range(0, len(items), 1, min(len(items), self.cores))
+        rows = indexes.mapInArrow(partial(_read_items, read=read, items=items), schema)
+        try:
+            failed = coalesce(*(when(expr(text), None).otherwise(lit(text)) for text in conditions))
+            found = rows.select(failed.alias("failed")).agg({"failed": "min"}).collect()
+        except Exception as error:
+            raise explain(error) from error
+        condition: str | None = found[0][0]
+        return condition
 
 
 def collect_results(rows: "DataFrame", work: "Callable[[Iterator[pa.RecordBatch]], Result]") -> list[Result]:
@@ -106,3 +135,12 @@ def _run_item(indexes: "Iterable[pa.RecordBatch]", *, work: Callable[[Any], obje
         if is_worth_retrying(error):
             raise
         return PackedError.of(error)
+
+
+def _read_items(
+    indexes: "Iterable[pa.RecordBatch]", *, read: "Callable[[Item], Iterable[pa.Table]]", items: Sequence[Item]
+) -> "Iterator[pa.RecordBatch]":
+    with preserve_hints():
+        for index in (number for batch in indexes for number in batch.column(0).to_pylist()):
+            for rows in read(items[index]):
+                yield from rows.to_batches()

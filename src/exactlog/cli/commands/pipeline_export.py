@@ -59,7 +59,7 @@ _TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "offset_lag", "er
     "--partition-by",
     metavar="COLUMN",
     multiple=True,
-    help="Top-level column to partition by; repeatable. Default: date.",
+    help="Top-level column, day(COLUMN) or month(COLUMN) to partition by; repeatable. Default: date.",
 )
 @click.option("--no-date", is_flag=True, help="Do not partition the files by date.")
 @click.option("-f", "--follow", is_flag=True, help="Keep exporting new records until SIGTERM or Ctrl-C.")
@@ -70,7 +70,9 @@ _TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "offset_lag", "er
     help="Pause between the passes of --follow. Default: 5, or 60 for Iceberg.",
 )
 @click.option("--metrics-address", metavar="[HOST:]PORT", help="Serve /metrics here. Default host: 127.0.0.1.")
-@click.option("--upsert", is_flag=True, help="Keep only the latest row of each key, and apply tombstones. Delta only.")
+@click.option(
+    "--upsert", is_flag=True, help="Keep only the latest row of each key, and apply tombstones. Not for Parquet."
+)
 @click.option(
     "--order-by-timestamp",
     is_flag=True,

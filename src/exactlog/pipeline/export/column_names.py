@@ -15,6 +15,13 @@ DATE: Final = "date"
 DECODED_KEY: Final = "_decoded_key"
 """The key as its schema describes it. The column of its bytes stays, because those identify a row of an upsert."""
 
+SOURCE_OP: Final = "_source_op"
+SOURCE_TIME: Final = "_source_time"
+"""The `op` and the `source.ts_ms` of a change event, in an export without upserts."""
+
+TRANSFORM_INPUT: Final = "exactlog.input.v1"
+"""The metadata key, in a table's column, with the transform's input schema when the column was added."""
+
 _IRREGULAR: Final = {
     DATE: "record_date",  # Readers of Parquet directories skip a directory that starts with an underscore.
     "partition": "_log_partition",  # Iceberg reserves `_partition`.
@@ -27,7 +34,8 @@ def flat_name(name: str) -> str:
 
 
 FLAT_NAMES: Final = frozenset(
-    {CORRUPT, DELETED, DECODED_KEY, CORRUPT_KEY, *map(flat_name, (*COLUMN_NAMES, DATE))} - {"_value"}
+    {CORRUPT, DELETED, DECODED_KEY, CORRUPT_KEY, SOURCE_OP, SOURCE_TIME, *map(flat_name, (*COLUMN_NAMES, DATE))}
+    - {"_value"}
 )
 """The columns of a flat table that are not fields of the value."""
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from exactlog.pipeline.export.column_names import DATE, DECODED_KEY, FLAT_NAMES, flat_name
+from exactlog.pipeline.export.column_names import DATE, DECODED_KEY, FLAT_NAMES, SOURCE_OP, SOURCE_TIME, flat_name
 from exactlog.pipeline.schema import COLUMNS, arrow_schema, spark_type
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
 from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
     from pyspark.sql.types import DataType, StructType
 
-    from exactlog.pipeline.typed.records import RecordDecoder
+    from exactlog.pipeline.typed.records import RecordDecoder, TypedRows
     from exactlog.pipeline.typed.registry.keys import KeyDecoder
     from exactlog.schemas.values.lookup import SchemaLookup
 
@@ -81,14 +81,20 @@ class ExportColumns(Struct, frozen=True, dict=True):
         """Return the written name of a column of the log, or of `DATE`."""
         return flat_name(name) if self.is_flat else name
 
-    def build(self, rows: "pa.RecordBatch") -> "pa.RecordBatch":
-        """Turn rows of `read_schema` into the written columns without the date, one row for each."""
+    def decode(self, rows: "pa.RecordBatch") -> "TypedRows":
+        """Decode the values in rows of `read_schema`."""
+        return self._decoder.decode(rows.column("value"), rows.column("headers"))
+
+    def build(self, rows: "pa.RecordBatch", typed: "TypedRows | None" = None) -> "pa.RecordBatch":
+        """Turn rows of `read_schema` into the written columns without the date. `typed` saves the decoding."""
         import pyarrow as pa  # noqa: PLC0415  optional dependency
 
         if self.value_type is None:
             return rows
         columns = {self.name_of(name): rows.column(name) for name in rows.schema.names if name != "value"}
-        typed = self._decoder.decode(rows.column("value"), rows.column("headers"))
+        typed = typed or self.decode(rows)
+        if typed.events is not None:
+            columns |= {SOURCE_OP: typed.events.field("op"), SOURCE_TIME: typed.events.field("time")}
         if self._keys is not None:
             columns[DECODED_KEY], columns[CORRUPT_KEY] = self._keys.decode(rows.column("key"), rows.column("headers"))
         if self.is_flat:
@@ -133,10 +139,6 @@ class ExportColumns(Struct, frozen=True, dict=True):
             return None
         return self._decoder.explain_first(rows.column(CORRUPT), rows.column(self.name_of("headers")))
 
-    def operations(self, records: "pa.RecordBatch") -> list[str | None]:
-        """Return the `op` of each change event among rows of `read_schema`, and None for any other value."""
-        return self._decoder.operations(records.column("value"), records.column("headers"))
-
     def key_warning(self) -> str | None:
         """Describe the corrupt keys that `build` has met, or return None if there were none."""
         return None if self._keys is None else self._keys.warning()
@@ -167,13 +169,18 @@ def export_columns(
     is_flat: bool = False,
     is_inferred: bool = False,
     key_type: "DataType | None" = None,
+    keeps_events: bool = False,
 ) -> ExportColumns:
-    """Build the columns of an export. `key_type` adds `DECODED_KEY`, and `ExportColumns` has the other arguments.
+    """Build the columns of an export. `ExportColumns` describes the other arguments.
+
+    Args:
+        key_type: adds `DECODED_KEY`.
+        keeps_events: adds `SOURCE_OP` and `SOURCE_TIME`, if the values are change events.
 
     Raises:
         ValueSchemaError: a field has an unsupported type, or the name of another column.
     """
-    from pyspark.sql.types import BinaryType, BooleanType, DateType, StructField, StructType  # noqa: PLC0415  optional
+    from pyspark.sql.types import BinaryType, BooleanType, DateType, StringType, StructField, StructType, TimestampType  # noqa: PLC0415  optional
 
     read_type = StructType([StructField(each.name, spark_type(each)) for each in COLUMNS if each.name not in LEFT_OUT])
     fields = [*read_type.fields, *([StructField(DATE, DateType())] if is_by_date else [])]
@@ -182,6 +189,8 @@ def export_columns(
     marks = [StructField(CORRUPT, BinaryType())]
     if is_flat or value_format.unwrap is not None:  # Otherwise a NULL in `value` marks a tombstone.
         marks.append(StructField(DELETED, BooleanType()))
+    if keeps_events and value_format.unwrap is not None:
+        marks += [StructField(SOURCE_OP, StringType()), StructField(SOURCE_TIME, TimestampType())]
     if key_type is not None:
         marks += [StructField(DECODED_KEY, key_type), StructField(CORRUPT_KEY, BinaryType())]
     index = read_type.names.index("value")

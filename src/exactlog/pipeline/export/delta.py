@@ -65,7 +65,8 @@ def export_delta(
         transform: a function from DataFrame to DataFrame, or a SQL query on the table `records`. It gets the rows that
             the table would otherwise get, and must work row by row. It is called once for each commit, and to find its
             columns. The table is partitioned by date only if the result keeps that column.
-        partition_by: the top-level columns that partition the table, instead of the date.
+        partition_by: the top-level columns that partition the table, instead of the date. `day(COLUMN)` and
+            `month(COLUMN)` take a time column. By default, an existing table keeps its partitioning.
         partition_by_date: whether to partition the table by `date`, the UTC day of the timestamp.
         version_as_of: export up to this version of each partition. Requires `path`.
         timestamp_as_of: export up to this time, in ISO 8601 or epoch milliseconds. Requires `path`.
@@ -89,7 +90,8 @@ def export_delta(
     Raises:
         SparkMissingError: the Delta library is not installed.
         InvalidOptionError, ValueSchemaError: the arguments are invalid.
-        TargetError, SchemaDiffersError: the target is not a table with these columns.
+        TargetError, SchemaDiffersError: the target is not a table with these columns and supported features.
+        TableRuleError: a row breaks a constraint of the table.
         TargetRestoredError: the table was restored to a version that cannot be identified.
         LogReplacedError, RecordsLostError: the log was replaced, or unexported records were deleted.
         ChangeNotAppliedError: a change event does not say which rows of an upsert it changes.

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Final
 
 from exactlog.pipeline.export.delta_log import DeltaLog
+from exactlog.pipeline.export.rewrite import CHANGE_FOLDER
 
 RETENTION_S_DEFAULT: Final = 7 * 24 * 3600
 """Delta's default for `delta.deletedFileRetentionDuration`."""
@@ -36,7 +37,7 @@ def vacuum(log: DeltaLog) -> None:
     with log.location.errors("list"):
         unused = {*find(hours), *find(max(hours or 0, RETENTION_S_DEFAULT // _SECONDS["hour"]), full=True)}
     depth = len(log.table.metadata().partition_columns)
-    data_file = re.compile(rf"(?:[^/=]+=[^/]*/){{{depth}}}part-[^/]*\.parquet")
+    data_file = re.compile(rf"(?:{CHANGE_FOLDER}/)?(?:[^/=]+=[^/]*/){{{depth}}}part-[^/]*\.parquet")
     for path in unused - {file.path for file in log.files()}:
         if data_file.fullmatch(path):
             log.location.child(path).delete()

@@ -5,6 +5,7 @@ snapshot and checks again. So no commit builds on a version that the export has 
 """
 
 import json
+import logging
 import tempfile
 import time
 import uuid
@@ -24,11 +25,16 @@ from exactlog.pipeline.locations import Location, StorageError
 if TYPE_CHECKING:
     from deltalake import DeltaTable, Field, Schema
     from deltalake.transaction import AddAction, RemoveAction
+    from pyspark.sql.types import StructType
+
+_log = logging.getLogger("exactlog.pipeline")
 
 LOG: Final = "_delta_log"
 _COMMIT_ID: Final = "exactlogCommitId"
-_HARMLESS_FEATURES: Final = frozenset({"appendOnly", "invariants", "timestampNtz", "changeDataFeed"})
-"""The writer features that need no further field in a commit that replaces files."""
+_CHECKPOINT_INTERVAL: Final = 10
+"""Spark's default. With that of delta-rs, which is 100, each load would read 50 commits on average."""
+_CHECKPOINTS_PER_CLEANUP: Final = 10
+"""A cleanup lists the whole log, so it is rare."""
 
 
 class DeltaError(ExactlogError):
@@ -41,6 +47,7 @@ class Change(Struct, frozen=True, kw_only=True):
     """The contents of one commit.
 
     Attributes:
+        changes: the files for the change data feed.
         transactions: the value of each transaction identifier.
         is_data_change: False if the rows only move between files. Streaming readers then skip the commit.
         new_schema: if given, the commit replaces the schema, and `removed` lists all files.
@@ -49,6 +56,7 @@ class Change(Struct, frozen=True, kw_only=True):
 
     added: Sequence[WrittenFile] = ()
     removed: Sequence[StoredFile] = ()
+    changes: Sequence[WrittenFile] = ()
     transactions: Mapping[str, int] = {}
     is_data_change: bool = True
     new_schema: "Schema | None" = None
@@ -61,6 +69,7 @@ class DeltaLog:
     def __init__(self, location: Location) -> None:
         self.location = location
         self._table: DeltaTable | None = None
+        self._stamp: tuple[int, int] | None = None
 
     @property
     def table(self) -> "DeltaTable":
@@ -78,10 +87,23 @@ class DeltaLog:
         """Load the newest snapshot. Raises `TargetError`, or `StorageError` if a bucket cannot be reached."""
         from deltalake.exceptions import DeltaError as LibraryError  # noqa: PLC0415  optional dependency
 
+        if self._stamp is not None and not self.has_newer_version() and self._stamp == self._commit_stamp():
+            return
         try:
             self._table = open_table(self.location)
         except LibraryError as error:
             raise TargetError(f"target {self.location} is not a Delta table: {first_line(error)}") from error
+        self._stamp = self._commit_stamp()
+
+    def _commit_stamp(self) -> tuple[int, int] | None:
+        """Identify the file of the snapshot's commit, which changes if the log is cleaned up or created again."""
+        info = commit_file(self.location, self.table.version()).info()
+        return (info.size, info.mtime_ns) if info.is_file else None
+
+    def columns(self) -> "StructType":
+        from pyspark.sql.types import StructType  # noqa: PLC0415  optional dependency
+
+        return StructType.fromJson(json.loads(self.table.schema().to_json()))
 
     def create(self, schema: "Schema", partition_by: Sequence[str]) -> None:
         """Write version 0, unless another run was first."""
@@ -113,12 +135,6 @@ class DeltaLog:
             for path, size, rows, modified, *values in zip(*columns, *texts, strict=True)
         ]
 
-    def has_plain_files(self) -> bool:
-        """Return whether each file can be read on its own, without deletion vectors or a mapping of column names."""
-        protocol, settings = self.table.protocol(), self.table.metadata().configuration
-        is_mapped = settings.get("delta.columnMapping.mode", "none") != "none"
-        return not is_mapped and "deletionVectors" not in (protocol.reader_features or ())
-
     def has_newer_version(self) -> bool:
         return commit_file(self.location, self.table.version() + 1).info().is_file is True
 
@@ -130,7 +146,7 @@ class DeltaLog:
             OutcomeUnknownError: the commit may or may not have happened, so its files must be kept.
         """
         from deltalake.exceptions import DeltaError as LibraryError  # noqa: PLC0415  optional dependency
-        from deltalake.transaction import CommitProperties, Transaction  # noqa: PLC0415
+        from deltalake.transaction import CommitProperties, PostCommitHookProperties, Transaction  # noqa: PLC0415
 
         table, commit_id = self.table, uuid.uuid4().hex
         version = table.version() + 1
@@ -139,10 +155,13 @@ class DeltaLog:
             max_commit_retries=0,
             app_transactions=[Transaction(name, value) for name, value in change.transactions.items()],
         )
+        hooks = PostCommitHookProperties(create_checkpoint=False, cleanup_expired_logs=False)
         try:
             if change.new_fields:
-                table.alter.add_columns(list(change.new_fields), commit_properties=properties)
-            elif any(is_respelled(file.logged_path) for file in change.removed):
+                table.alter.add_columns(
+                    list(change.new_fields), commit_properties=properties, post_commithook_properties=hooks
+                )
+            elif change.changes or any(is_respelled(file.logged_path) for file in change.removed):
                 self._write_commit_file(change, version, commit_id)
             else:
                 table.create_write_transaction(
@@ -151,26 +170,25 @@ class DeltaLog:
                     change.new_schema or table.schema(),
                     partition_by=table.metadata().partition_columns,
                     commit_properties=properties,
+                    post_commithook_properties=hooks,
                 )
         except (LibraryError, OSError) as error:
-            # A commit can succeed although its response is lost, or although the checkpoint after it fails.
+            # A commit can succeed although its response is lost.
             if self._id_of_commit(version, error) != commit_id:
                 return False
         with self.location.errors("sync"):
-            self._sync(version)
+            sync_files(self.location, [f"{LOG}/{commit_name(version)}"])  # delta-rs syncs nothing.
         with self.location.errors("read"):
             table.update_incremental()
+        self._stamp = self._commit_stamp()
+        try:
+            self._checkpoint(version)
+        except (LibraryError, OSError) as error:  # The commit is complete, and readers only get slower.
+            _log.warning("the export could not write a checkpoint of %s: %s", self.location, first_line(error))
         return True
 
     def _write_commit_file(self, change: Change, version: int, commit_id: str) -> None:
-        protocol, metadata = self.table.protocol(), self.table.metadata()
-        features = set(protocol.writer_features or ()) - _HARMLESS_FEATURES
-        if features or metadata.configuration.get("delta.appendOnly", "").lower() == "true":
-            raise DeltaError(
-                f"cannot replace the files that another program wrote to {self.location}, because their paths are not "
-                f"ASCII and the table uses {', '.join(sorted(features)) or 'appendOnly'}",
-                hint="Remove that feature from the table, or export into another directory.",
-            )
+        metadata = self.table.metadata()
         now_ms = time.time_ns() // 1_000_000
         actions: list[dict[str, Any]] = [
             {"commitInfo": {"timestamp": now_ms, "operation": "WRITE", _COMMIT_ID: commit_id}},
@@ -184,20 +202,26 @@ class DeltaLog:
         for file in change.added:
             own = {"path": file.path, "modificationTime": file.modified_ms, "stats": file.stats}
             actions.append({"add": own | _file_fields(file, change)})
+        for file in change.changes:
+            own = {"path": file.path, "dataChange": False}
+            actions.append({"cdc": _file_fields(file, change) | own})
         for old in change.removed:
             own = {"path": old.logged_path, "deletionTimestamp": now_ms, "extendedFileMetadata": True}
             actions.append({"remove": own | _file_fields(old, change)})
         create_commit_file(commit_file(self.location, version), actions)
 
-    def _sync(self, version: int) -> None:
-        """Make a local commit and its checkpoint durable, because delta-rs syncs nothing."""
-        if self.location.is_local:
-            names = [
-                f"{LOG}/{commit_name(version)}",
-                f"{LOG}/{version:020d}.checkpoint.parquet",
-                f"{LOG}/_last_checkpoint",
-            ]
-            sync_files(self.location, names if Path(self.location.path, names[1]).exists() else names[:1])
+    def _checkpoint(self, version: int) -> None:
+        """Write a checkpoint and delete expired commits, if they are due."""
+        settings = self.table.metadata().configuration
+        interval = max(1, int(settings.get("delta.checkpointInterval", _CHECKPOINT_INTERVAL)))
+        if version % interval:
+            return
+        self.table.create_checkpoint()
+        sync_files(self.location, [f"{LOG}/{checkpoint_name(self.table.version())}", f"{LOG}/_last_checkpoint"])
+        is_cleaned = settings.get("delta.enableExpiredLogCleanup", "true").lower() == "true"
+        if is_cleaned and version % (interval * _CHECKPOINTS_PER_CLEANUP) == 0:
+            self.table.cleanup_metadata()
+        self._stamp = None  # Only a new snapshot starts from the checkpoint.
 
     def _id_of_commit(self, version: int, error: Exception) -> str | None:
         """Return the id in the commit of a version, or None if another program wrote it."""
@@ -257,6 +281,10 @@ def commit_file(location: Location, version: int) -> Location:
 
 def commit_name(version: int) -> str:
     return f"{version:020d}.json"
+
+
+def checkpoint_name(version: int) -> str:
+    return f"{version:020d}.checkpoint.parquet"
 
 
 def first_line(error: BaseException) -> str:

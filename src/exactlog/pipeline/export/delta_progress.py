@@ -21,6 +21,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from exactlog.pipeline.export.delta_log import LOG, commit_info, open_table
+from exactlog.pipeline.export.delta_transactions import read_tail
 from exactlog.pipeline.export.losses import how_to_accept
 from exactlog.pipeline.export.plan import ExportedUpTo
 from exactlog.pipeline.export.target import TargetRestoredError
@@ -41,6 +42,8 @@ UPSERT_ID: Final = "exactlog-export-upsert"
 """In every commit of an upsert, so that the two kinds of export never share a table. It is the base of `MARKS_ID`."""
 MARKS_ID: Final = "exactlog-export-marks"
 CHECKSUM_ID: Final = "exactlog-export-checksum"
+COLUMN_ID: Final = "exactlog-export-column"
+"""Followed by the name of a column that an export fills, as opposed to one that the table's owner has added."""
 _CHECKED_ID: Final = "exactlog-export-checked"
 _RESTORE_ID: Final = "exactlog-export-restore"
 """The last RESTORE up to the checked version, or -1. Without it, each run would read the table's whole log."""
@@ -61,7 +64,7 @@ def progress_transactions(reached: Mapping[tuple[str, int], ExportedUpTo], *, ba
 
 
 class _EpochField(NamedTuple):
-    """Three facts in one identifier, because each identifier costs a read of the table's log.
+    """Three facts in one identifier.
 
     Attributes:
         offset: the offset to which the epoch belongs. Only its low 31 bits are stored.
@@ -85,6 +88,13 @@ class _EpochField(NamedTuple):
         return (self.offset - offset) % 2**31 == 0
 
 
+class _Identifiers(NamedTuple):
+    """The transaction identifiers of a snapshot. Unless they are complete, delta-rs looks up the others."""
+
+    values: dict[str, int | None]
+    is_complete: bool
+
+
 class DeltaProgress:
     """Reads the export progress from one Delta table.
 
@@ -96,7 +106,7 @@ class DeltaProgress:
         self._location = location
         self._accepts_loss = accepts_loss
         self._accepted: set[str] = set()
-        self._identifiers: dict[tuple[object, int], dict[str, int | None]] = {}  # By table id and version.
+        self._identifiers: dict[tuple[object, int], _Identifiers] = {}  # By table id and version.
         self._restores: dict[int, bool | None] = {}  # None if the commit has left the log.
         self._listed_versions: dict[int, list[int]] = {}
         self._snapshots: dict[int, DeltaTable] = {}
@@ -137,11 +147,21 @@ class DeltaProgress:
         return self.identifier(self._accepted_snapshot(table, MARKS_ID, base_name=UPSERT_ID), MARKS_ID) or 0
 
     def identifier(self, table: "DeltaTable", name: str) -> int | None:
-        """Return the value of a transaction identifier. It is cached, because delta-rs reads the log for each."""
-        known = self._identifiers.setdefault((table.metadata().id, table.version()), {})
-        if name not in known:
-            known[name] = table.transaction_version(name)
-        return known[name]
+        """Return the value of a transaction identifier."""
+        key = (table.metadata().id, table.version())
+        if key not in self._identifiers:
+            self._identifiers[key] = self._read_identifiers(table.version())
+        known = self._identifiers[key]
+        if name not in known.values and not known.is_complete:
+            known.values[name] = table.transaction_version(name)
+        return known.values.get(name)
+
+    def _read_identifiers(self, version: int) -> _Identifiers:
+        tail = read_tail(self._location, version)
+        if tail is None:
+            return _Identifiers({}, is_complete=False)
+        self._restores |= {number: operation == "RESTORE" for number, operation in tail.operations.items()}
+        return _Identifiers(dict(tail.transactions), is_complete=True)
 
     def last_restore(self, table: "DeltaTable") -> int | None:
         """Return the version of the snapshot's last RESTORE that is in the log or that an export has recorded."""
@@ -179,7 +199,9 @@ class DeltaProgress:
     def note_commit(self, table: "DeltaTable", base: int, transactions: Mapping[str, int]) -> None:
         """Carry the cached identifiers over to the version that this process has committed after `base`."""
         table_id = table.metadata().id
-        self._identifiers = {(table_id, base + 1): {**self._identifiers.get((table_id, base), {}), **transactions}}
+        known = self._identifiers[table_id, base]
+        known.values.update(transactions)
+        self._identifiers = {(table_id, base + 1): known}
 
     def _reject(self, error: TargetRestoredError) -> None:
         if not self._accepts_loss:

@@ -5,7 +5,6 @@ and the export's progress (see `delta_progress`). Each attempt to commit loads t
 progress is still the one from which the files were planned.
 """
 
-import json
 import logging
 import re
 import time
@@ -17,16 +16,18 @@ from typing import Final
 from deltalake import Schema
 from deltalake.exceptions import DeltaError as LibraryError
 from msgspec.structs import replace
-from pyspark.sql.types import StructType
+from pyspark.sql.types import DateType, StructField, StructType
 
 from exactlog.core.log.commit_spans import SpanLookup
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export import delta_files
 from exactlog.pipeline.export.columns import ExportColumns, ValueSchemaError
 from exactlog.pipeline.export.delta_checksum import MODULUS, hash_of_files
+from exactlog.pipeline.export.delta_features import DeltaFeatures
 from exactlog.pipeline.export.delta_log import Change, DeltaError, DeltaLog, first_line
 from exactlog.pipeline.export.delta_progress import (
     CHECKSUM_ID,
+    COLUMN_ID,
     MARKS_ID,
     UPSERT_ID,
     DeltaProgress,
@@ -36,26 +37,24 @@ from exactlog.pipeline.export.evolution import covers, extended, needs_rewrite
 from exactlog.pipeline.export.files import (
     FileLayout,
     FilesMissingError,
-    StoredFile,
     WrittenFile,
     discard_files,
     require_visible,
+    sync_path,
 )
-from exactlog.pipeline.export.partitioning import log_names, partition_columns
+from exactlog.pipeline.export.partitioning import table_layout
 from exactlog.pipeline.export.plan import ExportedUpTo
-from exactlog.pipeline.export.rewrite import Rewrites, copy_files, count_rows, files_to_merge, rows_per_file
+from exactlog.pipeline.export.rewrite import CHANGE_FOLDER, Rewrites, compact, copy_files, count_rows, files_to_merge
 from exactlog.pipeline.export.state import ExportState, Key, is_unchanged, read_state
+from exactlog.pipeline.export.table_columns import merged, require_fitting, whole_table
 from exactlog.pipeline.export.target import (
-    ExportConflictError,
-    KeyOrderUnknownError,
-    SchemaDiffersError,
-    TargetError,
+    REJECTIONS,
     TargetOptions,
     commit_attempts,
     conflict_at,
     make_directory,
     require_empty,
-    require_only_new_fields,
+    require_same_mode,
     require_same_partitions,
     target_location,
 )
@@ -65,6 +64,8 @@ from exactlog.pipeline.locations import StorageError
 _log = logging.getLogger("exactlog.pipeline")
 
 _MISREAD: Final = re.compile(r"\\|%[0-9A-Fa-f]{2}")
+_PERIOD: Final = "exactlog.period.v1"
+"""The metadata key of a partition column that the export computes, with a value such as `day(created_at)`."""
 _VACUUM_INTERVAL_S_MAX: Final = 3600
 
 
@@ -96,33 +97,36 @@ class DeltaTarget:
     def order_by_commit(self, spans: SpanLookup) -> None:
         self._spans = spans
 
+    def incomplete_rows(self) -> int:
+        return 0 if self._upserts is None else self._upserts.incomplete
+
     def stored_type(self) -> StructType | None:
         if not self._log.exists():
             return None
-        self._log.load()
-        return self._stored_type()
+        self._load()
+        return StructType([field for field in self._log.columns().toNullable() if _PERIOD not in field.metadata])
 
     def open(self, columns: ExportColumns) -> None:
-        schema, partition_by = (
-            _delta_schema(columns.written_type),
-            partition_columns(columns, self._options.partition_by),
-        )
+        layout_of = partial(table_layout, self._location, "delta", columns, is_upsert=self._is_upsert)
+        layout = layout_of(self._options.partition_by or columns.partition_by)
+        periods = [StructField(each.name, DateType(), metadata={_PERIOD: str(each)}) for each in layout.periods]
+        schema = _delta_schema(StructType([*columns.written_type, *periods]))
         if not self._log.exists():
             require_empty(self._location, kind="a Delta table")
-            self._log.create(schema, partition_by)
-        self._layout = FileLayout(self._location, "delta", partition_by, log_names(columns))
+            self._log.create(schema, layout.partition_by)
+        self._load()
+        self._require_fitting(columns)
+        self._layout = layout if self._options.partition_by else layout_of(self._stored_partitioning())
         if '"timestamp_ntz"' in columns.written_type.json():
             # delta-rs enables this feature when it adds a column, but not in a rewrite, after which no reader could
             # open the table.
-            self._transact(partial(self._change_of_schema, widens=False), columns)
-        self._transact(self._change_of_schema, columns)
+            self._transact(partial(self._change_of_schema, columns, widens=False), columns)
+        self._transact(partial(self._change_of_schema, columns), columns)
         # A rejected change leaves the target usable.
         self._columns = columns
         if self._is_upsert and self._upserts is None:
-            self._upserts = Upserts(self._layout, accepts_mixed_keys="schema-differs" in self._options.accepted_losses)
+            self._upserts = Upserts(self._location, self._layout, self._options)
             self._vacuum_upsert_state()
-            if self._location.is_local:
-                make_directory(Path(self.layout().root.path))
 
     def state(self, keys: Collection[Key], topics: Collection[str] = ()) -> ExportState:
         return read_state(self._entry, keys, topics)
@@ -153,7 +157,7 @@ class DeltaTarget:
 
         try:
             self._transact(prepare, self._wanted)
-        except (ExportConflictError, SchemaDiffersError, FilesMissingError, KeyOrderUnknownError, DeltaError):
+        except (*REJECTIONS, DeltaError):
             discard_files(root, files)
             raise
         if self._is_upsert:
@@ -167,7 +171,7 @@ class DeltaTarget:
         interval_s = min(_VACUUM_INTERVAL_S_MAX, delta_files.retention_s(self._log))
         if self._vacuumed_at is None or time.monotonic() - self._vacuumed_at >= interval_s:
             self._vacuumed_at = time.monotonic()
-            self._log.load()
+            self._load()
             try:
                 delta_files.vacuum(self._log)
             except LibraryError as error:
@@ -185,19 +189,37 @@ class DeltaTarget:
         assert self._columns is not None, "the target is open"
         return self._columns
 
-    def _stored_type(self) -> StructType:
-        return StructType.fromJson(json.loads(self._log.table.schema().to_json()))
+    def _load(self) -> DeltaFeatures:
+        self._log.load()
+        features = DeltaFeatures(self._log)
+        features.require_supported(replaces_rows=self._is_upsert)
+        return features
+
+    def _stored_partitioning(self) -> list[str]:
+        stored = self._log.columns()
+        return [stored[name].metadata.get(_PERIOD, name) for name in self._log.table.metadata().partition_columns]
+
+    def _is_written(self, column: str) -> bool:
+        return self._progress.identifier(self._log.table, f"{COLUMN_ID}/{column}") is not None
+
+    def _require_fitting(self, columns: ExportColumns) -> None:
+        self._require_same_mode()
+        stored = self._log.columns()
+        written = list(filter(self._is_written, stored.names))
+        require_fitting(self._location, stored, columns, written=written, is_empty=not self._log.table.file_uris())
 
     def _transact(self, prepare: Callable[[Rewrites], Change | None], columns: ExportColumns) -> None:
         """Prepare a change on the newest snapshot and commit it. Start again if another writer commits first."""
         for _ in commit_attempts(self._location):
-            self._log.load()
-            rewrites = Rewrites(self._options, self._layout, columns)
+            features = self._load()
+            whole = whole_table(self._log.columns(), columns)
+            rewrites = Rewrites(self._options, self._layout, whole, has_feed=features.has_feed)
             try:
                 is_accepted = self._check_expired_commits()
                 change = prepare(rewrites) or (Change() if is_accepted else None)  # A commit records the acceptance.
                 if change is None:
                     return
+                features.require_valid_rows(change, rewrites)
                 transactions = {CHECKSUM_ID: self._checksum_after(change, rewrites)}
             except BaseException as error:
                 rewrites.discard()
@@ -206,6 +228,9 @@ class DeltaTarget:
                 raise
             base = self._log.table.version()
             transactions |= self._progress.bookkeeping(self._log.table)
+            transactions |= {
+                f"{COLUMN_ID}/{name}": 1 for name in columns.written_type.names if not self._is_written(name)
+            }
             change = replace(change, transactions={**change.transactions, **transactions})
             if self._log.commit(change):
                 self._progress.note_commit(self._log.table, base, change.transactions)
@@ -250,34 +275,27 @@ class DeltaTarget:
                 hint="Run the export again. It exports the rows that the table lacks.",
             )
         self._require_same_mode()
-        stored, wanted = self._stored_type(), self._wanted.written_type
         is_same = is_unchanged(self._entry, before, reached)
-        if not is_same or not covers(stored, wanted) or (self._is_upsert and not covers(wanted, stored)):
+        if not is_same or not self._has_planned_layout():
             raise conflict_at(self._location)
+
+    def _has_planned_layout(self) -> bool:
+        is_same = tuple(self._log.table.metadata().partition_columns) == self._layout.partition_by
+        return is_same and covers(self._log.columns(), self._wanted.written_type)
 
     def _require_same_mode(self) -> None:
         was_upsert = self._progress.identifier(self._log.table, UPSERT_ID) is not None
-        if was_upsert != self._is_upsert and (was_upsert or self._log.table.file_uris()):
-            raise SchemaDiffersError(
-                f"{self._location} was exported {'with' if was_upsert else 'without'} upsert, unlike this run",
-                hint="Export as the earlier runs did, or into another directory.",
-            )
+        if was_upsert or (self._is_upsert and self._log.table.file_uris()):
+            require_same_mode(self._location, was_upsert=was_upsert, is_upsert=self._is_upsert)
 
-    def _require_plain_files(self) -> None:
-        if not self._log.has_plain_files():
-            raise TargetError(
-                f"cannot rewrite the files of {self._location}, because it uses deletion vectors or column mapping",
-                hint="Remove that feature with Delta's ALTER TABLE DROP FEATURE, or export into another directory.",
-            )
-
-    def _change_of_schema(self, rewrites: Rewrites, *, widens: bool = True) -> Change | None:
+    def _change_of_schema(self, columns: ExportColumns, rewrites: Rewrites, *, widens: bool = True) -> Change | None:
         """Prepare the commit that gives the table the wanted columns. Earlier rows have NULL in a new field."""
-        self._require_same_mode()
-        stored, wanted = self._stored_type(), rewrites.columns.written_type
-        require_only_new_fields(self._location, stored, rewrites.columns, can_widen=True)
+        self._require_fitting(columns)
         require_same_partitions(self._location, self._log.table.metadata().partition_columns, self._layout.partition_by)
+        stored = self._log.columns()
+        wanted = merged(stored, columns.written_type)
         if widens and needs_rewrite(stored, wanted):
-            self._require_plain_files()
+            DeltaFeatures(self._log).require_supported(replaces_rows=True)
             _log.warning("a column of %s gets a wider type, so the export rewrites the table", self._location)
             files = self._log.files()
             rewrites.run(copy_files, [[file] for file in files])
@@ -286,29 +304,26 @@ class DeltaTarget:
             return None
         grown = extended(stored, wanted, can_widen=False)
         assert isinstance(grown, StructType)
-        new = StructType([field for field in grown if not covers(stored, StructType([field]))])
+        new = StructType([field for field in merged(stored, grown) if not covers(stored, StructType([field]))])
         return Change(new_fields=_delta_schema(new).fields) if new.fields else None
 
     def _merge(self, staged: Sequence[WrittenFile], transactions: Mapping[str, int], rewrites: Rewrites) -> Change:
         marks_id = self._progress.marks_id(self._log.table)
-        removed: Sequence[StoredFile] = ()
-        if staged:
-            self._require_plain_files()
-            assert self._upserts is not None, "the target is open"
-            removed, marks_id = self._upserts.merge(staged, self._log.files(), marks_id, rewrites, self._spans)
+        assert self._upserts is not None, "the target is open"
+        if rewrites.has_feed and self._location.is_local:
+            make_directory(Path(self._location.path, CHANGE_FOLDER))
+            sync_path(self._location.path)
+        removed, marks_id = self._upserts.merge(staged, self._log.files(), marks_id, rewrites, self._spans)
         own = {UPSERT_ID: self._log.table.version(), MARKS_ID: marks_id}
-        return Change(added=rewrites.added, removed=removed, transactions={**transactions, **own})
+        return Change(
+            added=rewrites.added, removed=removed, changes=rewrites.changes, transactions={**transactions, **own}
+        )
 
     def _compaction(self, rewrites: Rewrites) -> Change | None:
-        stored, wanted = self._stored_type(), self._wanted.written_type
-        if not self._log.has_plain_files() or not covers(wanted, stored) or not covers(stored, wanted):
-            return None  # The export could not write all that the files hold.
-        files = self._log.files()
-        groups = files_to_merge(files, is_upsert=self._is_upsert)
-        clustered_rows = rows_per_file(count_rows(files)) if self._is_upsert else None
-        rewrites.run(partial(copy_files, clustered_rows=clustered_rows), groups)
-        removed = [file for group in groups for file in group]
-        return Change(added=rewrites.added, removed=removed, is_data_change=False) if groups else None
+        if DeltaFeatures(self._log).has_deletion_vectors or not self._has_planned_layout():
+            return None
+        removed = compact(self._log.files(), rewrites, is_upsert=self._is_upsert)
+        return Change(added=rewrites.added, removed=removed, is_data_change=False) if removed else None
 
     def _vacuum_upsert_state(self) -> None:
         if self._upserts is not None:

@@ -238,13 +238,24 @@ class Export:
         self._positions.check_tombstones(work.reached, self._source.histories)
         self._commit(files, work.reached)
         self._tally.add_wave(files, counts, work.reached)
+        self._count_incomplete_rows()
         for example in (each.corrupt_example or "" for each in counts if each.corrupt_count):
             if self._tally.is_new_warning(corruption_cause(example)):
                 self._warn_of_corrupt(sum(each.corrupt_count for each in counts), example)
                 break
 
+    def _count_incomplete_rows(self) -> None:
+        count = self._target.incomplete_rows() if isinstance(self._target, UpsertTarget) else 0
+        self._tally.corrupt += count
+        if count and self._tally.is_new_warning("incomplete rows"):
+            _log.warning(
+                "%d row(s) are marked in _corrupt_record, because Debezium left out a large value that the table does "
+                "not have; take a new snapshot, or set REPLICA IDENTITY FULL on the source table",
+                count,
+            )
+
     def _warn_of_corrupt(self, count: int, example: str) -> None:
-        if self._settings.is_upsert:
+        if self._settings.is_upsert and self._settings.options.value_format.unwrap is None:
             _log.warning("%d value(s) do not fit the schema and replace no good row, such as %s", count, example)
         elif self._settings.transform is not None:
             _log.warning(

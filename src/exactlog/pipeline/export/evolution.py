@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from pyspark.sql import types as t
 from pyspark.sql.types import ArrayType, DataType, DecimalType, MapType, StructField, StructType
 
-from exactlog.pipeline.export.column_names import FLAT_NAMES, is_flat
+from exactlog.pipeline.export.column_names import FLAT_NAMES, SOURCE_OP, SOURCE_TIME, is_flat
 from exactlog.pipeline.typed.infer import measure
 from exactlog.pipeline.typed.json_objects import DOUBLE_INTEGER_MAX
 from exactlog.pipeline.typed.shapes import (
@@ -44,9 +44,13 @@ class DigitsLostError(ValueSchemaError):
 def value_type_of(table: StructType) -> StructType | None:
     """Return the type of a table's values, or None if they are bytes."""
     if is_flat(table.names):
-        return StructType([field for field in table if field.name not in FLAT_NAMES])
+        return flat_fields(table)
     found = table["value"].dataType if "value" in table.names else None
     return found if isinstance(found, StructType) else None
+
+
+def flat_fields(table: StructType) -> StructType:
+    return StructType([field for field in table if field.name not in FLAT_NAMES])
 
 
 def differing_columns(
@@ -56,10 +60,11 @@ def differing_columns(
 
     `is_free` allows any new column, because the user chose the columns.
     """
+    added_since = {SOURCE_OP, SOURCE_TIME} - set(stored.names)  # Tables of releases up to 0.2.0 lack these.
     may_add = is_flat(stored.names) and is_flat(wanted.names)
     return sorted(
         name
-        for name in {*stored.names, *wanted.names}
+        for name in {*stored.names, *wanted.names} - added_since
         if name not in wanted.names
         or (name not in stored.names and not is_free and (not may_add or name in FLAT_NAMES))
         or (name in stored.names and not covers(wanted[name].dataType, stored[name].dataType, can_widen=can_widen))

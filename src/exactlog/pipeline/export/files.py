@@ -9,7 +9,7 @@ import re
 import time
 import uuid
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
@@ -17,7 +17,10 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
+from exactlog.pipeline.export.key_identity import Bounds, KeyIdentity
+from exactlog.pipeline.export.periods import Period, with_periods
 from exactlog.pipeline.export.table_events import TableEvent
+from exactlog.pipeline.export.table_rules import require_not_null
 from exactlog.pipeline.locations import Location, StorageError
 from exactlog.pipeline.typed.value_schema import CORRUPT
 from exactlog.storage.fs.sync import sync_descriptor
@@ -77,6 +80,8 @@ class FileLayout(Struct, frozen=True):
             consist of runs that are sorted by key.
         partition_by: the table's partition columns.
         schema: the exact schema of the files, if it matters. Iceberg's has the field ids.
+        periods: those partition columns that are computed from a time.
+        keys: how an upsert compares keys.
     """
 
     root: Location
@@ -84,6 +89,8 @@ class FileLayout(Struct, frozen=True):
     partition_by: tuple[str, ...] = ()
     names: LogNames = LogNames()
     schema: "pa.Schema | None" = None
+    periods: tuple[Period, ...] = ()
+    keys: KeyIdentity = KeyIdentity()
 
 
 class StoredFile(Struct, frozen=True):
@@ -93,7 +100,9 @@ class StoredFile(Struct, frozen=True):
         path: relative to the table, without URL escapes.
         logged_path: the path as the log spells it.
         row_count: None if the file has no statistics.
+        modified_ms: orders the files by age. For Iceberg, it is the sequence number.
         partition_values: the text of each partition column. None stands for NULL.
+        scan: reads the rows in order, if the names in the file do not identify its columns.
     """
 
     path: str
@@ -102,6 +111,7 @@ class StoredFile(Struct, frozen=True):
     row_count: int | None
     modified_ms: int
     partition_values: dict[str, str | None]
+    scan: "Callable[[], Iterable[pa.RecordBatch]] | None" = None
 
 
 class WrittenFile(Struct, frozen=True):
@@ -131,6 +141,11 @@ class WrittenFile(Struct, frozen=True):
     corrupt_example: str | None = None
     events: tuple[TableEvent, ...] = ()
     key_sample: tuple[tuple[bytes, int], ...] = ()
+
+    def as_stored(self) -> StoredFile:
+        return StoredFile(
+            self.path, self.path, self.size_bytes, self.row_count, self.modified_ms, self.partition_values
+        )
 
 
 def write_files(rows: "Iterable[pa.RecordBatch | pa.Table]", layout: FileLayout) -> list[WrittenFile]:
@@ -268,7 +283,7 @@ class _Attempt:
         names = self._layout.names
         if names.date is not None and names.date not in rows.column_names:
             rows = rows.append_column(names.date, rows[names.timestamp].cast(pa.date32()))
-        for values, part in split_by_partition(rows, self._split_by):
+        for values, part in split_by_partition(with_periods(rows, self._layout.periods), self._split_by):
             file = self._open.pop(values, None) or self._start(values)
             self._open[values] = file
             file.write(part)
@@ -323,6 +338,7 @@ class _OpenFile:
         self._row_count = 0
         self._last_row: tuple[str, int, int] | None = None
         self._key_sample: list[tuple[bytes, int]] = []
+        self._key_bounds: list[Bounds] = []
         self._corrupt_count = 0
 
     def write(self, rows: "pa.Table") -> None:
@@ -332,14 +348,16 @@ class _OpenFile:
         style, schema = self._layout.style, self._layout.schema
         group_rows = rows.num_rows
         if style == "staging":  # A task of the merge then reads only the row groups of its key range.
-            rows = rows.sort_by([(self._layout.names.key, "ascending")])
+            rows = self._layout.keys.sort(rows, self._layout.names.key)
             group_rows = _STAGED_GROUP_ROWS
             self._sample(rows)
+        if self._layout.keys.is_by_value:
+            self._bound_keys(rows, group_rows)
         if style in {"delta", "hive"}:
             rows = rows.drop_columns(list(self._partition))
             self._statistics.add(rows)
         if schema is not None:
-            rows = rows.select(schema.names).cast(schema)
+            rows = _in_schema(rows, schema)
         if self._writer is None:
             self._writer = pq.ParquetWriter(
                 self._stream, schema or rows.schema, compression="snappy", store_decimal_as_integer=style == "iceberg"
@@ -347,6 +365,8 @@ class _OpenFile:
         self._writer.write_table(rows, row_group_size=group_rows)
 
     def close(self) -> WrittenFile:
+        if self._key_bounds:
+            self._writer.add_key_value_metadata(self._layout.keys.footer(self._path, self._key_bounds))
         self._writer.close()
         size = self._stream.tell()
         self._stream.close()
@@ -370,9 +390,20 @@ class _OpenFile:
 
     def _sample(self, rows: "pa.Table") -> None:
         keys = rows[self._layout.names.key].drop_null()
+        if not len(keys):
+            return
         step = 1 + len(keys) // _SAMPLED_KEYS
         size = step * rows.nbytes // rows.num_rows
-        self._key_sample += [(keys[row].as_py()[:_SAMPLED_KEY_BYTES_MAX], size) for row in range(0, len(keys), step)]
+        sample = self._layout.keys.of(keys[::step]).to_pylist()
+        self._key_sample += [(key[:_SAMPLED_KEY_BYTES_MAX], size) for key in sample]
+
+    def _bound_keys(self, rows: "pa.Table", group_rows: int) -> None:
+        import pyarrow.compute as pc  # noqa: PLC0415  optional dependency
+
+        keys = self._layout.keys.of(rows[self._layout.names.key])
+        for start in range(0, len(keys), group_rows):
+            least, greatest = pc.min_max(keys.slice(start, group_rows)).as_py().values()
+            self._key_bounds.append(None if least is None else (least, greatest))
 
     def _count(self, rows: "pa.Table") -> None:
         names = self._layout.names
@@ -383,3 +414,14 @@ class _OpenFile:
             self._last_row = (topic, partition, offset)
         if CORRUPT in rows.column_names:
             self._corrupt_count += rows.num_rows - rows[CORRUPT].null_count
+
+
+def _in_schema(rows: "pa.Table", schema: "pa.Schema") -> "pa.Table":
+    """Give rows the exact schema of a table. A column that its owner has added is NULL."""
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
+
+    require_not_null(rows, schema)
+    for field in schema:
+        if field.name not in rows.column_names:
+            rows = rows.append_column(field, pa.nulls(rows.num_rows, field.type))
+    return rows.select(schema.names).cast(schema)

@@ -35,8 +35,10 @@ class TableFormat(Struct, frozen=True):
 
 FORMATS: Final = {
     "delta": TableFormat("delta_target.DeltaTarget", require_lakehouse, can_upsert=True),
-    # The pause is longer, because the export cannot compact an Iceberg table.
-    "iceberg": TableFormat("iceberg_target.IcebergTarget", require_iceberg, has_catalog=True, interval_s=60.0),
+    # The pause is longer, because each commit rewrites the list of all snapshots.
+    "iceberg": TableFormat(
+        "iceberg_target.IcebergTarget", require_iceberg, can_upsert=True, has_catalog=True, interval_s=60.0
+    ),
     "parquet": TableFormat("parquet_target.ParquetTarget", require_arrow),
 }
 

@@ -18,13 +18,15 @@ def export_iceberg(
     target: str | Path,
     catalog: str | None = None,
     topics: Sequence[str] = (),
+    upsert: bool = False,
+    order_by_timestamp: bool = False,
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
     **arguments: Unpack[ExportArguments],
 ) -> ExportReport:
     """Append the committed records that an Iceberg table lacks. Create the table if it does not exist.
 
-    The other arguments and the errors are those of `export_delta`, without `upsert`. `interval_s` defaults to a minute.
+    The other arguments and the errors are those of `export_delta`. `interval_s` defaults to a minute.
 
     Args:
         target: the table's directory or `s3://` prefix. With a catalog, it can also be `NAMESPACE.TABLE`.
@@ -34,5 +36,12 @@ def export_iceberg(
     Raises:
         IcebergError: the catalog or the library failed.
     """
-    settings = export_settings(kind="iceberg", catalog=catalog, topics=topics, **arguments)
+    settings = export_settings(
+        kind="iceberg",
+        catalog=catalog,
+        topics=topics,
+        upsert=upsert,
+        order_by_timestamp=order_by_timestamp,
+        **arguments,
+    )
     return run_export(spark, target, settings, progress=progress, is_stopping=is_stopping)

@@ -1,5 +1,6 @@
 """The file access of pyiceberg in an export. It uses the `AWS_*` variables, and syncs local metadata files."""
 
+import re
 from collections.abc import Mapping
 from functools import cached_property
 from io import BufferedWriter, FileIO
@@ -14,6 +15,7 @@ from exactlog.pipeline.export.files import sync_path
 from exactlog.pipeline.locations import Location, parse_location
 from exactlog.s3 import S3Settings, s3_settings
 
+_SCHEME = re.compile(r"^[a-z0-9]+:(//)?")
 _PROPERTIES = {
     "endpoint": ("s3.endpoint",),
     "region": ("s3.region", "client.region"),
@@ -59,6 +61,15 @@ def location_of(url: str, properties: Mapping[str, Any]) -> Location:
     """Resolve a table's location with its catalog's S3 settings. Iceberg does not escape the paths in its URLs."""
     location = parse_location(url.removeprefix("file://").removeprefix("file:"), what="table's location")
     return location if location.s3 is None else replace(location, s3=_with_properties(location.s3, properties))
+
+
+def url_of(location: Location) -> str:
+    return f"file://{location.path}" if location.is_local else location.url
+
+
+def path_of(url: str) -> str:
+    """Return the `Location.path` of a file in a table's metadata, however its writer spelled the scheme."""
+    return _SCHEME.sub("", url)
 
 
 def _with_properties(settings: S3Settings, properties: Mapping[str, Any]) -> S3Settings:

@@ -2,7 +2,8 @@
 
 Each snapshot of an export has the progress of all partitions in its summary, so a rollback restores the progress with
 the rows. Other writers' snapshots have none, and an expiry can remove all that have it. A table property therefore
-repeats the newest progress. It counts only if the table still has the last row that was exported.
+repeats the newest progress. It counts only if the table still has the last row that was exported, or in
+an upsert table, if the rows have its checksum.
 """
 
 from collections.abc import Mapping
@@ -14,12 +15,15 @@ from pyiceberg.table import Table
 from pyiceberg.table.snapshots import ancestors_of
 
 from exactlog.core.model.errors import DamageError
+from exactlog.pipeline.export.delta_checksum import MODULUS, hash_of_offsets
 from exactlog.pipeline.export.files import LogNames
 from exactlog.pipeline.export.plan import ExportedUpTo
 from exactlog.pipeline.export.target import TargetRestoredError
 
 PROGRESS: Final = "exactlog.progress"
 _FORMAT_VERSION: Final = 1
+_UPSERT_VERSION: Final = 2
+"""An older release must not append to an upsert table."""
 
 
 class IcebergProgress(Struct, frozen=True):
@@ -29,12 +33,23 @@ class IcebergProgress(Struct, frozen=True):
         partitions: the progress of each, keyed by `<topic id>/<partition>`.
         last_row: the topic, partition and offset of a row of the last commit that had any.
         rewrites: how often the export has rewritten the table for a wider type.
+        marks, checksum: in an upsert table, the id of its marks and the `hash_of_offsets` of its rows.
     """
 
     v: int = _FORMAT_VERSION
     partitions: dict[str, ExportedUpTo] = {}
     last_row: tuple[str, int, int] | None = None
     rewrites: int = 0
+    marks: int = 0
+    checksum: int = 0
+
+    @property
+    def is_upsert(self) -> bool:
+        return self.v == _UPSERT_VERSION
+
+    def merged(self, marks: int, hash_change: int) -> "IcebergProgress":
+        checksum = (self.checksum + hash_change) % MODULUS
+        return msgspec.structs.replace(self, v=_UPSERT_VERSION, last_row=None, marks=marks, checksum=checksum)
 
     def exported(self, topic_id: str, partition: int) -> ExportedUpTo | None:
         return self.partitions.get(f"{topic_id}/{partition}")
@@ -65,7 +80,14 @@ def read_progress(table: Table, names: LogNames, *, shown: str) -> IcebergProgre
             return found
     if newest.last_row is not None and not _has_row(table, names, newest.last_row):
         raise _unknown(shown, "the export's snapshots have expired, and its last row is not in the table")
+    if newest.is_upsert and _checksum(table, names) != newest.checksum:
+        raise _unknown(shown, "the export's snapshots have expired, and another program has changed its rows")
     return newest
+
+
+def _checksum(table: Table, names: LogNames) -> int:
+    batches = table.scan(selected_fields=(names.offset,)).to_arrow_batch_reader()
+    return sum(hash_of_offsets(batch[names.offset]) for batch in batches) % MODULUS
 
 
 def _has_row(table: Table, names: LogNames, row: tuple[str, int, int]) -> bool:
@@ -80,7 +102,7 @@ def _decoded(text: str | None, shown: str) -> IcebergProgress:
         progress = IcebergProgress() if text is None else msgspec.json.decode(text, type=IcebergProgress)
     except msgspec.MsgspecError:
         progress = None
-    if progress is None or progress.v != _FORMAT_VERSION:
+    if progress is None or progress.v not in {_FORMAT_VERSION, _UPSERT_VERSION}:
         raise DamageError(
             f"the property {PROGRESS} of {shown} is corrupt or of a newer format",
             hint="Use the release that wrote the table, or export into a new table.",

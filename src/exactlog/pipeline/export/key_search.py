@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -14,13 +14,11 @@ import pyarrow.parquet as pq
 from msgspec import Struct
 from msgspec.structs import replace
 
+from exactlog.pipeline.export.key_identity import Bounds, KeyIdentity
 from exactlog.pipeline.locations import Location
 
 ROW: Final = "_exactlog_row"
 _THREADS: Final = 8
-
-
-Bounds: TypeAlias = tuple[bytes, bytes] | None
 
 
 class KeyRange(Struct, frozen=True):
@@ -36,6 +34,10 @@ class KeyRange(Struct, frozen=True):
         if bounds is None:
             return self == KeyRange()
         return bounds[0] >= self.start and self._is_before_end(bounds[1])
+
+    def mask(self, keys: pa.Array) -> pa.Array:
+        is_inside = pc.greater_equal(keys, self.start)
+        return is_inside if self.end is None else pc.and_(is_inside, pc.less(keys, self.end))
 
     def _is_before_end(self, key: bytes) -> bool:
         return self.end is None or key < self.end
@@ -54,11 +56,13 @@ class KeySearch(Struct, frozen=True):
 
     Attributes:
         column: the name of the keys.
+        identity: what the methods mean by a key.
         groups: the row groups of each file.
     """
 
     root: Location
     column: str
+    identity: KeyIdentity
     groups: dict[str, list[_RowGroup]] = {}
 
     def of_files(self, paths: Sequence[str]) -> "KeySearch":
@@ -81,14 +85,12 @@ class KeySearch(Struct, frozen=True):
 
     def read(self, keys: KeyRange) -> Iterator[pa.Table]:
         """Yield all rows whose keys are in a range."""
-        is_wanted = pc.field(self.column) >= keys.start
-        if keys.end is not None:
-            is_wanted &= pc.field(self.column) < keys.end
         for path, groups in self.groups.items():
             with open_parquet(self.root.child(path)) as file:
                 for number, group in enumerate(groups):
                     if keys.overlaps(group.bounds):
-                        yield file.read_row_group(number).filter(is_wanted)
+                        rows = file.read_row_group(number)
+                        yield rows.filter(keys.mask(self.identity.of(rows[self.column])))
 
     def read_keyless(self, path: str) -> Iterator[pa.Table]:
         """Yield the rows of a file that have no key."""
@@ -117,7 +119,7 @@ class KeySearch(Struct, frozen=True):
             for number, group in enumerate(self.groups[path]):
                 if len(wanted := _within(keys, group)):
                     rows = file.read_row_group(number, [name for name in columns if name in stored])
-                    positions = pc.indices_nonzero(pc.is_in(rows[self.column].cast(pa.binary()), wanted))
+                    positions = pc.indices_nonzero(pc.is_in(self.identity.of(rows[self.column]), wanted))
                     if len(positions):
                         in_file = positions.to_numpy().astype(np.int64) + group.first_row
                         found.append(_without_views(rows).take(positions).append_column(ROW, pa.array(in_file)))
@@ -127,13 +129,18 @@ class KeySearch(Struct, frozen=True):
         with open_parquet(self.root.child(path)) as file:
             metadata = file.metadata
         index = [metadata.schema.column(number).path for number in range(metadata.num_columns)].index(self.column)
-        groups = []
+        stated = self.identity.stated_bounds(path, metadata.metadata or {})
+        groups: list[_RowGroup] = []
         first_row = 0
         for group in map(metadata.row_group, range(metadata.num_row_groups)):
             statistics = group.column(index).statistics
-            is_bounded = statistics is not None and statistics.has_min_max
+            bounds = None
+            if stated is not None:
+                bounds = stated[len(groups)]
+            elif statistics is not None and statistics.has_min_max:
+                bounds = self.identity.bounds_between(statistics.min, statistics.max)
             has_nulls = statistics is None or statistics.null_count != 0
-            groups.append(_RowGroup(first_row, (statistics.min, statistics.max) if is_bounded else None, has_nulls))
+            groups.append(_RowGroup(first_row, bounds, has_nulls))
             first_row += group.num_rows
         return groups
 

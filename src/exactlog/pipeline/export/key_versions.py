@@ -1,7 +1,8 @@
 """Detects that the keys of an upsert were written with several versions of their schema, or with both framings.
 
 An upsert compares the bytes of keys. A prefix with a new id always changes those bytes, and a new schema in a header
-can change them. Such a record would neither replace nor delete the row of its key.
+can change them. Such a record would neither replace nor delete the row of its key. The prefixed keys of change events
+are compared by value, so their schemas conflict only if they have other columns.
 """
 
 import logging
@@ -59,6 +60,7 @@ class KeyVersions:
 
         It reads the table's keys and headers once for each topic whose keys have a schema.
         """
+        is_by_value = rewrites.layout.keys.is_by_value
         is_decoded = DECODED_KEY in rewrites.columns.written_type.names
         for topic, versions in new.items():
             if versions <= self._checked.get(topic, set()):
@@ -71,7 +73,7 @@ class KeyVersions:
                 versions.update(self._checked[topic])
             else:
                 versions.update(*rewrites.run(partial(_stored_versions, topic), files))
-            if conflict := _conflict(lookup, versions, has_subject=has_subject):
+            if conflict := _conflict(lookup, versions, has_subject=has_subject, is_by_value=is_by_value):
                 problem = (
                     f"the keys of topic {topic} have the schema ids {conflict[0]} and {conflict[1]}, and an upsert "
                     "compares their bytes, so a record with one id may not replace or delete a row with the other"
@@ -82,7 +84,9 @@ class KeyVersions:
             self._checked[topic] = versions
 
 
-def _conflict(lookup: SchemaLookup, versions: Collection[KeyVersion], *, has_subject: bool) -> list[KeyVersion] | None:
+def _conflict(
+    lookup: SchemaLookup, versions: Collection[KeyVersion], *, has_subject: bool, is_by_value: bool
+) -> list[KeyVersion] | None:
     """Return versions that can encode one key differently. Without a subject, other record names mean other keys."""
     resolver = Resolver(lookup.find)
     families: dict[object, dict[object, KeyVersion]] = defaultdict(dict)
@@ -90,7 +94,10 @@ def _conflict(lookup: SchemaLookup, versions: Collection[KeyVersion], *, has_sub
         with suppress(DecodeError):  # The key is corrupt, because the registry has no such schema.
             written = resolver.writer(WriterName(each.key)).type
             # A header is not part of the key, so an id and a GUID of one schema give the same bytes.
-            encoding = lookup.find(each.key) if each.is_in_header else each.key
+            encoding: object = lookup.find(each.key) if each.is_in_header else each.key
+            if is_by_value and not each.is_in_header:
+                names = frozenset(field.name for field in getattr(written, "fields", ()))
+                encoding = names if len(names) > 1 else None
             families[None if has_subject else getattr(written, "names", None)][encoding] = each
     return next((list(family.values()) for family in families.values() if len(family) > 1), None)
 

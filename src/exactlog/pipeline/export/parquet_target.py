@@ -37,7 +37,8 @@ from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.column_names import DATE
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.files import FileLayout, WrittenFile, require_visible, sync_files, sync_path
-from exactlog.pipeline.export.partitioning import log_names, partition_columns
+from exactlog.pipeline.export.partitioning import table_layout
+from exactlog.pipeline.export.periods import parse_period
 from exactlog.pipeline.export.plan import ExportedUpTo
 from exactlog.pipeline.export.state import ExportState, Key, is_unchanged, read_state
 from exactlog.pipeline.export.target import (
@@ -99,7 +100,8 @@ def _checked_path(target: str | Path, partition_by: Sequence[str]) -> Path:
             f"Parquet files cannot be exported to {location}, because a bucket has no atomic rename",
             hint="Export a Delta or Iceberg table instead.",
         )
-    if hidden := next((name for name in partition_by if name.startswith(("_", ".")) or name == BATCH), None):
+    names = [period.name if (period := parse_period(text)) else text for text in partition_by]
+    if hidden := next((name for name in names if name.startswith(("_", ".")) or name == BATCH), None):
         raise InvalidOptionError(
             f"Parquet files cannot be partitioned by {hidden}, because readers would skip or misread its directories",
             hint="Choose another column, or export a Delta or Iceberg table.",
@@ -137,8 +139,8 @@ class ParquetTarget:
                 f"number in the directory name {BATCH}=N",
                 hint="Export without flatten, or export a Delta or Iceberg table.",
             )
-        partition_by = partition_columns(columns, self._partition_by)
-        self._layout = FileLayout(self._layout.root, "hive", partition_by, log_names(columns))
+        self._layout = table_layout(self._layout.root, "hive", columns, self._partition_by or columns.partition_by)
+        partition_by = self._layout.partition_by
         if not self._state.is_dir() and self._path.exists() and any(self._path.iterdir()):
             raise TargetError(
                 f"target {self._path} has files in it that no export wrote",
@@ -149,7 +151,9 @@ class ParquetTarget:
         self._schema = columns.written_type.json()
         self._is_by_date = bool(columns.partition_by)
         self._unchecked_texts = {
-            name for name in partition_by if columns.written_type[name].dataType.typeName() == "string"
+            each.name
+            for each in columns.written_type
+            if each.name in partition_by and each.dataType.typeName() == "string"
         }
         self._recover()
         if self._last is not None:
@@ -174,7 +178,7 @@ class ParquetTarget:
         state = self._reached | {key: upto.after(self._reached.get(key)) for key, upto in reached.entries().items()}
         manifest = _Manifest(
             layout=_LAYOUT_PARTITIONED if self._partition_by else _LAYOUT,
-            partition_by=tuple(self._partition_by),
+            partition_by=self._layout.partition_by if self._partition_by else (),
             batch=0 if self._last is None else self._last.batch + 1,
             ready=f"{_READY}{uuid.uuid4().hex}",
             rows=sum(file.row_count for file in files),

@@ -7,13 +7,18 @@ from exactlog.core.config.definition import nearest_name
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.column_names import DATE
 from exactlog.pipeline.export.columns import ExportColumns
-from exactlog.pipeline.export.files import FOLDER_BYTES_MAX, NULL_FOLDER, FileLayout, LogNames, hive_folder
+from exactlog.pipeline.export.files import FOLDER_BYTES_MAX, NULL_FOLDER, FileLayout, LogNames, Style, hive_folder
+from exactlog.pipeline.export.key_identity import KeyIdentity
+from exactlog.pipeline.export.periods import parse_period
+from exactlog.pipeline.locations import Location
 from exactlog.pipeline.typed.value_schema import CORRUPT
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
 _TYPES: Final = ("string", "tinyint", "smallint", "int", "bigint", "boolean", "date")
+_TYPE_HINT: Final = "Choose a string, integer, boolean or date column with few values, or day(COLUMN) or month(COLUMN)."
+_TIME_TYPES: Final = ("timestamp", "timestamp_ntz", "date")
 
 
 def log_names(columns: ExportColumns) -> LogNames:
@@ -35,28 +40,46 @@ def column_list(partition_by: Sequence[str]) -> tuple[str, ...]:
     return tuple(partition_by)
 
 
-def partition_columns(columns: ExportColumns, wanted: Sequence[str]) -> tuple[str, ...]:
-    """Return the wanted partition columns, or else the date column if there is one.
+def table_layout(
+    root: Location, style: Style, columns: ExportColumns, wanted: Sequence[str], *, is_upsert: bool = False
+) -> FileLayout:
+    """Return the layout of a table that is partitioned by the wanted columns and periods.
 
     Raises:
         InvalidOptionError: a column does not exist, or has a type that cannot partition a table.
     """
-    types = {field.name: field.dataType.simpleString() for field in columns.written_type}
-    for name in wanted:
-        if name not in types:
+    names = []
+    periods = []
+    for text in wanted:
+        period = None if text in columns.written_type.names else parse_period(text)
+        if period is None:
+            _require_type(text, _TYPES, columns, hint=_TYPE_HINT)
+            names.append(text)
+            continue
+        _require_type(period.source, _TIME_TYPES, columns, hint="Give it the type TIMESTAMP or DATE in the schema.")
+        if period.name.lower() in map(str.lower, columns.written_type.names):
             raise InvalidOptionError(
-                f"cannot partition by {name}: the table's columns are {', '.join(types)}",
-                hint=_hint_for_unknown(name, columns),
+                f"cannot partition by {period}, because the column {period.name} exists", hint="Partition by that."
             )
-        if types[name] not in _TYPES:
-            raise InvalidOptionError(
-                f"cannot partition by {name}, which has the type {types[name]}",
-                hint="Choose a string, integer, boolean or date column with few distinct values.",
-            )
-    chosen = tuple(wanted or columns.partition_by)
-    if len(chosen) == len(types):
+        names.append(period.name)
+        periods.append(period)
+    if set(names) >= set(columns.written_type.names):
         raise InvalidOptionError("cannot partition a table by all its columns", hint="Select another column too.")
-    return chosen
+    keys = KeyIdentity()
+    if is_upsert and columns.value_format.unwrap is not None:
+        keys = KeyIdentity(is_by_value=True, open_lookup=columns.open_lookup)
+    return FileLayout(root, style, tuple(names), log_names(columns), periods=tuple(periods), keys=keys)
+
+
+def _require_type(name: str, types: Sequence[str], columns: ExportColumns, *, hint: str) -> None:
+    if name not in columns.written_type.names:
+        raise InvalidOptionError(
+            f"cannot partition by {name}: the table's columns are {', '.join(columns.written_type.names)}",
+            hint=_hint_for_unknown(name, columns),
+        )
+    found = columns.written_type[name].dataType.simpleString()
+    if found not in types:
+        raise InvalidOptionError(f"cannot partition by {name}, which has the type {found}", hint=hint)
 
 
 def mark_unfit_values(
@@ -86,7 +109,7 @@ def mark_unfit_values(
 
 def require_fit_values(rows: "pa.RecordBatch", layout: FileLayout) -> None:
     """Raise `InvalidOptionError` if readers would not get a partition value of a transform's result back."""
-    for name in () if layout.style == "iceberg" else layout.partition_by:
+    for name in () if layout.style == "iceberg" else set(layout.partition_by) & set(rows.schema.names):
         for value in rows[name].unique().to_pylist():
             if isinstance(value, str) and not _fits(name, value, layout):
                 raise InvalidOptionError(

@@ -51,7 +51,7 @@ class ExportReport(HasOffsetLag, Struct, frozen=True):
         batches: the number of commits.
         bytes: the total size of the files.
         lag: the number of stable offsets that remain to be exported, over all partitions.
-        target_version: the Delta table's version or the last Parquet batch number. None if there is none yet.
+        target_version: Delta's version, Iceberg's sequence number or the last Parquet batch number, if there is one.
         is_stopped: whether a stop request ended the run early.
         partitions: the partitions that had something to export.
         corrupt: the number of rows with a `_corrupt_record`.

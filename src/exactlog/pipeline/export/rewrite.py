@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 import pyarrow as pa
+from msgspec.structs import replace
 
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.compaction import similar_sizes
@@ -23,6 +24,7 @@ from exactlog.pipeline.export.files import (
     write_files,
 )
 from exactlog.pipeline.export.key_search import open_parquet
+from exactlog.pipeline.export.periods import with_periods
 from exactlog.pipeline.export.target import TargetOptions
 
 _TASKS_PER_CORE: Final = 2
@@ -31,6 +33,8 @@ _MERGED_BYTES_MAX: Final = 128 * 1024 * 1024
 _SORTED_BYTES_MAX: Final = 64 * 1024 * 1024
 _ROWS_PER_BATCH: Final = 4096
 _ROWS_PER_FILE_MIN: Final = 500
+
+CHANGE_FOLDER: Final = "_change_data"
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
@@ -42,9 +46,15 @@ class Rewrites:
     Attributes:
         added: the files written so far.
         hash_change: the `hash_of_offsets` of the rows written, less that of the rows read.
+        has_feed: whether a merge also writes its changes, as Delta's change data feed needs them.
+        changes: those files. Their paths are relative to the table too.
     """
 
-    def __init__(self, options: TargetOptions, layout: FileLayout, columns: ExportColumns) -> None:
+    def __init__(
+        self, options: TargetOptions, layout: FileLayout, columns: ExportColumns, *, has_feed: bool = False
+    ) -> None:
+        self.has_feed = has_feed
+        self.changes: list[WrittenFile] = []
         self.tasks = options.tasks
         self.bytes_per_task = options.bytes_per_task
         self.layout = layout
@@ -58,21 +68,22 @@ class Rewrites:
         groups = [items[number::count] for number in range(count)]
         task = partial(_run_task, work=work, layout=self.layout, columns=self.columns)
         results: list[Result] = []
-        for added, hash_change, found in self.tasks.run(task, groups):
+        for added, changes, hash_change, found in self.tasks.run(task, groups):
             self.added += added
+            self.changes += changes
             self.hash_change += hash_change
             results += found
         return results
 
     def discard(self) -> None:
-        discard_files(self.layout.root, self.added)
+        discard_files(self.layout.root, [*self.added, *self.changes])
 
 
 class Rewrite:
     """The files that one task reads and writes. Its threads may share it.
 
     Attributes:
-        added: the files written so far.
+        added, changes: the files written so far.
         hashes: the terms of `Rewrites.hash_change`.
     """
 
@@ -80,26 +91,42 @@ class Rewrite:
         self.layout = layout
         self.columns = columns
         self.added: list[WrittenFile] = []
+        self.changes: list[WrittenFile] = []
         self.hashes: list[int] = []
         self._schema = columns.arrow_schema
 
     def read(self, file: StoredFile) -> Iterator[pa.Table]:
-        """Yield the rows of a file that is being replaced, in order and with all current columns and types."""
+        """Yield the rows of a file that is being replaced."""
+        return (self._note(rows, sign=-1) for rows in self.peek(file))
+
+    def peek(self, file: StoredFile) -> Iterator[pa.Table]:
+        """Yield the rows of a file, in order and with all current columns and types."""
+        for batch in self._batches(file) if file.scan is None else file.scan():
+            rows = self.with_partition_values(pa.table(batch), file)
+            yield convert_rows(rows, self._schema, has_binary_floats=self.columns.has_binary_floats)
+
+    def _batches(self, file: StoredFile) -> Iterator[pa.RecordBatch]:
         with open_parquet(self.layout.root.child(file.path)) as parquet:
-            for batch in parquet.iter_batches(_ROWS_PER_BATCH):
-                rows = self.with_partition_values(pa.table(batch), file)
-                self._note(rows, sign=-1)
-                yield convert_rows(rows, self._schema, has_binary_floats=self.columns.has_binary_floats)
+            yield from parquet.iter_batches(_ROWS_PER_BATCH)
 
     def with_partition_values(self, rows: pa.Table, file: StoredFile) -> pa.Table:
         """Add the columns that Delta keeps in its log."""
+        if self.layout.style == "iceberg":
+            return rows
         rows = rows.drop_columns([name for name in file.partition_values if name in rows.column_names])
         for name, text in file.partition_values.items():
             rows = rows.append_column(name, pa.repeat(self.partition_value(name, text), rows.num_rows))
         return rows
 
     def partition_value(self, column: str, text: str | None) -> pa.Scalar:
-        return pa.array([text], pa.string()).cast(self._schema.field(column).type)[0]
+        is_period = any(period.name == column for period in self.layout.periods)
+        return pa.array([text], pa.string()).cast(pa.date32() if is_period else self._schema.field(column).type)[0]
+
+    def write_changes(self, parts: Iterable[tuple[str, pa.Table]]) -> None:
+        """Write rows of the change feed, each part with its `_change_type`."""
+        rows = (part.append_column("_change_type", pa.repeat(kind, len(part))) for kind, part in parts)
+        files = write_files(rows, replace(self.layout, root=self.layout.root.child(CHANGE_FOLDER)))
+        self.changes.extend([replace(file, path=f"{CHANGE_FOLDER}/{file.path}") for file in files])
 
     def write(self, rows: Iterable[pa.Table]) -> None:
         self.added.extend(write_files((self._note(part, sign=1) for part in rows), self.layout))
@@ -107,9 +134,8 @@ class Rewrite:
     def write_clustered(self, rows: Iterable[pa.Table], *, rows_per_file: int) -> None:
         """Write rows in key order, to files of about `rows_per_file` rows."""
         for chunk in gathered(rows, bytes_max=_SORTED_BYTES_MAX):
-            for _, part in split_by_partition(
-                chunk.sort_by([(self.layout.names.key, "ascending")]), self.layout.partition_by
-            ):
+            ordered = with_periods(self.layout.keys.sort(chunk, self.layout.names.key), self.layout.periods)
+            for _, part in split_by_partition(ordered, self.layout.partition_by):
                 size = math.ceil(part.num_rows / max(1, round(part.num_rows / rows_per_file)))
                 for start in range(0, part.num_rows, size):
                     self.write([part.slice(start, size)])
@@ -144,6 +170,14 @@ def files_to_merge(files: Sequence[StoredFile], *, is_upsert: bool) -> list[list
     return [group[: _MERGED_BYTES_MAX // max(file.size_bytes for file in group)] for group in groups]
 
 
+def compact(files: Sequence[StoredFile], rewrites: Rewrites, *, is_upsert: bool) -> list[StoredFile]:
+    """Merge the small files of a table, and return them."""
+    groups = files_to_merge(files, is_upsert=is_upsert)
+    clustered_rows = rows_per_file(count_rows(files)) if is_upsert else None
+    rewrites.run(partial(copy_files, clustered_rows=clustered_rows), groups)
+    return [file for group in groups for file in group]
+
+
 def copy_files(files: Sequence[StoredFile], rewrite: Rewrite, *, clustered_rows: int | None = None) -> None:
     """Write the rows of some files again, together. With `clustered_rows`, sort them into files of that size."""
     rows = (part for file in files for part in rewrite.read(file))
@@ -155,12 +189,12 @@ def copy_files(files: Sequence[StoredFile], rewrite: Rewrite, *, clustered_rows:
 
 def _run_task(
     items: Sequence[Item], *, work: Callable[[Item, Rewrite], Result], layout: FileLayout, columns: ExportColumns
-) -> tuple[list[WrittenFile], int, list[Result]]:
+) -> tuple[list[WrittenFile], list[WrittenFile], int, list[Result]]:
     require_root(layout.root)
     rewrite = Rewrite(layout, columns)
     try:
         results = [work(item, rewrite) for item in items]
     except BaseException:
-        discard_files(layout.root, rewrite.added)
+        discard_files(layout.root, [*rewrite.added, *rewrite.changes])
         raise
-    return rewrite.added, sum(rewrite.hashes), results
+    return rewrite.added, rewrite.changes, sum(rewrite.hashes), results

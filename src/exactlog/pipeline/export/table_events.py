@@ -1,4 +1,7 @@
-"""Finds the Debezium events that an upsert cannot apply by key: truncates, and changes of rows that have no key."""
+"""Stages Debezium events for an upsert, and finds those that it cannot apply by key.
+
+Those are truncates, and changes of rows that have no key.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
@@ -12,6 +15,11 @@ from exactlog.pipeline.typed.value_schema import CORRUPT, DELETED
 
 if TYPE_CHECKING:
     import pyarrow as pa
+
+UNSENT: Final = "_exactlog_unsent"
+"""A staged column: the fields whose cells come from the key's previous row. NULL stands for all fields."""
+RAW: Final = "_exactlog_raw"
+"""A staged column: the value that marks the row if there is no such cell."""
 
 _ACCEPT: Final = f"To continue with a table that differs from its source, {how_to_accept('change-not-applied')}."
 
@@ -41,19 +49,20 @@ class TableEvents:
     def found(self) -> tuple[TableEvent, ...]:
         return tuple(self._last.values())
 
-    def take(self, records: "pa.RecordBatch", rows: "pa.RecordBatch") -> "pa.RecordBatch":
-        """Note the events among records. Return their rows, in which a truncate is a delete of no key."""
+    def take(self, records: "pa.RecordBatch") -> "pa.RecordBatch":
+        """Note the events among records. Return their staged rows, in which a truncate is a delete of no key."""
         import numpy as np  # noqa: PLC0415  optional dependency
         import pyarrow as pa  # noqa: PLC0415
         import pyarrow.compute as pc  # noqa: PLC0415
 
-        numbers = pc.indices_nonzero(pc.or_(records["key"].is_null(), rows[CORRUPT].is_valid()))
-        candidates = records.take(numbers)
-        positions = candidates.select(["topic", "partition", "offset", "key"]).to_pylist()
+        typed = self._columns.decode(records)
+        assert typed.events is not None, "the values are change events"
+        rows = self._columns.build(records, typed._replace(corrupt=pc.if_else(typed.is_unfit, typed.corrupt, None)))
+        numbers = pc.indices_nonzero(pc.or_(records["key"].is_null(), typed.is_unfit))
+        operations = typed.events.field("op").take(numbers).to_pylist()
+        positions = records.take(numbers).select(["topic", "partition", "offset", "key"]).to_pylist()
         is_truncate = np.zeros(len(rows), np.bool_)
-        for number, record, operation in zip(
-            numbers.to_pylist(), positions, self._columns.operations(candidates), strict=True
-        ):
+        for number, record, operation in zip(numbers.to_pylist(), positions, operations, strict=True):
             if operation == "t" or (operation in {"u", "d"} and record["key"] is None):
                 is_truncate[number] = operation == "t"
                 event = TableEvent(record["topic"], record["partition"], record["offset"], operation == "t")
@@ -62,7 +71,7 @@ class TableEvents:
             field = rows.schema.field(name)
             cells = pc.if_else(pa.array(is_truncate), pa.scalar(cell, field.type), rows[name])
             rows = rows.set_column(rows.schema.get_field_index(name), field, cells)
-        return rows
+        return rows.append_column(UNSENT, typed.events.field("unsent")).append_column(RAW, typed.corrupt)
 
 
 def rejection_of(event: TableEvent, partition_counts: Mapping[str, int]) -> ChangeNotAppliedError | None:

@@ -87,12 +87,10 @@ class TableSchema:
 
     def open(self) -> None:
         """Open the target. Unless all types are given, a new target stays closed until they are known."""
-        from exactlog.pipeline.export.evolution import in_stored_order, value_type_of  # noqa: PLC0415
+        from exactlog.pipeline.export.evolution import in_stored_order  # noqa: PLC0415  needs Spark
 
-        stored = self._target.stored_type()
-        if stored is not None and self.transformation is not None:
-            stored = self.transformation.earlier_input(stored)
-        kept, wanted = None if stored is None else value_type_of(stored), self._columns.value_type
+        stored, kept = self._stored_types()
+        wanted = self._columns.value_type
         if stored is not None and "key" in self._registry_parts:
             if DECODED_KEY not in stored.names:
                 raise SchemaDiffersError(
@@ -111,6 +109,20 @@ class TableSchema:
                 "earlier runs exported the values to this target as bytes, so their fields cannot be inferred",
                 hint="Leave the schema out, or export into another directory.",
             )
+
+    def _stored_types(self) -> "tuple[StructType | None, StructType | None]":
+        """Return the columns that earlier runs built from the records, and the target's type of the values."""
+        from exactlog.pipeline.export.evolution import flat_fields, value_type_of  # noqa: PLC0415  these need Spark
+        from exactlog.pipeline.export.table_columns import is_foreign  # noqa: PLC0415
+
+        stored = self._target.stored_type()
+        if stored is None or (is_foreign(stored) and self.transformation is not None):
+            return None, None
+        if is_foreign(stored):
+            return None, flat_fields(stored) if self._settings.is_flat else value_type_of(stored)
+        if self.transformation is not None:
+            stored = self.transformation.earlier_input(stored)
+        return stored, value_type_of(stored)
 
     def _open(self, value_type: "StructType | None", key_type: "DataType | None" = None) -> None:
         key_type = self._key_type if key_type is None else key_type
@@ -254,6 +266,7 @@ def _columns_of(
         is_flat=settings.is_flat,
         is_inferred=is_derived(settings.schema),
         key_type=key_type,
+        keeps_events=not settings.is_upsert,
     )
     if not settings.options.registry_parts:
         return columns

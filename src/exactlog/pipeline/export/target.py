@@ -12,8 +12,9 @@ from exactlog.core.deltalog.log_path import parse_partition_directory_name
 from exactlog.core.log.commit_spans import SpanLookup
 from exactlog.core.model.errors import ExactlogError, OutcomeUnknownError
 from exactlog.pipeline.export.columns import ExportColumns
-from exactlog.pipeline.export.files import FileLayout, WrittenFile
+from exactlog.pipeline.export.files import FileLayout, FilesMissingError, WrittenFile
 from exactlog.pipeline.export.state import ExportState, Key
+from exactlog.pipeline.export.table_rules import TableRuleError
 from exactlog.pipeline.locations import Location, parse_location
 from exactlog.pipeline.read.read_options import BYTES_PER_PARTITION_DEFAULT
 from exactlog.pipeline.tasks import Tasks
@@ -57,6 +58,17 @@ class KeyOrderUnknownError(ExactlogError):
     code = "key-order-unknown"
 
 
+REJECTIONS: Final = (
+    ExportConflictError,
+    FilesMissingError,
+    KeyOrderUnknownError,
+    SchemaDiffersError,
+    TableRuleError,
+    TargetError,
+)
+"""The errors after which a commit has certainly not happened, so that its files may be deleted."""
+
+
 class TargetOptions(Struct, frozen=True):
     """What a target needs apart from its address. `export_delta` and `export_iceberg` document the options.
 
@@ -81,6 +93,9 @@ class UpsertTarget(Protocol):
 
         `commit` then raises `KeyOrderUnknownError` if the result depends on an order that is not known.
         """
+
+    def incomplete_rows(self) -> int:
+        """Return how many rows the last commit marked, because the table lacks a cell that Debezium did not send."""
 
 
 class ExportTarget(Protocol):
@@ -175,6 +190,14 @@ def require_same_partitions(target: object, stored: Sequence[str], wanted: Seque
             f"the target {target} is partitioned by {', '.join(stored) or 'nothing'}, and this run by "
             f"{', '.join(wanted) or 'nothing'}",
             hint="Use the partitioning of the earlier runs, or export into another directory.",
+        )
+
+
+def require_same_mode(target: object, *, was_upsert: bool, is_upsert: bool) -> None:
+    if was_upsert != is_upsert:
+        raise SchemaDiffersError(
+            f"{target} was exported {'with' if was_upsert else 'without'} upsert, unlike this run",
+            hint="Export as the earlier runs did, or into another directory.",
         )
 
 

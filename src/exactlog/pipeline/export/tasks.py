@@ -48,12 +48,12 @@ def write_rows(rows: "Iterable[pa.RecordBatch]", *, layout: FileLayout, columns:
     """Write rows of the log to files."""
     example: str | None = None
     events = TableEvents(columns)
+    is_mirror = layout.style == "staging" and columns.value_format.unwrap is not None
+    build = events.take if is_mirror else columns.build
 
     def built(batch: "pa.RecordBatch") -> "pa.RecordBatch":
         nonlocal example
-        typed = columns.build(in_utc(batch))
-        if layout.style == "staging" and columns.value_format.unwrap is not None:  # An upsert of change events.
-            typed = events.take(batch, typed)
+        typed = build(in_utc(batch))
         example = example or columns.corrupt_example(typed)
         marked = typed if columns.value_type is None else mark_unfit_values(typed, batch["value"], columns, layout)
         if example is None and (unfit := columns.corrupt_example(marked)):

@@ -18,6 +18,7 @@ from pyspark.sql.types import StructField, StructType
 
 from exactlog.pipeline.capabilities import is_connect
 from exactlog.pipeline.errors import InvalidOptionError, explain, preserve_hints
+from exactlog.pipeline.export.column_names import TRANSFORM_INPUT
 from exactlog.pipeline.export.columns import ExportColumns, unsupported_type
 from exactlog.pipeline.export.evolution import DigitsLostError, convert_rows, covers, extended
 from exactlog.pipeline.export.files import FileLayout, LogNames, WrittenFile, count_by_partition, write_files
@@ -32,8 +33,6 @@ from exactlog.pipeline.worker_warnings import warn_from_worker
 
 _ORIGIN: Final = "exactlog.column"
 """The metadata key with the name of an input column. Spark drops it from a column that is computed."""
-_INPUT: Final = "exactlog.input.v1"
-"""The metadata key, in a table's column, with the transform's input schema when the column was added."""
 
 _CountsByTask: TypeAlias = dict[tuple[str, int, int], RecordCounts]
 """Counts by the first record of their task, so that a task which runs twice counts once."""
@@ -55,7 +54,7 @@ class Transformation:
     @staticmethod
     def earlier_input(table: StructType) -> StructType:
         """Return the columns that earlier runs built from the records, so that inferred types stay the same."""
-        texts = [field.metadata[_INPUT] for field in table if _INPUT in field.metadata]
+        texts = [field.metadata[TRANSFORM_INPUT] for field in table if TRANSFORM_INPUT in field.metadata]
         return StructType.fromJson(msgspec.json.decode(texts[-1])) if texts else table
 
     def open(self, target: ExportTarget, columns: ExportColumns) -> None:
@@ -64,7 +63,7 @@ class Transformation:
         stored = target.stored_type() or StructType()
         fields = [StructField(field.name, field.dataType) for field in result.toNullable()]
         if added := [field for field in fields if field.name not in stored.names]:
-            added[0].metadata = {_INPUT: columns.written_type.json()}
+            added[0].metadata = {TRANSFORM_INPUT: columns.written_type.json()}
         table_type = extended(stored, StructType(fields), can_widen=target.can_widen)
         assert isinstance(table_type, StructType)
         _require_covered(result, table_type)

@@ -17,6 +17,7 @@ from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Sequence
 from itertools import accumulate
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from exactlog.core.log.commit_spans import SpanLookup
@@ -25,7 +26,9 @@ from exactlog.pipeline.export.key_search import KeyRange, KeySearch
 from exactlog.pipeline.export.merge_task import Merge, Merged, MergePart, RowSet
 from exactlog.pipeline.export.rewrite import Rewrites, count_rows, rows_per_file
 from exactlog.pipeline.export.table_events import truncated_offsets
+from exactlog.pipeline.export.target import TargetOptions, make_directory
 from exactlog.pipeline.export.upsert_marks import Marks
+from exactlog.pipeline.locations import Location
 
 if TYPE_CHECKING:
     from exactlog.pipeline.export.key_versions import KeyVersion, KeyVersions
@@ -42,14 +45,19 @@ class Upserts:
 
     Attributes:
         staging: where the export's tasks write the new records.
+        incomplete: the sum of `Merged.incomplete` in the last merge.
     """
 
-    def __init__(self, layout: FileLayout, *, accepts_mixed_keys: bool) -> None:
-        self.staging = FileLayout(layout.root.child(_STAGING), "staging", layout.partition_by, layout.names)
-        self._marks = Marks(layout.root)
-        self._stored_search = KeySearch(layout.root, layout.names.key)
-        self._marks_search = KeySearch(self._marks.folder, "key")
-        self._accepts_mixed_keys = accepts_mixed_keys
+    def __init__(self, table: Location, layout: FileLayout, options: TargetOptions) -> None:
+        checked = () if layout.style == "iceberg" else layout.partition_by  # Iceberg takes any partition value.
+        self.staging = FileLayout(table.child(_STAGING), "staging", checked, layout.names, keys=layout.keys)
+        if table.is_local:
+            make_directory(Path(self.staging.root.path))
+        self.incomplete = 0
+        self._marks = Marks(table)
+        self._stored_search = KeySearch(layout.root, layout.names.key, layout.keys)
+        self._marks_search = KeySearch(self._marks.folder, "key", layout.keys)
+        self._accepts_mixed_keys = "schema-differs" in options.accepted_losses
         self._key_versions: KeyVersions | None = None
 
     def merge(
@@ -69,12 +77,18 @@ class Upserts:
             rewrites: runs the tasks, and receives the new files.
             spans: see `latest_records`.
         """
+        self.incomplete = 0
+        if not staged:
+            return [], marks_id
         truncated = truncated_offsets([event for file in staged for event in file.events])
         marks_id = self._marks.without(marks_id, truncated, rewrites.tasks)
         parts = self._parts(_key_ranges(staged, files, rewrites), staged, files, marks_id)
-        merge = Merge(self._marks, spans, truncated, count_rows(files), len(parts))
+        merge = Merge(self._marks, spans, truncated, count_rows(files), len(parts), rewrites.has_feed)
         results = rewrites.run(merge.apply, parts)
         self._check_key_versions(results, files, rewrites)
+        self.incomplete = sum(result.incomplete for result in results)
+        if truncated and rewrites.has_feed:
+            rewrites.run(merge.record_truncate, files)
 
         stale: dict[str, RowSet] = defaultdict(int)
         for result in results:
@@ -99,7 +113,7 @@ class Upserts:
     ) -> list[MergePart]:
         by_path = {file.path: file for file in files}
         staged_paths = [file.path for file in staged]
-        new = KeySearch(self.staging.root, self.staging.names.key).of_files(staged_paths)
+        new = KeySearch(self.staging.root, self.staging.names.key, self.staging.keys).of_files(staged_paths)
         self._stored_search = self._stored_search.of_files(list(by_path))
         self._marks_search = self._marks_search.of_files(self._marks.names(marks_id))
         parts = []

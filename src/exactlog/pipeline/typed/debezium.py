@@ -1,16 +1,19 @@
 """Turns Debezium change events, as Kafka Connect's JSON converter writes them, into plain JSON rows.
 
 Debezium writes a date as a number of days and a decimal as base64. An event with a `schema` says which fields those
-are. For an event without one, only the user's schema can say so.
+are. For an event without one, only the user's schema can say so. A plain Connect envelope, whose payload is the
+row itself, counts as an event without an `op`.
 """
 
+import hashlib
 import re
-from base64 import b64decode
-from collections.abc import Callable
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Sequence
 from datetime import timedelta
 from decimal import Decimal
 from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple, TypeAlias
+from uuid import UUID
 
 import msgspec
 import pyarrow as pa
@@ -21,8 +24,20 @@ from exactlog.pipeline.typed.shapes import DECIMAL_DIGITS_MAX
 _Convert: TypeAlias = Callable[[Any], object]
 
 _PLACEHOLDER: Final = "__debezium_unavailable_value"
-_UNAVAILABLE: Final = (_PLACEHOLDER, _PLACEHOLDER.encode(), "X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==")
-"""The PostgreSQL connector's placeholder for a large value that an update did not change, as text, bytes and base64."""
+_PLACEHOLDER_BYTES: Final = _PLACEHOLDER.encode()
+_SCALAR_PLACEHOLDERS: Final = (_PLACEHOLDER, _PLACEHOLDER_BYTES, b64encode(_PLACEHOLDER_BYTES).decode())
+_PLACEHOLDERS: Final = (
+    *_SCALAR_PLACEHOLDERS,
+    *([each] for each in _SCALAR_PLACEHOLDERS),
+    list(_PLACEHOLDER_BYTES),
+    [str(UUID(bytes=hashlib.md5(_PLACEHOLDER_BYTES, usedforsecurity=False).digest(), version=3))],
+    {_PLACEHOLDER: _PLACEHOLDER},
+    f'{{"{_PLACEHOLDER}":"{_PLACEHOLDER}"}}',
+)
+"""What the PostgreSQL connector sends for a large value that an update did not change, in columns of each type."""
+_DELETE_MARK: Final = "__deleted"
+"""The field with which Debezium's ExtractNewRecordState marks a delete."""
+_TIME_MS_MAX: Final = 253_402_300_799_999
 _DECIMAL: Final = "org.apache.kafka.connect.data.Decimal"
 _VARIABLE_DECIMAL: Final = "io.debezium.data.VariableScaleDecimal"
 _NUMBER: Final = re.compile(r"[-+]?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")
@@ -41,6 +56,37 @@ _NANOS: Final = 10**9
 _FAILURES: Final = (ValueError, TypeError, ArithmeticError, LookupError, AttributeError, RecursionError)
 
 
+class EventFacts(NamedTuple):
+    """What an event says apart from its row.
+
+    Attributes:
+        time_ms: when the source database made the change.
+        unsent: the fields that have a placeholder. None if the value has no new row.
+    """
+
+    op: str | None = None
+    time_ms: int | None = None
+    unsent: Sequence[str] | None = None
+
+    @property
+    def unsent_reason(self) -> str | None:
+        if not self.unsent:
+            return None
+        return f"Debezium did not send field {self.unsent[0]}; set REPLICA IDENTITY FULL on the source table"
+
+
+EVENT_FACTS: Final = pa.struct({"op": pa.string(), "time": pa.timestamp("ms", "UTC"), "unsent": pa.list_(pa.string())})
+
+
+class ChosenRow(NamedTuple):
+    """A `Change` whose row is not encoded."""
+
+    row: dict[str, Any] | None
+    is_deleted: bool = False
+    problem: str | None = None
+    facts: EventFacts = EventFacts()
+
+
 class Change(NamedTuple):
     """One event.
 
@@ -54,25 +100,22 @@ class Change(NamedTuple):
     declaration: bytes | None = None
     is_deleted: bool = False
     problem: str | None = None
+    facts: EventFacts = EventFacts()
 
 
-class _Payload(msgspec.Struct):
-    op: str | None = None
-    before: dict[str, Any] | None = None
-    after: dict[str, Any] | None = None
-
-
-class _Event(_Payload):
+class _Envelope(msgspec.Struct):
     schema: msgspec.Raw = msgspec.Raw(b"null")
-    payload: _Payload | msgspec.UnsetType | None = msgspec.UNSET
+    payload: Any = msgspec.UNSET
 
 
 class _RowType(NamedTuple):
     converters: dict[str, _Convert]
     declaration: bytes | None
+    is_plain: bool = False
 
 
-_decode_event: Final = msgspec.json.Decoder(_Event, float_hook=Decimal).decode
+_decode_envelope: Final = msgspec.json.Decoder(_Envelope, float_hook=Decimal).decode
+_decode: Final = msgspec.json.Decoder(float_hook=Decimal).decode
 _encode: Final = msgspec.json.Encoder(decimal_format="number").encode
 
 
@@ -94,60 +137,85 @@ class ChangeReader:
 
     def read(self, value: bytes | None) -> Change:
         """Read one record's value. A tombstone is a delete."""
+        if value is None:
+            return Change(None, is_deleted=True)
         try:
-            event = None if value is None else _decode_event(value)
-            payload = event if event is None or event.payload is msgspec.UNSET else event.payload
-            if event is None or payload is None:
+            envelope = _decode_envelope(value)
+            payload = _decode(value) if envelope.payload is msgspec.UNSET else envelope.payload
+            if payload is None:
                 return Change(None, is_deleted=True)
-            row_type = _row_type(bytes(event.schema)) or self._stated
+            row_type = _row_type(bytes(envelope.schema)) or self._stated
+            choose = _plain_row if row_type.is_plain else choose_row
+            row, is_deleted, problem, facts = choose(payload, row_type.converters)
         except _FAILURES:
             return Change(None, problem="it is not a Debezium change event in JSON")
-        row, is_deleted, problem = choose_row(
-            payload.op, before=payload.before, after=payload.after, converters=row_type.converters
-        )
         if row is None:
-            return Change(None, is_deleted=is_deleted, problem=problem)
-        return Change(_encode(row), row_type.declaration, is_deleted, problem)
+            return Change(None, None, is_deleted, problem, facts)
+        return Change(_encode(row), row_type.declaration, is_deleted, problem, facts)
 
 
-def choose_row(
-    op: object, *, before: dict[str, Any] | None, after: dict[str, Any] | None, converters: dict[str, _Convert]
-) -> tuple[dict[str, Any] | None, bool, str | None]:
-    """Return an event's converted row, whether the event deletes it, and why the event is corrupt or else None."""
-    is_deleted = op == "d"
-    row = before if is_deleted else after
+def choose_row(event: dict[str, Any], converters: dict[str, _Convert]) -> ChosenRow:
+    """Convert an event's new row, or the old row of a delete."""
+    op = event.get("op")
+    facts = EventFacts(op if isinstance(op, str) else None, _source_time_ms(event))
     if op == "t":
-        return None, False, "it truncates the source table, which only an upsert applies"
-    if not is_deleted and (row is None or op not in ("c", "r", "u")):
-        return None, False, "it is not a Debezium event that creates, reads, updates or deletes a row"
-    problem = None if row is None else _convert_row(row, converters)
-    return row, is_deleted, None if is_deleted else problem
+        return ChosenRow(None, problem="it truncates the source table, which only an upsert applies", facts=facts)
+    row = event.get("before" if op == "d" else "after")
+    if isinstance(row, dict) and op in ("c", "r", "u", "d"):
+        return _converted(row, converters, facts, is_deleted=op == "d")
+    if op == "d":
+        return ChosenRow(None, is_deleted=True, facts=facts)
+    problem = "it is not a Debezium event that creates, reads, updates or deletes a row"
+    return ChosenRow(None, problem=problem, facts=facts)
 
 
-def operation_of(value: bytes | None) -> str | None:
-    """Return the `op` of a change event, or None for any other value."""
+def read_key(key: bytes) -> object:
+    """Return the value of a key that is a JSON object, without its Connect schema. Return None for any other key."""
     try:
-        event = None if value is None else _decode_event(value)
+        envelope = _decode_envelope(key)
+        schema = bytes(envelope.schema)
+        if envelope.payload is msgspec.UNSET or not schema.startswith(b"{"):
+            return _decode(key)
+        convert = _key_converter(schema)
+        return envelope.payload if convert is None else convert(envelope.payload)
     except _FAILURES:
         return None
-    payload = event if event is None or event.payload is msgspec.UNSET else event.payload
-    return None if payload is None else payload.op
 
 
-def _convert_row(row: dict[str, Any], converters: dict[str, _Convert]) -> str | None:
-    """Convert the fields in place. A field without a true value becomes None, and the reason is returned."""
+@lru_cache(maxsize=64)
+def _key_converter(schema: bytes) -> _Convert | None:
+    return _field_type(msgspec.json.decode(schema))[1]
+
+
+def _source_time_ms(event: dict[str, Any]) -> int | None:
+    source = event.get("source")
+    time_ms = source.get("ts_ms") if isinstance(source, dict) else None
+    return time_ms if type(time_ms) is int and 0 <= time_ms <= _TIME_MS_MAX else None
+
+
+def _plain_row(row: dict[str, Any], converters: dict[str, _Convert]) -> ChosenRow:
+    return _converted(row, converters, EventFacts(), is_deleted=row.get(_DELETE_MARK) in ("true", True))
+
+
+def _converted(
+    row: dict[str, Any], converters: dict[str, _Convert], facts: EventFacts, *, is_deleted: bool
+) -> ChosenRow:
+    """Convert the fields in place. A field without a true value becomes None."""
     problem = None
+    unsent = []
     for name, value in row.items():
-        if value in _UNAVAILABLE or (type(value) is list and value[:1] == [_UNAVAILABLE[0]]):
+        if value in _PLACEHOLDERS:
             row[name] = None
-            problem = f"Debezium did not send field {name}; set REPLICA IDENTITY FULL on the source table"
+            unsent.append(name)
         elif value is not None and name in converters:
             try:
                 row[name] = converters[name](value)
             except _FAILURES:
                 row[name] = None
                 problem = f"field {name} has a value that is out of range, or is ambiguous without the event's schema"
-    return problem
+    if is_deleted:
+        return ChosenRow(row, is_deleted=True, facts=facts)
+    return ChosenRow(row, problem=problem, facts=EventFacts(facts.op, facts.time_ms, unsent))
 
 
 @lru_cache(maxsize=64)
@@ -155,10 +223,14 @@ def _row_type(schema: bytes) -> _RowType | None:
     envelope = msgspec.json.decode(schema)
     if envelope is None:
         return None
-    (row,) = (member for member in envelope["fields"] if member["field"] == "after")
+    members = {member["field"]: member for member in envelope["fields"]}
+    structs = {name for name, member in members.items() if member["type"] == "struct"}
+    is_plain = "after" not in structs and not ("source" in structs and "op" in members)
+    row = envelope if is_plain else members["after"]
     fields = {member["field"]: _field_type(member) for member in row["fields"]}
     converters = {name: convert for name, (_, convert) in fields.items() if convert is not None}
-    return _RowType(converters, msgspec.json.encode({name: declared for name, (declared, _) in fields.items()}))
+    declaration = msgspec.json.encode({name: declared for name, (declared, _) in fields.items()})
+    return _RowType(converters, declaration, is_plain)
 
 
 def _field_type(schema: dict[str, Any]) -> tuple[object, _Convert | None]:

@@ -9,18 +9,23 @@ import pyarrow.compute as pc
 from exactlog.pipeline.typed.advice import advise_cell, shortened
 from exactlog.pipeline.typed.cells import dump
 from exactlog.pipeline.typed.ddl import type_name
-from exactlog.pipeline.typed.debezium import Change, ChangeReader, operation_of
+from exactlog.pipeline.typed.debezium import EVENT_FACTS, Change, ChangeReader
 from exactlog.pipeline.typed.decode import ValueDecoder
 from exactlog.pipeline.typed.json_objects import load_object
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 
 
 class Rows(NamedTuple):
-    """The columns of some values, and masks of the corrupt ones and of those that delete a row."""
+    """The columns of some values, and masks of the corrupt ones and of those that delete a row.
+
+    Attributes:
+        events: the `EVENT_FACTS` of change events. An unsent field does not count in `is_corrupt`.
+    """
 
     columns: Sequence[pa.Array]
     is_corrupt: pa.Array
     is_deleted: pa.Array
+    events: pa.StructArray | None = None
 
 
 class JsonRows:
@@ -41,11 +46,8 @@ class JsonRows:
         columns, is_corrupt = self._values.decode(rows_of(changes))
         has_problem = pa.array([change.problem is not None for change in changes], pa.bool_())
         is_deleted = pa.array([change.is_deleted for change in changes], pa.bool_())
-        return Rows(columns, pc.or_(is_corrupt, has_problem), is_deleted)
-
-    def operation(self, value: bytes) -> str | None:
-        """Return the `op` of a change event, or None for any other value."""
-        return operation_of(value)
+        events = pa.array([change.facts for change in changes], EVENT_FACTS)
+        return Rows(columns, pc.or_(is_corrupt, has_problem), is_deleted, events)
 
     def explain(self, value: bytes) -> str:
         """Show a corrupt value, say why it does not fit, and name the option that may help."""
@@ -60,6 +62,8 @@ class JsonRows:
             is_time = pa.types.is_timestamp(field.type)
             advice = advise_cell(cell, self._format, is_time=is_time) if isinstance(cell, str) else None
             return f"{shown} ({reason}{f'; {advice}' if advice else ''})"
+        if unsent := change.facts.unsent_reason:
+            return f"{shown} ({shortened(unsent)})"
         unknown = self._values.unknown_field(found)
         return shown if unknown is None else f"{shown} ({no_column_reason([unknown])})"
 

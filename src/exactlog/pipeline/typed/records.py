@@ -24,11 +24,15 @@ class TypedRows(NamedTuple):
         columns: one column for each field.
         corrupt: the column `_corrupt_record`, which has the record's whole value if a part of it did not fit.
         is_deleted: whether the record is a tombstone or a change event that deletes a row.
+        is_unfit: whether the value is corrupt for another reason than a field that Debezium did not send.
+        events: the `EVENT_FACTS` of change events.
     """
 
     columns: list[pa.Array]
     corrupt: pa.Array
     is_deleted: pa.Array
+    is_unfit: pa.Array
+    events: pa.StructArray | None
 
 
 class RecordDecoder:
@@ -68,7 +72,12 @@ class RecordDecoder:
     def decode(self, values: pa.Array, headers: pa.Array | None = None) -> TypedRows:
         """Return one row for each value."""
         rows = self._json.rows(values) if self._framed is None else self._framed.rows(values, headers)
-        return TypedRows(list(rows.columns), pc.if_else(rows.is_corrupt, values, None), rows.is_deleted)
+        is_corrupt = rows.is_corrupt
+        if rows.events is not None:
+            unsent_counts = pc.list_value_length(rows.events.field("unsent")).fill_null(0)
+            is_corrupt = pc.or_(is_corrupt, pc.greater(unsent_counts, 0))
+        corrupt = pc.if_else(is_corrupt, values, None)
+        return TypedRows(list(rows.columns), corrupt, rows.is_deleted, rows.is_corrupt, rows.events)
 
     def explain(self, value: bytes) -> str:
         """Show a corrupt JSON value, say why it does not fit, and name the option that may help."""
@@ -79,12 +88,6 @@ class RecordDecoder:
         index = pc.index(corrupt.is_valid(), True).as_py()
         value = corrupt[index].as_py()
         return self.explain(value) if self._framed is None else self._framed.explain(value, headers.slice(index, 1))
-
-    def operations(self, values: pa.Array, headers: pa.Array) -> list[str | None]:
-        """Return the `op` of each change event, and None for any other value."""
-        if self._framed is None:
-            return [self._json.operation(value) for value in values.to_pylist()]
-        return self._framed.operations(values, headers)
 
 
 def infer_fields(

@@ -1,9 +1,11 @@
 """The targets that the export tests run against."""
 
+from contextlib import ExitStack, closing
+
 import pytest
 
 from tests.peers.s3_server import running_s3_server
-from tests.support.export_targets import TARGETS, new_kind
+from tests.support.export_targets import TARGETS, Exporter, new_kind
 
 
 @pytest.fixture(scope="session")
@@ -15,3 +17,10 @@ def s3():
 @pytest.fixture(params=TARGETS)
 def kind(request, tmp_path, monkeypatch):
     return new_kind(request, tmp_path, monkeypatch)
+
+
+@pytest.fixture
+def run(kind):
+    """Return a function that starts an export into the target."""
+    with ExitStack() as stack:
+        yield lambda columns, **options: Exporter(stack.enter_context(closing(kind.target(**options))), columns)

@@ -7,6 +7,7 @@ import sqlite3
 from contextlib import ExitStack, closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from uuid import uuid4
 
 import pyarrow.parquet as pq
 import pytest
@@ -51,8 +52,8 @@ def start(table):
     """Return a function that starts an export of the table."""
     targets = []
 
-    def started(fields=FIELDS, **options):
-        targets.append(table.target())
+    def started(fields=FIELDS, *, upsert=False, **options):
+        targets.append(table.target(upsert=upsert))
         return Exporter(targets[-1], export_columns(fields, is_by_date=True, **options))
 
     yield started
@@ -148,7 +149,7 @@ def test_java_library_reads_nested_added_and_widened_columns(table, start):
     start(WIDER).commit(Record(None, b'{"n": 1.5, "inner": {"b": "new"}}'))
 
     with skip_without_peer():
-        rows = sorted(rows_read_by_java(table.table().metadata_location), key=lambda row: row["offset"])
+        rows = sorted(rows_read_by_java(str(table.address)), key=lambda row: row["offset"])
 
     assert [row["value"] for row in rows] == [
         {"n": "0.0", "inner": {"a": "1", "tags": ["x"], "b": None}, "price": "12.50", "names": {"de": "Topf"}},
@@ -306,7 +307,80 @@ def test_metadata_is_synced_before_the_catalog_points_to_it(table, start, monkey
     monkeypatch.setattr("exactlog.pipeline.export.files.sync_descriptor", noted)
     export.commit(*records(0))
 
-    new = set((table.address / "metadata").iterdir()) - known
+    new = set((table.address / "metadata").glob("[!v]*")) - known  # The catalog does not point to the hint's copy.
     assert len(new) == 3
     needed = [*new, table.address / "metadata", *map(Path, table.data_files())]
     assert [each for each in needed if each.stat().st_ino not in synced] == []
+
+
+def test_integer_and_decimal_widen_without_a_rewrite(table, start):
+    start(StructType().add("n", "short").add("price", DecimalType(9, 2)), is_flat=True).commit(*records(2))
+    files = table.data_files()
+
+    export = start(StructType().add("n", "long").add("price", DecimalType(30, 2)), is_flat=True)
+
+    assert table.data_files() == files
+    export.commit(*records(2**40))
+    assert sorted(table.table().scan("n > 1 AND price > 1").to_arrow()["n"].to_pylist()) == [2, 2**40]
+
+
+@pytest.mark.parametrize("upsert", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_maintenance_compacts_and_deletes_only_files_that_no_snapshot_needs(table, start, upsert):
+    export = start(upsert=upsert)
+    for n in range(0, 20, 2):
+        export.commit(records(n)[0]._replace(key=b"%d" % n))
+    with table.editing() as other:
+        tagged = other.snapshots()[1].snapshot_id
+        other.manage_snapshots().create_tag(tagged, "audit").commit()
+        other.transaction().set_properties({"exactlog.history.max-snapshots": "1"}).commit_transaction()
+    export.write(records(98))
+    for path in table.address.rglob("*.*"):
+        os.utime(path, (0, 0))
+    export.write(records(99))
+
+    export.target.maintain()
+
+    assert (numbers(table), start(upsert=upsert).offset()) == (list(range(0, 20, 2)), 10)
+    assert table.table().scan(snapshot_id=tagged).to_arrow().num_rows == 2
+    assert table.table().current_snapshot().summary.operation.value == "replace"
+    assert len(table.data_files()) == 4, "the compacted file, two of the tag, and one of a commit in progress"
+    assert len(list(table.address.glob("metadata/snap-*"))) == 2
+    assert len(list(table.address.glob("metadata/v*.json"))) <= 10
+
+
+@pytest.mark.slow
+def test_upsert_progress_survives_an_expiry_but_not_with_a_rollback(table, start):
+    start(upsert=True).commit(*records(0), Record(b"gone", None))
+    edited(table, append_and_expire)
+    start(upsert=True).commit(*records(1))
+    assert (numbers(table), start(upsert=True).offset()) == ([1], 3)
+    with pytest.raises(SchemaDiffersError, match="upsert"):
+        start()
+
+    edited(table, roll_back)
+
+    with pytest.raises(TargetRestoredError):
+        start(upsert=True)
+
+
+@pytest.mark.peer
+def test_upsert_applies_the_delete_file_of_a_java_writer_and_java_reads_the_result(table):
+    columns = export_columns(StructType().add("n", "integer"), is_by_date=False)
+    with closing(table.target(upsert=True)) as target:
+        Exporter(target, columns).commit(*(Record(b"%d" % n, b'{"n": %d}' % n) for n in range(4)))
+    with skip_without_peer():
+        assert len(rows_read_by_java(str(table.address), "delete-first-row")) == 3
+    committed = shutil.move(
+        table.address / "metadata/v3.metadata.json", table.address / f"metadata/00002-{uuid4()}.metadata.json"
+    )
+    for checksum in table.address.glob("metadata/.*.crc"):
+        checksum.unlink()
+    with table.catalog() as catalog:
+        catalog.drop_table("default.orders")
+        catalog.register_table("default.orders", str(committed))
+
+    with closing(table.target(upsert=True)) as target:
+        wider = export_columns(StructType().add("n", "long"), is_by_date=False)
+        Exporter(target, wider).commit(Record(b"2", b'{"n": 9}'))
+
+    assert sorted(int(row["value"]["n"]) for row in rows_read_by_java(str(table.address))) == [1, 3, 9]

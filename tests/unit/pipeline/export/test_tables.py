@@ -67,6 +67,34 @@ def test_table_is_partitioned_by_several_columns_of_any_type(kind):
     ]
 
 
+@pytest.mark.sample(3)
+@pytest.mark.parametrize("time_type", ["timestamp", "timestamp_ntz"])
+def test_target_is_partitioned_by_the_day_and_month_of_its_columns(kind, run, time_type):
+    times = ["1969-12-31T23:59:59", "9999-12-31T00:00:00", None]
+    for n, at in enumerate(times):
+        export = run(columns_of(at=time_type), partition_by=["day(at)", "month(day)"])
+        export.commit(record(n, at=at, day=at and at[:10]))
+        export.target.close()
+
+    if isinstance(kind, Iceberg):
+        found = {(task.file.partition[0], task.file.partition[1]) for task in kind.table().scan().plan_files()}
+        assert found == {(-1, -1), (2_932_896, 96_359), (None, None)}
+    else:
+        found = [tuple(map(str, row)) for row in cells(kind, "at_day", "day_month")]
+        assert found == [("1969-12-31", "1969-12-01"), ("9999-12-31", "9999-12-01"), ("None", "None")]
+
+
+@pytest.mark.parametrize("kind", TABLES[:2], indirect=True)
+def test_upsert_moves_a_row_to_its_new_month(kind, run):
+    export = run(columns_of(), upsert=True, partition_by=["month(day)", "is_open"])
+    export.commit(*(record(n, day="2026-01-31", is_open=True) for n in range(3)))
+
+    export.commit(record(1, day="2026-01-02", is_open=True), record(2, day="2026-02-01", is_open=True))
+
+    assert [str(day) for (day,) in cells(kind, "day")] == ["2026-01-31", "2026-01-02", "2026-02-01"]
+    assert Counter(path.split("day_month=")[1][:7] for path in kind.data_files()) == {"2026-01": 2, "2026-02": 1}
+
+
 def test_empty_partition_value_is_kept_or_marked_as_corrupt(kind):
     with closing(kind.target(partition_by=["shop"])) as target:
         Exporter(target, columns_of()).commit(record(0, shop=""), record(1, shop="a"))

@@ -340,7 +340,8 @@ def test_debezium_events_in_avro_become_rows():
     empty = dict.fromkeys(cells)
     assert topic.rows(*values) == [cells, cells, cells | {"note": None, BAD: True}, empty | {BAD: True}, empty]
     assert topic.typed.is_deleted.to_pylist() == [False, True, False, False, True]
-    assert topic.decoder.operations(pa.array(values), topic.headers) == ["c", "d", "u", "t", None]
+    events = topic.decoder.decode(pa.array(values), topic.headers).events
+    assert events.field("op").to_pylist() == ["c", "d", "u", "t", None]
 
 
 @pytest.mark.parametrize(

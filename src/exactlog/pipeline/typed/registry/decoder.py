@@ -16,7 +16,7 @@ from exactlog.core.model.errors import DecodeError
 from exactlog.core.schemas.framing import ID_BYTES, KEY_ID_HEADER, VALUE_ID_HEADER
 from exactlog.pipeline.typed.advice import shortened
 from exactlog.pipeline.typed.cells import MISFITS, CellRules
-from exactlog.pipeline.typed.debezium import choose_row
+from exactlog.pipeline.typed.debezium import EVENT_FACTS, ChosenRow, choose_row
 from exactlog.pipeline.typed.decode import convert_cells
 from exactlog.pipeline.typed.json_objects import by_halves
 from exactlog.pipeline.typed.json_rows import JsonRows, Rows, no_column_reason
@@ -37,8 +37,6 @@ class PayloadDecoder(Protocol):
     def rows(self, values: pa.Array) -> Rows: ...
 
     def explain(self, value: bytes) -> str: ...
-
-    def operation(self, value: bytes) -> str | None: ...
 
 
 class Group(NamedTuple):
@@ -140,19 +138,6 @@ class FramedDecoder:
         except DecodeError as error:
             return f"{shortened(value.decode(errors='backslashreplace'))} ({error})"
 
-    def operations(self, values: pa.Array, record_headers: pa.Array) -> list[str | None]:
-        """Return the `op` of each change event, and None for any other value."""
-        pairs = zip(values.to_pylist(), id_headers(record_headers, is_key=False).to_pylist(), strict=True)
-        return [None if value is None else self._operation(value, header) for value, header in pairs]
-
-    def _operation(self, value: bytes, header: bytes | None) -> str | None:
-        if self._takes_plain_json and not has_schema_id(value, header):
-            return self._json.operation(value)
-        with suppress(DecodeError):
-            framed, payload = self._resolver.open(value, header)
-            return self._decoder(framed).operation(payload)
-        return None
-
     def _decoder(self, framed: Framed) -> PayloadDecoder:
         if framed.name not in self._decoders:
             writer, row = framed.writer, row_type(framed.writer.type, unwraps=self._unwraps)
@@ -179,9 +164,6 @@ class _Wrapped(NamedTuple):
     def explain(self, value: bytes) -> str:
         return self.json.explain(b'{"value":%b}' % value)
 
-    def operation(self, value: bytes) -> None:  # noqa: ARG002  only an object has one
-        return None
-
 
 class _Marked(NamedTuple):
     """Marks every payload of a writer schema as corrupt, because some of its fields have no column."""
@@ -194,15 +176,6 @@ class _Marked(NamedTuple):
 
     def explain(self, value: bytes) -> str:
         return f"{self.binary.explain(value)} ({no_column_reason(self.missing)})"
-
-    def operation(self, value: bytes) -> str | None:
-        return self.binary.operation(value)
-
-
-class _Raw(NamedTuple):
-    row: dict[str, Any] | None
-    is_deleted: bool = False
-    problem: str | None = None
 
 
 class _BinaryDecoder:
@@ -232,24 +205,20 @@ class _BinaryDecoder:
                 has_nanos = written is not None and isinstance(written.type, Scalar) and written.type.unit == 1
                 advice = "; to drop digits below a microsecond, pass --timestamp-format epoch-micros" * has_nanos
                 return f"{shown} (field {field.name} does not fit its column{advice})"
-        return shown
+        return f"{shown} ({raw.facts.unsent_reason})" if raw.facts.unsent else shown
 
-    def operation(self, value: bytes) -> str | None:
-        event = self._writer.decode(value)
-        return event.get("op") if self._row is not None and isinstance(event, dict) else None
-
-    def _read(self, payload: bytes) -> _Raw:
+    def _read(self, payload: bytes) -> ChosenRow:
         try:
             value: Any = self._writer.decode(payload)
         except DecodeError as error:
-            return _Raw(None, problem=str(error))
+            return ChosenRow(None, problem=str(error))
         if self._row is None:
-            return _Raw(None, problem="its schema is not that of a Debezium change event")
+            return ChosenRow(None, problem="its schema is not that of a Debezium change event")
         if not self._unwraps:
-            return _Raw({"value": value} if self._row.names == WRAPPER else value)
+            return ChosenRow({"value": value} if self._row.names == WRAPPER else value)
         if value is None:
-            return _Raw(None, is_deleted=True)
-        return _Raw(*choose_row(value["op"], before=value.get("before"), after=value["after"], converters={}))
+            return ChosenRow(None, is_deleted=True)
+        return choose_row(value, {})
 
     def _with_python(self, payloads: pa.Array) -> Rows:
         raws = [self._read(payload) for payload in payloads.to_pylist()]
@@ -265,7 +234,8 @@ class _BinaryDecoder:
         if len(rows) < len(raws):
             positions = pa.array(np.cumsum(has_row) - 1, mask=~has_row)
             columns = [column.take(positions) for column in columns]
-        return Rows(columns, pa.array(is_corrupt), pa.array([raw.is_deleted for raw in raws], pa.bool_()))
+        events = pa.array([raw.facts for raw in raws], EVENT_FACTS) if self._unwraps else None
+        return Rows(columns, pa.array(is_corrupt), pa.array([raw.is_deleted for raw in raws], pa.bool_()), events)
 
     def _with_arrow(self, rows: pa.StructArray) -> Rows:
         is_corrupt, columns = np.zeros(len(rows), np.bool_), []
@@ -283,4 +253,5 @@ class _BinaryDecoder:
 def _concatenated(parts: Sequence[Rows], arrange: Callable[[pa.Array], pa.Array]) -> Rows:
     flat = ([*part.columns, part.is_corrupt, part.is_deleted] for part in parts)
     *columns, is_corrupt, is_deleted = (arrange(pa.concat_arrays(arrays)) for arrays in zip(*flat, strict=True))
-    return Rows(columns, is_corrupt, is_deleted)
+    events = None if parts[0].events is None else arrange(pa.concat_arrays([part.events for part in parts]))
+    return Rows(columns, is_corrupt, is_deleted, events)

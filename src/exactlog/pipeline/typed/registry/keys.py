@@ -32,7 +32,7 @@ class KeyDecoder:
 
     def decode(self, keys: pa.Array, headers: pa.Array) -> tuple[pa.Array, pa.Array]:
         """Return the decoded keys, and the column `_corrupt_key`."""
-        columns, is_corrupt, _ = self._decoder.rows(keys, headers)
+        columns, is_corrupt, *_ = self._decoder.rows(keys, headers)
         if pa.types.is_struct(self._type):
             decoded = pa.StructArray.from_arrays(columns, fields=list(self._type), mask=keys.is_null())
         else:

@@ -1,0 +1,63 @@
+"""Debezium's PostgreSQL connector in a standalone Kafka Connect worker, which listens only on loopback."""
+
+from pathlib import Path
+
+from demo.ports import reserve_ports
+from tests.peers.jars import jars_of_pom
+from tests.peers.java_options import QUICK_START
+from tests.peers.java_server import JavaServer
+from tests.peers.postgresql import PASSWORD, USER, PostgreSQL
+
+
+class Debezium(JavaServer):
+    """Copies the changes of the database `postgres` to the topics `db.SCHEMA.TABLE`, with the default formats."""
+
+    name = "Debezium"
+    logs = ("connect.log",)
+    stop_seconds = 10
+
+    def __init__(self, database: PostgreSQL, bootstrap: str) -> None:
+        super().__init__()
+        self._database = database
+        self._bootstrap = bootstrap
+
+    def jars(self) -> Path:
+        return jars_of_pom("debezium-connect", Path(__file__).with_name("debezium_pom.xml"))
+
+    def start(self, jars: Path, folder: Path) -> None:
+        worker = {
+            "bootstrap.servers": self._bootstrap,
+            "listeners": f"http://127.0.0.1:{reserve_ports(1)[0]}",
+            "key.converter": "org.apache.kafka.connect.json.JsonConverter",
+            "value.converter": "org.apache.kafka.connect.json.JsonConverter",
+            "offset.storage.file.filename": folder / "offsets",
+            "offset.flush.interval.ms": 1000,
+            "plugin.discovery": "service_load",
+        }
+        connector = {
+            "name": "mirror",
+            "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
+            "plugin.name": "pgoutput",
+            "topic.prefix": "db",
+            "database.hostname": "127.0.0.1",
+            "database.port": self._database.port,
+            "database.user": USER,
+            "database.password": PASSWORD,
+            "database.dbname": "postgres",
+        }
+        files = {folder / "worker.properties": worker, folder / "connector.properties": connector}
+        for path, settings in files.items():
+            path.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
+        main = "org.apache.kafka.connect.cli.ConnectStandalone"
+        self.run(["java", *QUICK_START, "-Xmx512m", "-cp", f"{jars}/*", main, *map(str, files)])
+
+    def restart(self) -> None:
+        """Start a killed worker again. It repeats the changes after its last stored offset."""
+        assert self._folder is not None
+        self.start(self.jars(), self._folder)
+
+    def require_running(self) -> None:
+        assert self._folder is not None
+        log = (self._folder / self.logs[0]).read_text(errors="replace")
+        if self.has_ended or "Task is being killed" in log:
+            raise RuntimeError(f"Debezium has failed:\n{log}")
