@@ -74,7 +74,11 @@ def copy_schemas(
     elif last_id > max((each.id for each in versions.values()), default=0) and not _has_used(target, last_id):
         skipped = None if is_dry_run else _skip_ids(source, target)
         report(Step(_PLACEHOLDER, None, skipped, "keep the target from assigning ids that the source has used"))
-    if not subjects and (level := _level(source, None)) != _level(target, None):
+    if (
+        not subjects
+        and (level := compatibility_of(source, None)["compatibility"])
+        != compatibility_of(target, None)["compatibility"]
+    ):
         warn(
             f"the source's default level is {level}; the copied subjects keep it, but new ones get the target's default"
         )
@@ -96,10 +100,15 @@ def _copy_levels(
     source: RegistryClient, target: RegistryClient, subjects: Sequence[str], *, is_dry_run: bool
 ) -> Iterator[Step]:
     for subject in subjects:
-        if (level := _level(source, subject)) != _level(target, subject):
-            if not is_dry_run:
-                target.request("PUT", f"/config/{quote_subject(subject)}", {"compatibility": level})
-            yield Step(subject, None, None, f"compatibility={level}")
+        wanted = compatibility_of(source, subject)
+        present = compatibility_of(target, subject)
+        if wanted == present:
+            continue
+        if wanted["compatibilityPolicy"] == present["compatibilityPolicy"] == "STRICT":
+            del wanted["compatibilityPolicy"]  # not every registry knows it
+        if not is_dry_run:
+            target.request("PUT", f"/config/{quote_subject(subject)}", wanted)
+        yield Step(subject, None, None, ", ".join(f"{name}={value}" for name, value in wanted.items()))
 
 
 def _read(source: RegistryClient, subjects: Sequence[str]) -> dict[Name, _Version]:
@@ -192,9 +201,16 @@ def _skip_ids(source: RegistryClient, target: RegistryClient) -> int:
     return schema_id
 
 
-def _level(client: RegistryClient, subject: str | None) -> str:
-    own = {} if subject is None else _optional(client, "GET", f"/config/{quote_subject(subject)}") or {}
-    return str(own.get("compatibilityLevel") or client.request("GET", "/config")["compatibilityLevel"])
+def compatibility_of(client: RegistryClient, subject: str | None) -> dict[str, str]:
+    """Return the level and the policy that apply to a subject, as the body of a request that sets them."""
+    found = client.request("GET", "/config")
+    if subject is not None:
+        own = _optional(client, "GET", f"/config/{quote_subject(subject)}") or {}
+        found |= {name: value for name, value in own.items() if value}
+    return {
+        "compatibility": found["compatibilityLevel"],
+        "compatibilityPolicy": found.get("compatibilityPolicy") or "STRICT",
+    }
 
 
 def _optional(client: RegistryClient, method: str, path: str, body: dict[str, Any] | None = None) -> Any:  # noqa: ANN401

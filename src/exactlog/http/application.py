@@ -133,7 +133,7 @@ class Application:
     def _guard(self, method: str, headers: Mapping[bytes, bytes], *, is_origin_allowed: bool) -> None:
         """Check the request's host and origin."""
         if not self.authenticator.is_required:
-            check_host(headers)
+            check_host(headers, self._services.config.http_allowed_hosts)
             if not self._has_warned_of_proxy and proxy.is_proxied(headers):
                 self._has_warned_of_proxy = True
                 _logger.warning(

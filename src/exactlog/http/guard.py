@@ -28,7 +28,7 @@ SECURITY_HEADERS: Final = (
     (b"cache-control", b"no-store"),
 )
 
-_HOST: Final = re.compile(r"(?:\[(?P<ipv6>[0-9a-f:.]+)\]|(?P<name>[a-z0-9.-]+))(?::[0-9]{1,5})?")
+_HOST: Final = re.compile(r"(?:\[(?P<ipv6>[0-9a-f:.]+)\]|(?P<name>[a-z0-9._-]+))(?::[0-9]{1,5})?")
 
 
 def is_loopback(address: str) -> bool:
@@ -39,15 +39,15 @@ def is_loopback(address: str) -> bool:
         return False
 
 
-def check_host(headers: Mapping[bytes, bytes]) -> None:
-    """Raise a 403 problem unless the request is addressed to loopback."""
+def check_host(headers: Mapping[bytes, bytes], allowed: tuple[str, ...]) -> None:
+    """Raise a 403 problem unless the request is addressed to loopback, or to a name in `http.allowed.hosts`."""
     host = headers.get(b"host", b"").lower()
-    if not _is_loopback_host(host):
+    if not _is_allowed_host(host, allowed):
         raise ProblemError(
             403,
             "not-allowed",
             f"the Host header {host.decode('latin-1')!r} does not name this machine",
-            hint="Use localhost or 127.0.0.1, or set up users or http.token to allow other names.",
+            hint="Use localhost or 127.0.0.1, add the name to http.allowed.hosts, or set up users or http.token.",
         )
 
 
@@ -72,6 +72,9 @@ def _own_origins(headers: Mapping[bytes, bytes]) -> set[bytes]:
 
 
 @lru_cache(maxsize=16)
-def _is_loopback_host(host: bytes) -> bool:
+def _is_allowed_host(host: bytes, allowed: tuple[str, ...]) -> bool:
     match = _HOST.fullmatch(host.decode("latin-1"))
-    return match is not None and (match["name"] == "localhost" or is_loopback(match["name"] or match["ipv6"]))
+    if match is None:
+        return False
+    name = match["name"] or match["ipv6"]
+    return name == "localhost" or is_loopback(name) or name in map(str.lower, allowed)

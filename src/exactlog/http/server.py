@@ -64,15 +64,17 @@ class HttpServer:
 
         Raises:
             ListenError: the address cannot be bound.
-            ConfigError: the address is not loopback, and clients need not authenticate.
+            ConfigError: the address is not loopback, clients need not authenticate, and no host is allowed.
         """
         listening = await bind(self._config.http_host, self._config.http_port) if bound is None else bound.dup()
         host, port = listening.getsockname()[:2]
-        if not self._application.authenticator.is_required and not is_loopback(host):
+        is_open = not self._application.authenticator.is_required and not is_loopback(host)
+        if is_open and not self._config.http_allowed_hosts:
             listening.close()
             raise ConfigError(
                 f"http.host {self._config.http_host} is reachable from other machines, so it needs users or http.token",
-                hint="Add a SASL_SSL listener, set EXACTLOG_HTTP_TOKEN to a secret, or use --http-host 127.0.0.1.",
+                hint="Add a SASL_SSL listener, set EXACTLOG_HTTP_TOKEN to a secret, or use --http-host 127.0.0.1. "
+                "On a private network, http.allowed.hosts serves the named hosts without a login.",
             )
         config = Config(
             self._application,

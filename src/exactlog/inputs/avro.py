@@ -1,4 +1,4 @@
-"""Encodes the JSON of keys and values as Avro, with the schemas of a registry."""
+"""Encodes the JSON of keys and values with the schemas of a registry."""
 
 import msgspec
 from msgspec.structs import replace
@@ -7,16 +7,16 @@ from exactlog.client.registry import RegistryClient
 from exactlog.core.model.errors import EncodeError
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.schemas.framing import KEY_ID_HEADER, VALUE_ID_HEADER
+from exactlog.core.schemas.schema_text import detect_type
 from exactlog.core.text.decoding import InputError
-from exactlog.schemas.values.avro_encoder import AvroEncoder
-from exactlog.schemas.values.registration import latest, register
+from exactlog.schemas.values.registration import Encoder, latest, register
 
 
 class RecordEncoding(msgspec.Struct, frozen=True):
-    """Encodes the JSON of values, and optionally of keys, as Avro."""
+    """Encodes the JSON of values, and optionally of keys."""
 
-    value: AvroEncoder
-    key: AvroEncoder | None = None
+    value: Encoder
+    key: Encoder | None = None
 
     def encoded(self, record: NewRecord, *, line: int, is_json: bool) -> NewRecord:
         """A null stays null. `is_json` says that even a single string is quoted. Raises `InputError`."""
@@ -31,9 +31,9 @@ class RecordEncoding(msgspec.Struct, frozen=True):
         return replace(record, headers=tuple(each for each in record.headers if each[0] not in stale), **parts)
 
 
-def encoder_for(client: RegistryClient, topic: str, part: str, schema: str | None) -> AvroEncoder:
-    """Register a schema for a topic's keys or values. Without one, use the latest version of their subject."""
+def encoder_for(client: RegistryClient, topic: str, part: str, schema: str | None) -> Encoder:
+    """Register a schema for a topic's keys or values. With None or `latest`, use the latest version of their subject."""
     subject = f"{topic}-{part}"
-    if schema is None:
-        return latest(client, subject, hint=f"Give an Avro schema with --{part}-schema FILE.").encoder()
-    return register(client, subject, schema).encoder()
+    if schema is None or schema == "latest":
+        return latest(client, subject, hint=f"Give a schema with --{part}-schema FILE.").encoder()
+    return register(client, subject, schema, detect_type(schema) or "AVRO").encoder()

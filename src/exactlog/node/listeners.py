@@ -184,6 +184,8 @@ def _http_notices(config: BrokerConfig, kafka_protocols: set[SecurityProtocol]) 
             f"reach it, also through a proxy, {_anonymous_power(config)}; behind a proxy that ends TLS, "
             "use SASL_PLAINTEXT"
         )
+    elif is_open and config.http_allowed_hosts:
+        yield f"NO AUTHENTICATION on HTTP: with http.allowed.hosts, anyone who can reach it {_anonymous_power(config)}"
     elif is_open and (config.http_root or config.http_cors_origins):
         visitors = "anyone whom the proxy admits" if config.http_root else "every page of http.cors.origins"
         yield f"NO AUTHENTICATION on HTTP: {visitors} {_anonymous_power(config)}; set up users or http.token"

@@ -99,6 +99,13 @@ class SchemaRegistry:
             self._descriptors.popitem(last=False)
         return found
 
+    def validate(self, source: Source, value: bytes) -> list[str]:
+        """Return why a JSON Schema rejects a value. This blocks, so call it in a thread.
+
+        It runs in the parsers' process, because a schema's pattern can take exponential time.
+        """
+        return self._checker.validate(source, value)
+
     async def find(self, schema: Schema, versions: Sequence[Version]) -> Version | None:
         """Return the last of the versions whose schema is the same apart from its spelling."""
         state, references = await self.current(), set(schema.references)
@@ -121,7 +128,7 @@ class SchemaRegistry:
         state = await self.current()
         source = state.source(schema)
         await self._check(partial(self._checker.parse, source, is_strict=True))
-        return await self._compare(state, state.level(subject), source, versions)
+        return await self._compare(state, subject, source, versions)
 
     async def register(
         self, subject: str, schema: Schema, *, schema_id: int | None, number: int | None
@@ -198,7 +205,7 @@ class SchemaRegistry:
             raise invalid_schema(f"the next version of subject '{subject}' is {following}, not {number}")
         source, level = state.source(schema), state.level(subject)
         parsed = await self._check(partial(self._checker.parse, source, is_strict=True))
-        if messages := await self._compare(state, level, source, rules.versions_to_match(state, subject)):
+        if messages := await self._compare(state, subject, source, rules.versions_to_match(state, subject)):
             reason = f"The schema is incompatible with subject '{subject}' at the level {level}. {'. '.join(messages)}."
             raise RejectedError(Code.INCOMPATIBLE, reason)
         rules.check_has_room(state, subject, schema)
@@ -231,8 +238,10 @@ class SchemaRegistry:
         await self._in_catalog(partial(self._catalog.note_schema_id, schema_id))
         return Version(subject, number or rules.next_version(state, subject), schema_id, schema)
 
-    async def _compare(self, state: RegistryState, level: str, new: Source, versions: Iterable[Version]) -> list[str]:
+    async def _compare(self, state: RegistryState, subject: str, new: Source, versions: Iterable[Version]) -> list[str]:
         """Return the problems with the first version that has any."""
+        level = state.level(subject)
+        check = partial(self._checker.compare, is_lenient=state.policy(subject) == "LENIENT")
         directions = {"BACKWARD": (True,), "FORWARD": (False,), "FULL": (True, False)}.get(level.partition("_")[0], ())
         for each in versions if directions else ():
             if each.schema.type != new.schema.type:
@@ -240,7 +249,7 @@ class SchemaRegistry:
             old, messages = state.source(each.schema), []
             for is_reader_new in directions:
                 reader, writer = (new, old) if is_reader_new else (old, new)
-                compare = partial(self._checker.compare, reader=reader, writer=writer, is_reader_new=is_reader_new)
+                compare = partial(check, reader=reader, writer=writer, is_reader_new=is_reader_new)
                 try:
                     messages += await self._check(compare)
                 except RejectedError as error:

@@ -1,4 +1,4 @@
-"""The option `--registry URL`, and those that name an Avro schema to write with."""
+"""The option `--registry URL`, and those that name a schema to write with."""
 
 import json
 import os
@@ -34,21 +34,26 @@ def schema_file_option(part: str) -> Callable[[F], F]:
     return click.option(
         f"--{part}-schema",
         metavar="FILE",
-        type=click.Path(exists=True, dir_okay=False, path_type=Path),
+        type=click.Path(dir_okay=False, path_type=Path),
         callback=_schema_text,
-        help=f"With --registry: Avro schema to register for the {part}s. {default}",
+        help=f"With --registry: schema to register for the {part}s, or `latest`. {default}",
     )
 
 
 def _schema_text(_context: click.Context, _parameter: click.Parameter, path: Path | None) -> str | None:
     if path is None:
         return None
-    content = path.read_bytes()
+    if str(path) == "latest" and not path.exists():
+        return "latest"
+    from exactlog.core.schemas.schema_text import detect_type  # noqa: PLC0415  keeps startup fast
+
     try:
+        content = path.read_bytes()
         text = content.decode(json.detect_encoding(content))
-        json.loads(text)
-    except (ValueError, RecursionError) as error:
-        raise InvalidUsageError(f"{path} is not an Avro schema in JSON: {error}") from error
+        if detect_type(text) == "PROTOBUF" and path.suffix.lower() in {".avsc", ".json"}:
+            json.loads(text)  # reports where the JSON is malformed
+    except (OSError, ValueError) as error:
+        raise InvalidUsageError(f"cannot read a schema from {path}: {error}") from error
     return text
 
 

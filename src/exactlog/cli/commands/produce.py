@@ -88,7 +88,7 @@ class ConditionOptions(Struct, frozen=True, kw_only=True):
 @click.option("--json", "is_json", is_flag=True, help="Read whole records, as consume and log read print them in JSON.")
 @click.option("--ignore-partitions", is_flag=True, help="Partition JSON records by key, not by their partition field.")
 @input_options
-@registry_option("Schema registry with which to write JSON values as Avro.")
+@registry_option("Schema registry with which to write JSON values as Avro, Protobuf or JSON Schema.")
 @schema_file_option("value")
 @schema_file_option("key")
 @click.option(

@@ -1,4 +1,4 @@
-"""`exactlog schema`: list, show, register, check and copy the schemas of any registry with Confluent's API."""
+"""`exactlog schema`: manage the schemas of any registry with Confluent's API."""
 
 import json
 import re
@@ -8,6 +8,7 @@ from pathlib import PurePath
 from typing import IO, Any, Final, TypedDict, Unpack
 
 import click
+import msgspec
 from msgspec.structs import asdict
 
 from exactlog.cli.arguments.registry_option import LOGIN_VARIABLE, registry_option
@@ -17,15 +18,14 @@ from exactlog.cli.settings import Group, Settings
 from exactlog.client import schema_copy
 from exactlog.client.registry import RegistryClient, RegistryError, quote_subject
 from exactlog.core.model.errors import NotFoundError
-from exactlog.core.schemas.json_layout import indented
 from exactlog.core.schemas.limits import SOURCE_BYTES_MAX
+from exactlog.core.schemas.schema_text import detect_type, differences, laid_out
+from exactlog.core.schemas.schemas_format import LEVELS, POLICIES, Reference, Schema
 from exactlog.core.text.decoding import decode_text
 
 _LOGIN_HINT: Final = f"Set {LOGIN_VARIABLE}=USER:PASSWORD for --registry. For --to, write https://USER:PASSWORD@HOST."
 _REFERENCE: Final = re.compile(r"([^=]+)=(.+?)(?::([0-9]{1,10}|latest))?")
 _TYPE_BY_SUFFIX: Final = {".avsc": "AVRO", ".proto": "PROTOBUF"}
-_AVRO_DEFINITIONS: Final = ("record", "error", "enum", "fixed", "map")
-_JSON_KEYWORDS: Final = frozenset({"$schema", "$ref", "$id", "properties", "oneOf", "anyOf", "allOf"})
 
 _registry = registry_option(
     "The schema registry. Default: $EXACTLOG_REGISTRY.", envvar="EXACTLOG_REGISTRY", required=True
@@ -66,7 +66,7 @@ def _schema_command(command: Callable[..., None]) -> click.Command:
 
 @click.group(cls=Group)
 def schema() -> None:
-    """List, show, register, check and copy the schemas of a registry."""
+    """Show, compare, register, configure, delete and copy the schemas of a registry."""
 
 
 @schema.command("list")
@@ -105,10 +105,82 @@ def show(
     text = found["schema"]
     if settings.output in {"json", "jsonl"}:
         write_object({**_summary(found), "references": found.get("references") or [], "schema": text}, output="json")
-    elif found.get("schemaType") == "PROTOBUF":
-        write_line(text.replace("\r\n", "\n").rstrip("\n"))
     else:
-        write_line(indented(text))
+        write_line(laid_out(_schema_of(found)))
+
+
+@schema.command()
+@click.argument("subject")
+@click.argument("old", type=click.IntRange(1), required=False)
+@click.argument("new", type=click.IntRange(1), required=False)
+@_registry
+@click.pass_obj
+def diff(settings: Settings, /, *, subject: str, old: int | None, new: int | None, registry: str) -> None:
+    """Print the differences between the versions OLD and NEW of SUBJECT. Default: the latest two."""
+    path = f"{_path(subject)}/versions"
+    with _client(registry) as client:
+        numbers = sorted(client.request("GET", path))
+        if old is None and len(numbers) < 2:
+            raise NotFoundError(f"subject {subject} has only one version, so there is nothing to compare")
+        old = old or numbers[-2]
+        new = new or numbers[-1]
+        lines = differences(*(_schema_of(client.request("GET", f"{path}/{each}?deleted=true")) for each in (old, new)))
+    if settings.output in {"json", "jsonl"}:
+        write_object({"subject": subject, "old": old, "new": new, "diff": lines}, output="json")
+    else:
+        write_line("\n".join([f"--- version {old}", f"+++ version {new}", *lines]))
+
+
+@schema.command()
+@click.argument("subject", required=False)
+@click.option("--level", type=click.Choice(LEVELS, case_sensitive=False), help="The new compatibility level.")
+@click.option(
+    "--policy",
+    type=click.Choice(POLICIES, case_sensitive=False),
+    help="With lenient, a JSON Schema can gain optional properties.",
+)
+@_registry
+@click.pass_obj
+def config(settings: Settings, /, *, subject: str | None, level: str | None, policy: str | None, registry: str) -> None:
+    """Show or set the compatibility level and policy of SUBJECT, or else the registry's defaults."""
+    given = {"compatibility": level, "compatibilityPolicy": policy}
+    changes = {name: value for name, value in given.items() if value}
+    path = "/config" if subject is None else _path(subject, root="config")
+    with _client(registry) as client:
+        if changes:
+            client.request("PUT", path, changes)
+        found = schema_copy.compatibility_of(client, subject)
+    if policy not in {None, found["compatibilityPolicy"]}:
+        raise InvalidUsageError("this registry does not support a compatibility policy, and has ignored it")
+    shown = {"subject": subject, "level": found["compatibility"], "policy": found["compatibilityPolicy"]}
+    write_object(shown, output=settings.output_of_list())
+
+
+@schema.command()
+@click.argument("subject")
+@click.option("--version", "number", type=click.IntRange(1), help="The version to delete. Default: all.")
+@click.option("--permanent", is_flag=True, help="Also remove the schemas, so that their records cannot be decoded.")
+@click.option("--yes", is_flag=True, help="Confirm the deletion.")
+@_registry
+@click.pass_obj
+def delete(
+    settings: Settings, /, *, subject: str, number: int | None, permanent: bool, yes: bool, registry: str
+) -> None:
+    """Soft-delete SUBJECT or one of its versions. Records that carry their ids can still be decoded."""
+    if not yes:
+        effect = "their records cannot be decoded" if permanent else "producers cannot look them up"
+        raise InvalidUsageError(f"after schemas of {subject} are deleted, {effect}", hint="Add --yes to confirm.")
+    path = _path(subject) if number is None else f"{_path(subject)}/versions/{number}"
+    with _client(registry) as client:
+        try:
+            deleted = client.request("DELETE", path)
+        except RegistryError as error:
+            if not permanent or error.status != 404:  # it may be soft-deleted already
+                raise
+        if permanent:
+            deleted = client.request("DELETE", f"{path}?permanent=true")
+    versions = deleted if number is None else [number]
+    write_object({"subject": subject, "deleted": versions, "permanent": permanent}, output=settings.output_of_list())
 
 
 @_schema_command
@@ -206,17 +278,20 @@ def _body(client: RegistryClient, file: IO[bytes], kind: str | None, references:
 
 
 def _type_of(text: str, suffix: str) -> str:
-    if suffix != ".json" and not text.lstrip().startswith(("{", "[", '"')):
-        return "PROTOBUF"
     try:
-        document = json.loads(text)
+        if suffix == ".json":
+            json.loads(text)
+        kind = detect_type(text)
     except (ValueError, RecursionError) as error:
         raise InvalidUsageError(f"the schema is not valid JSON: {error}") from error
-    if isinstance(document, str | list) or (isinstance(document, dict) and document.get("type") in _AVRO_DEFINITIONS):
-        return "AVRO"
-    if isinstance(document, dict) and (document.get("type") == "object" or not _JSON_KEYWORDS.isdisjoint(document)):
-        return "JSON"
-    raise InvalidUsageError("the file could be Avro or JSON Schema, or is not a schema", hint="Add --type.")
+    if kind is None:
+        raise InvalidUsageError("the file could be Avro or JSON Schema, or is not a schema", hint="Add --type.")
+    return kind
+
+
+def _schema_of(found: dict[str, Any]) -> Schema:
+    references = msgspec.convert(found.get("references") or (), tuple[Reference, ...])
+    return Schema(found["schema"], found.get("schemaType") or "AVRO", references)
 
 
 def _reference(client: RegistryClient, text: str) -> dict[str, object]:
@@ -233,7 +308,7 @@ def _summary(found: dict[str, Any]) -> dict[str, object]:
     return {**names, "type": found.get("schemaType") or "AVRO"}
 
 
-def _path(subject: str) -> str:
+def _path(subject: str, *, root: str = "subjects") -> str:
     if not subject:
         raise InvalidUsageError("the subject is empty")
-    return f"/subjects/{quote_subject(subject)}"
+    return f"/{root}/{quote_subject(subject)}"

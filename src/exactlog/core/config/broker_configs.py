@@ -263,7 +263,9 @@ def _find_conflict(config: BrokerConfig) -> InvalidConfig | None:
             ("min_timeout_ms", "transaction.max.timeout.ms"),
             "Lower the first or raise the second",
         )
-    return _find_security_conflict(config) or find_invalid_address(config.http_path_prefix, config.http_cors_origins)
+    return _find_security_conflict(config) or find_invalid_address(
+        config.http_path_prefix, config.http_cors_origins, config.http_allowed_hosts
+    )
 
 
 def _parse_listeners(config: BrokerConfig) -> tuple[Listener, ...] | InvalidConfig:

@@ -60,6 +60,9 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     http_cors_origins: tuple[str, ...] = setting(
         (), "The origins of other web pages that may call HTTP, such as https://app.example."
     )
+    http_allowed_hosts: tuple[str, ...] = setting(
+        (), "Host names under which HTTP serves clients without a login, on any address. For private networks only."
+    )
     http_token: Password = setting("", "If set, HTTP requests must send it as a bearer token or as a Basic password.")
 
     # --- listeners, TLS, SASL and ACLs ---

@@ -7,7 +7,7 @@ The header wins, and may also hold 00 and an id. For Protobuf, message indexes f
 that many indexes, all zigzag varints, which lead to the message through nested ones. A count of 0 means the first one.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final, TypeAlias
 from uuid import UUID
 
@@ -25,6 +25,20 @@ _VARINT_BITS_MAX: Final = 35
 
 def id_prefix(schema_id: int) -> bytes:
     return b"\0" + schema_id.to_bytes(ID_BYTES - 1)
+
+
+def encode_message_indexes(indexes: Sequence[int]) -> bytes:
+    """Return the bytes that follow the id of a Protobuf schema."""
+    if tuple(indexes) == (0,):
+        return b"\0"
+    encoded = bytearray()
+    for number in (len(indexes), *indexes):
+        zigzag = number << 1
+        while zigzag >= 0x80:
+            encoded.append(zigzag & 0x7F | 0x80)
+            zigzag >>= 7
+        encoded.append(zigzag)
+    return bytes(encoded)
 
 
 def id_header(headers: Iterable[tuple[str, bytes | None]], *, is_key: bool) -> bytes | None:

@@ -10,6 +10,7 @@ from exactlog.core.schemas.rejections import Code, RejectedError, invalid_schema
 from exactlog.core.schemas.schemas_format import (
     LEVELS,
     MODES,
+    POLICIES,
     Entry,
     Schema,
     SettingChange,
@@ -128,14 +129,24 @@ def delete_subject(state: RegistryState, subject: str, *, permanent: bool) -> tu
     return [each.version for each in deleted], entries + _reset(state, subject)
 
 
-def set_level(state: RegistryState, subject: str | None, level: str | None) -> list[Entry]:
-    """Set a compatibility level, or remove it with None."""
-    if level is not None and level not in LEVELS:
+def set_config(state: RegistryState, subject: str | None, *, level: str | None, policy: str | None) -> list[Entry]:
+    """Set a compatibility level, a policy or both. None keeps the present value."""
+    if level not in {None, *LEVELS} or (level is None and policy is None):
         raise RejectedError(Code.INVALID_LEVEL, f"Invalid compatibility level. Use one of {', '.join(LEVELS)}.")
+    if policy not in {None, *POLICIES}:
+        raise RejectedError(Code.INVALID_LEVEL, f"Invalid compatibilityPolicy. Use {' or '.join(POLICIES)}.")
     check_is_writable(state, subject)
-    if level is not None and subject is not None and subject not in state.levels:
+    if subject is not None and not state.has_config(subject):
         _check_entry_count(state)
-    return [encode_setting(SettingChange("CONFIG", subject, level))]
+    level = level or state.levels.get(subject)
+    policy = policy or state.policies.get(subject)
+    return [encode_setting(SettingChange("CONFIG", subject, level, policy))]
+
+
+def delete_config(state: RegistryState, subject: str | None) -> list[Entry]:
+    """Remove a compatibility level and a policy."""
+    check_is_writable(state, subject)
+    return [encode_setting(SettingChange("CONFIG", subject, None))]
 
 
 def set_mode(state: RegistryState, subject: str | None, mode: str | None, *, force: bool) -> list[Entry]:
@@ -153,7 +164,7 @@ def set_mode(state: RegistryState, subject: str | None, mode: str | None, *, for
 
 def _reset(state: RegistryState, subject: str) -> list[Entry]:
     """Return the records that remove a deleted subject's own level and mode."""
-    entries = [encode_setting(SettingChange("CONFIG", subject, None))] if subject in state.levels else []
+    entries = [encode_setting(SettingChange("CONFIG", subject, None))] if state.has_config(subject) else []
     return entries + ([encode_setting(SettingChange("MODE", subject, None))] if subject in state.modes else [])
 
 

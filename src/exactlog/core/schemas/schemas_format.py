@@ -26,6 +26,7 @@ LEVELS: Final = (
     "FULL",
     "FULL_TRANSITIVE",
 )
+POLICIES: Final = ("STRICT", "LENIENT")
 MODES: Final = ("READWRITE", "READONLY", "IMPORT")
 
 
@@ -77,6 +78,8 @@ class SettingChange(Struct, frozen=True):
     kind: Literal["CONFIG", "MODE"]
     subject: str | None
     value: str | None
+    policy: str | None = None
+    """The compatibility policy, which shares the record of the level."""
 
 
 class SubjectDeletion(Struct, frozen=True):
@@ -118,6 +121,7 @@ class _SchemaValue(Struct, frozen=True, rename="camel"):
 
 class _SettingValue(Struct, frozen=True, rename="camel"):
     compatibility_level: str | None = None
+    compatibility_policy: str | None = None
     mode: str | None = None
 
 
@@ -151,7 +155,9 @@ def encode_version(found: Version) -> Entry:
 
 def encode_setting(change: SettingChange) -> Entry:
     name = "compatibilityLevel" if change.kind == "CONFIG" else "mode"
-    value = None if change.value is None else msgspec.json.encode({name: change.value})
+    fields = {name: change.value, "compatibilityPolicy": change.policy}
+    present = {field: each for field, each in fields.items() if each is not None}
+    value = msgspec.json.encode(present) if present else None
     return Entry(_subject_key(change.kind, change.subject), value)
 
 
@@ -178,7 +184,7 @@ def decode_change(key: bytes | None, value: bytes | None) -> Change | None:
     if found.keytype in {"CONFIG", "MODE"}:
         setting = _SettingValue() if value is None else _decode(value, _SettingValue)
         if found.keytype == "CONFIG":
-            return SettingChange("CONFIG", subject, setting.compatibility_level)
+            return SettingChange("CONFIG", subject, setting.compatibility_level, setting.compatibility_policy)
         return SettingChange("MODE", subject, "READONLY" if setting.mode == "READONLY_OVERRIDE" else setting.mode)
     if found.keytype == "DELETE_SUBJECT" and subject is not None and value is not None:
         return SubjectDeletion(subject, _decode(value, _DeletionValue).version)

@@ -26,6 +26,7 @@ Key = TypeVar("Key")
 VersionName: TypeAlias = tuple[str, int]
 
 DEFAULT_LEVEL: Final = "BACKWARD"
+DEFAULT_POLICY: Final = "STRICT"
 DEFAULT_MODE: Final = "READWRITE"
 
 
@@ -41,13 +42,14 @@ class RegistryState:
 
     Attributes:
         levels: the compatibility level of each subject that has its own. The key None holds the registry's.
-        modes: the same for modes.
+        policies, modes: the same for compatibility policies and for modes.
         id_max: the highest id in the replayed records. After a compaction, higher ones may have existed.
         keys_with_rules: the keys of the versions and settings whose rule sets this state leaves out.
     """
 
     def __init__(self) -> None:
         self.levels: dict[str | None, str] = {}
+        self.policies: dict[str | None, str] = {}
         self.modes: dict[str | None, str] = {}
         self.id_max = 0
         self.version_count = 0
@@ -70,11 +72,11 @@ class RegistryState:
         match change:
             case VersionChange(subject, number, found):
                 self._replace(subject, number, found, key or b"")
-            case SettingChange(kind, subject, setting):
-                settings = self.levels if kind == "CONFIG" else self.modes
-                settings.pop(subject, None)
-                if setting is not None:
-                    settings[subject] = setting
+            case SettingChange("CONFIG", subject, level, policy):
+                _store(self.levels, subject, level)
+                _store(self.policies, subject, policy)
+            case SettingChange(_, subject, mode):
+                _store(self.modes, subject, mode)
             case SubjectDeletion(subject, last):
                 for each in self.versions(subject):
                     if each.version <= last:
@@ -88,8 +90,8 @@ class RegistryState:
                 assert_never(change)
 
     def entry_count(self) -> int:
-        """Count the versions, levels and modes."""
-        return self.version_count + len(self.levels) + len(self.modes)
+        """Count the versions and settings."""
+        return self.version_count + len(self.levels) + len(self.policies) + len(self.modes)
 
     def most_versions(self) -> int:
         """Count the versions of the subject that has the most, including soft-deleted ones."""
@@ -119,6 +121,9 @@ class RegistryState:
         versions = self.versions(subject)
         return versions[-1] if versions else None
 
+    def ids(self) -> Iterator[int]:
+        return iter(self._by_id)
+
     def with_id(self, schema_id: int) -> list[Version]:
         return [self._subjects[subject][number] for subject, number in self._by_id.get(schema_id, ())]
 
@@ -142,6 +147,14 @@ class RegistryState:
     def level(self, subject: str | None) -> str:
         """Return the compatibility level that applies to a subject."""
         return self.levels.get(subject) or self.levels.get(None, DEFAULT_LEVEL)
+
+    def policy(self, subject: str | None) -> str:
+        """Return the compatibility policy that applies to a subject."""
+        return self.policies.get(subject) or self.policies.get(None, DEFAULT_POLICY)
+
+    def has_config(self, subject: str | None) -> bool:
+        """Return whether a subject has a level or a policy of its own."""
+        return subject in self.levels or subject in self.policies
 
     def mode(self, subject: str | None) -> str:
         """Return the mode that applies to a subject."""
@@ -217,6 +230,12 @@ class RegistryState:
 
 def name_of(found: Version) -> VersionName:
     return found.subject, found.version
+
+
+def _store(settings: dict[str | None, str], subject: str | None, value: str | None) -> None:
+    settings.pop(subject, None)
+    if value is not None:
+        settings[subject] = value
 
 
 def _unlink(index: dict[Key, dict[VersionName, None]], key: Key, found: Version) -> None:

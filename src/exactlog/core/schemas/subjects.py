@@ -16,7 +16,7 @@ from exactlog.core.schemas.schemas_format import Schema
 from exactlog.core.schemas.state import RegistryState
 
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
-_PROTO_PROSE: Final = re.compile(r"""//[^\n]*|/\*.*?(?:\*/|\Z)|"(?:[^"\\]|\\.)*+"?|'(?:[^'\\]|\\.)*+'?""", re.DOTALL)
+PROTO_PROSE: Final = re.compile(r"""//[^\n]*|/\*.*?(?:\*/|\Z)|"(?:[^"\\]|\\.)*+"?|'(?:[^'\\]|\\.)*+'?""", re.DOTALL)
 """Comments and strings."""
 _PROTO_PACKAGE: Final = re.compile(r"\bpackage\s+([\w.]+)\s*;")
 _PROTO_MESSAGE: Final = re.compile(r"\bmessage\s+(\w+)\s*\{")
@@ -105,6 +105,6 @@ def _record_name(schema: Schema) -> str:
 @lru_cache(maxsize=1_024)
 def _messages(schema: Schema) -> tuple[str, frozenset[str]]:
     """Return a Protobuf file's package with a final dot, and the simple names of its messages."""
-    text = _PROTO_PROSE.sub(" ", schema.text)
+    text = PROTO_PROSE.sub(" ", schema.text)
     package = _PROTO_PACKAGE.search(text)
     return f"{package[1]}." if package else "", frozenset(_PROTO_MESSAGE.findall(text))

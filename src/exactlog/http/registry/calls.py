@@ -27,6 +27,8 @@ from exactlog.http.registry.permissions import Permissions
 T = TypeVar("T")
 
 _INTEGER: Final = re.compile(r"-?[0-9]{1,10}")
+_ALWAYS: Final = (("normalize", True), ("normalize", False), ("validateFields", False), ("validateRules", False))
+"""Settings that clients send, and that this registry satisfies as it is."""
 _Optional = Annotated[int, Meta(ge=-1, le=ID_MAX)] | None
 
 
@@ -51,26 +53,6 @@ class SchemaBody(Struct, frozen=True, rename="camel"):
             raise invalid_schema("this registry does not store metadata, tags or rule sets, so they would not apply")
         references = (Reference(r.name, r.subject.removeprefix(":.:"), r.version) for r in self.references or ())
         return Schema(self.schema or "", kind, tuple(references))
-
-
-class SettingsBody(Struct, frozen=True, rename="camel"):
-    """The body of a request that sets a level or a mode."""
-
-    compatibility: str | None = None
-    compatibility_level: str | None = None
-    mode: str | None = None
-    alias: object = None
-    compatibility_group: object = None
-    default_metadata: object = None
-    override_metadata: object = None
-    default_rule_set: object = None
-    override_rule_set: object = None
-
-    def level(self) -> str:
-        rule_sets = self.default_rule_set or self.override_rule_set
-        if self.alias or self.compatibility_group or self.default_metadata or self.override_metadata or rule_sets:
-            raise RejectedError(Code.INVALID_LEVEL, "This registry supports only the setting `compatibility`.")
-        return (self.compatibility or self.compatibility_level or "").upper()
 
 
 class Call(Struct, frozen=True):
@@ -125,6 +107,17 @@ class Call(Struct, frozen=True):
             raise invalid("the parameters offset and limit must be numbers")
         rest = items[max(0, int(offset)) :]
         return rest if int(limit) < 0 else rest[: int(limit)]
+
+    def settings(self, code: Code, *names: str) -> dict[str, str]:
+        """Return the named settings of the body in upper case, and reject any other that would not take effect."""
+        found = {}
+        for name, value in self.json(dict[str, object], code).items():
+            if value in (None, "", {}, []) or (name, value) in _ALWAYS:
+                continue
+            if name not in names:
+                raise RejectedError(code, f"The setting `{name[:100]}` is not supported. Use {', '.join(names)}.")
+            found[name] = str(value).upper()
+        return found
 
     def json(self, kind: type[T], code: Code) -> T:
         """Parse the body. `code` is the error of a well-formed body with a wrong value."""

@@ -1,6 +1,7 @@
 """The operations of Confluent's REST API. Each returns a value to encode as JSON, or text to send as it is."""
 
 import base64
+import re
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
@@ -14,10 +15,11 @@ from exactlog.core.schemas.limits import MIB
 from exactlog.core.schemas.rejections import Code, RejectedError
 from exactlog.core.schemas.schemas_format import SCHEMA_TYPES, Schema, Version
 from exactlog.http.problems import ProblemError, invalid
-from exactlog.http.registry.calls import Call, SchemaBody, SettingsBody
+from exactlog.http.registry.calls import Call, SchemaBody
 
 Route = tuple[str, str, Callable[[Call], Awaitable[object]]]
 
+_BASE64: Final = re.compile(r"[A-Za-z0-9+/=]+")
 _LISTED_BYTES_MAX: Final = 32 * MIB
 
 # --- schemas ---
@@ -147,7 +149,7 @@ async def _look_up(call: Call) -> object:
     found = await call.registry.find(rules.checked_schema(call.state, schema, deleted=True), versions)
     if found is None:
         raise RejectedError(Code.SCHEMA_NOT_FOUND, f"Schema not found in subject '{subject}'.")
-    return await _version_fields(call, found)
+    return await _as_sent(call, found, schema)
 
 
 async def _register(call: Call) -> object:
@@ -160,7 +162,15 @@ async def _register(call: Call) -> object:
     with _audited(call, "register-schema", subject) as details:
         found, is_new = await call.registry.register(subject, schema, schema_id=schema_id, number=number)
         details.update({"id": found.id, "version": found.version} if is_new else {})
-    return await _version_fields(call, found)
+    return await _as_sent(call, found, schema)
+
+
+async def _as_sent(call: Call, found: Version, sent: Schema) -> object:
+    """Respond to a Protobuf descriptor with a descriptor, because the client caches the response to decode with it."""
+    fields = await _version_fields(call, found)
+    if sent.type == "PROTOBUF" and _BASE64.fullmatch(sent.text.strip()):
+        fields["schema"] = sent.text
+    return fields
 
 
 async def _check(call: Call) -> object:
@@ -210,40 +220,51 @@ async def _delete_version(call: Call) -> object:
 
 
 async def _level(call: Call) -> object:
-    _check_has_setting(call, call.state.levels, Code.NO_SUBJECT_LEVEL, "compatibility level")
-    return {"compatibilityLevel": call.state.level(call.scope)}
+    _check_has_setting(call, Code.NO_SUBJECT_LEVEL, "compatibility level", is_set=call.state.has_config(call.scope))
+    return _config_fields(call)
+
+
+def _config_fields(call: Call) -> dict[str, str]:
+    fields = {"compatibilityLevel": call.state.level(call.scope)}
+    if call.scope in call.state.policies or None in call.state.policies:
+        fields["compatibilityPolicy"] = call.state.policy(call.scope)
+    return fields
 
 
 async def _set_level(call: Call) -> object:
     call.permissions.require(Operation.ALTER_CONFIGS, call.scope)
-    level = call.json(SettingsBody, Code.INVALID_LEVEL).level()
-    await _change_level(call, level)
-    return {"compatibility": level}
+    given = call.settings(Code.INVALID_LEVEL, "compatibility", "compatibilityLevel", "compatibilityPolicy")
+    if "compatibilityLevel" in given:
+        given.setdefault("compatibility", given.pop("compatibilityLevel"))
+    level = given.get("compatibility")
+    policy = given.get("compatibilityPolicy")
+    with _audited(call, "set-compatibility", call.scope) as details:
+        await call.registry.change(
+            lambda state: (None, rules.set_config(state, call.scope, level=level, policy=policy))
+        )
+        details.update(given)
+    return given
 
 
 async def _delete_level(call: Call) -> object:
     call.permissions.require(Operation.ALTER_CONFIGS, call.scope)
-    if call.scope is not None and call.scope not in call.state.levels:
+    if call.scope is not None and not call.state.has_config(call.scope):
         raise RejectedError(Code.SUBJECT_NOT_FOUND, f"Subject '{call.scope}' has no compatibility level of its own.")
-    previous = call.state.level(call.scope)
-    await _change_level(call, None)
-    return {"compatibilityLevel": previous}
-
-
-async def _change_level(call: Call, level: str | None) -> None:
+    previous = _config_fields(call)
     with _audited(call, "set-compatibility", call.scope) as details:
-        await call.registry.change(lambda state: (None, rules.set_level(state, call.scope, level)))
-        details.update(compatibility=level)
+        await call.registry.change(lambda state: (None, rules.delete_config(state, call.scope)))
+        details.update(compatibility=None)
+    return previous
 
 
 async def _mode(call: Call) -> object:
-    _check_has_setting(call, call.state.modes, Code.NO_SUBJECT_MODE, "mode")
+    _check_has_setting(call, Code.NO_SUBJECT_MODE, "mode", is_set=call.scope in call.state.modes)
     return {"mode": call.state.mode(call.scope)}
 
 
 async def _set_mode(call: Call) -> object:
     call.permissions.require(Operation.ALTER_CONFIGS, call.scope)
-    mode = (call.json(SettingsBody, Code.INVALID_MODE).mode or "").upper()
+    mode = call.settings(Code.INVALID_MODE, "mode").get("mode", "")
     await _change_mode(call, mode)
     return {"mode": mode}
 
@@ -264,10 +285,10 @@ async def _change_mode(call: Call, mode: str | None) -> None:
         details.update(mode=mode)
 
 
-def _check_has_setting(call: Call, settings: dict[str | None, str], code: Code, noun: str) -> None:
+def _check_has_setting(call: Call, code: Code, noun: str, *, is_set: bool) -> None:
     if call.scope is not None:
         call.permissions.require(Operation.DESCRIBE, call.scope)
-        if call.scope not in settings and not call.flag("defaultToGlobal"):
+        if not is_set and not call.flag("defaultToGlobal"):
             raise RejectedError(code, f"Subject '{call.scope}' has no {noun} of its own.")
 
 

@@ -19,6 +19,7 @@ PRIMITIVES: Final = frozenset({"null", "boolean", "int", "long", "float", "doubl
 NAMED: Final = frozenset({"record", "enum", "fixed"})
 
 _NAME: Final = re.compile(r"[^\W\d]\w*")  # Java also accepts letters outside ASCII
+_NAMESPACE_PART: Final = re.compile(r"[\w-]+")  # Debezium derives a namespace from a topic's name
 _ELEMENTS: Final = {"array": "items", "map": "values"}
 _INTEGER_BITS: Final = {"int": 31, "long": 63}
 
@@ -37,6 +38,7 @@ class AvroDefinitions:
     def __init__(self, source: Source, *, is_strict: bool = False) -> None:
         self.named: dict[str, dict[str, Any]] = {}
         self._is_strict = False
+        self._own_names: set[str] = set()
         self._defaults: list[tuple[str, dict[str, Any]]] = []
         for name, each in source.imports:
             self._parse(json_text.load(each.text), "", name)
@@ -97,8 +99,8 @@ class AvroDefinitions:
         name = _qualify(given, namespace if own_namespace is None else own_namespace)
         namespace, _, simple = name.rpartition(".")
         where = where or simple
-        for part in name.split("."):
-            self._check_name(part, where)
+        if self._is_strict:
+            self._claim_name(name, where)
         if name in PRIMITIVES:
             raise _invalid(where, f"{name} is a primitive type, so it cannot name a {kind}")
         defined = {key: value for key, value in node.items() if key not in {"namespace", "aliases"}}
@@ -151,6 +153,16 @@ class AvroDefinitions:
         _check_unique(symbols, "the symbol", where)
         if "default" in node and node["default"] not in symbols:
             raise _invalid(where, "the enum's default is not one of its symbols")
+
+    def _claim_name(self, name: str, where: str) -> None:
+        """Check the full name of a type that the schema itself defines."""
+        *namespace, simple = name.split(".")
+        self._check_name(simple, where)
+        if not all(map(_NAMESPACE_PART.fullmatch, namespace)):
+            raise _invalid(where, f'the namespace of "{name}" may have only letters, digits, _ and - between its dots')
+        if name in self._own_names:
+            raise _invalid(where, f"the type {name} is defined twice; write only its name the second time")
+        self._own_names.add(name)
 
     def _check_name(self, name: str, where: str) -> None:
         if self._is_strict and not _NAME.fullmatch(name):

@@ -40,9 +40,13 @@ class SchemaChecker:
     def parse(self, source: Source, *, is_strict: bool) -> jobs.Parsed:
         return self._run(jobs.Parse(source, is_strict), jobs.Parsed)
 
-    def compare(self, *, reader: Source, writer: Source, is_reader_new: bool) -> list[str]:
+    def compare(self, *, reader: Source, writer: Source, is_reader_new: bool, is_lenient: bool = False) -> list[str]:
         """Return the reasons why `reader` cannot read the data of `writer`."""
-        return self._run(jobs.Compare(reader, writer, is_reader_new), jobs.Compared).messages
+        return self._run(jobs.Compare(reader, writer, is_reader_new, is_lenient), jobs.Compared).messages
+
+    def validate(self, source: Source, value: bytes) -> list[str]:
+        """Return the reasons why a JSON Schema rejects a value."""
+        return self._run(jobs.Validate(source, value), jobs.Compared).messages
 
     def descriptor(self, source: Source) -> bytes:
         """Return a Protobuf schema as a serialized `FileDescriptorProto`."""

@@ -21,6 +21,7 @@ class Compare(Struct, frozen=True, tag=True):
     reader: Source
     writer: Source
     is_reader_new: bool
+    is_lenient: bool
 
 
 class Describe(Struct, frozen=True, tag=True):
@@ -29,7 +30,14 @@ class Describe(Struct, frozen=True, tag=True):
     source: Source
 
 
-Job: TypeAlias = Parse | Compare | Describe
+class Validate(Struct, frozen=True, tag=True):
+    """Lists the reasons why a JSON Schema rejects a value."""
+
+    source: Source
+    value: bytes
+
+
+Job: TypeAlias = Parse | Compare | Describe | Validate
 
 
 class Parsed(Struct, frozen=True, tag=True):

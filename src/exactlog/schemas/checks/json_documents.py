@@ -1,10 +1,11 @@
 """Validates a JSON Schema, and resolves its `$ref`s among the schema and its references. Nothing is ever fetched."""
 
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 from urllib.parse import urljoin
 
-from jsonschema import Draft3Validator, Draft4Validator, Draft6Validator, Draft7Validator, SchemaError
+from jsonschema import Draft3Validator, Draft4Validator, Draft6Validator, Draft7Validator, SchemaError, ValidationError
 from jsonschema.validators import validator_for
 from referencing import Registry, Resource
 from referencing.exceptions import InvalidAnchor, NoSuchAnchor, PointerToNowhere, Unresolvable
@@ -63,9 +64,12 @@ class Node(NamedTuple):
             found = (value if isinstance(value, list) else [value]) if keyword in _SCHEMAS else []
         return (self.inner(each) for each in found if isinstance(each, dict | bool))
 
-    def accepts(self, value: object) -> bool:
+    def errors(self, value: object) -> Iterator[ValidationError]:
         validator = self.dialect(self.content, registry=Registry())
-        return next(validator.descend(value, self.content, resolver=self.resolver), None) is None
+        yield from validator.descend(value, self.content, resolver=self.resolver)
+
+    def accepts(self, value: object) -> bool:
+        return next(self.errors(value), None) is None
 
     @property
     def is_only_reference(self) -> bool:
@@ -73,6 +77,7 @@ class Node(NamedTuple):
         return "$ref" in self.content and self.dialect in _OLD_DIALECTS
 
 
+@lru_cache(maxsize=8)
 def load(source: Source) -> Node:
     """Return the root of a schema, or raise `RejectedError`."""
     content = json_text.load(source.schema.text)

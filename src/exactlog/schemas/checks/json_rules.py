@@ -7,13 +7,17 @@ reader. A keyword without a rule must be the same on both sides, so an unknown c
 As in Confluent's registry, the reader's `oneOf` counts as `anyOf`, so a branch can be added.
 """
 
+import json
 import re
 from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from fractions import Fraction
 from typing import Any, Final, NamedTuple
 
+from jsonschema.exceptions import best_match
+
 from exactlog.core.schemas.json_layout import minified
+from exactlog.core.schemas.limits import MESSAGES_MAX
 from exactlog.core.schemas.state import Source
 from exactlog.schemas.checks import json_documents, json_text
 from exactlog.schemas.checks.json_documents import Node
@@ -34,6 +38,7 @@ _OPAQUE: Final = {
 }
 """Groups of keywords that the reader may drop, but not add or change, by the type that they restrict."""
 _ANNOTATIONS: Final = frozenset({"title", "description", "examples", "default", "$comment", "deprecated"})
+_REASON_LENGTH_MAX: Final = 300
 _ANYTHING: Final = Node(content=True, resolver=None, dialect=None)
 
 
@@ -60,10 +65,25 @@ def compare(reader: Source, writer: Source, roles: Roles) -> list[str]:
     return _Inclusion(roles).check(json_documents.load(reader), [json_documents.load(writer)], "$")
 
 
+def validate(source: Source, value: bytes) -> list[str]:
+    """Return the main reason why a schema rejects a JSON value, or nothing if it accepts the value."""
+    try:
+        error = best_match(json_documents.load(source).errors(json.loads(value)))
+    except (re.error, TypeError, ValueError, ArithmeticError, RecursionError) as failure:
+        return [f"a pattern, a number or the depth of the value cannot be evaluated: {failure}"]
+    if error is None:
+        return []
+    message = error.message[-_REASON_LENGTH_MAX:]  # it starts with the value, which may be long
+    if error.absolute_path:
+        return [f"field {'.'.join(map(str, error.absolute_path))}: {message}"]
+    return [message]
+
+
 class _Inclusion:
     def __init__(self, roles: Roles) -> None:
         self._roles = roles
         self._proven: dict[object, None] = {}
+        self._refuted: dict[object, list[str]] = {}  # the problems, without the path with which each starts
 
     def check(self, reader: Node, writers: Sequence[Node], where: str, known: _Writer | None = None) -> list[str]:
         """Check the values that match all of `writers`, and `known` if it is given."""
@@ -75,12 +95,16 @@ class _Inclusion:
         key = id(reader.content), tuple(id(each.content) for each in parts), writer.types, writer.chosen
         if key in self._proven:
             return []
+        if key in self._refuted:
+            return [where + each for each in self._refuted[key]]
         count = len(self._proven)
         self._proven[key] = None  # assumed while it is being checked, because a schema may contain itself
-        problems = self._split(reader, writer, where)
+        problems = list(dict.fromkeys(self._split(reader, writer, where)))[:MESSAGES_MAX]
         while problems and len(self._proven) > count:  # the later results may rest on that assumption
             self._proven.popitem()
-        return list(dict.fromkeys(problems))
+        if problems:  # an assumption can only hide a problem, so this result is final
+            self._refuted[key] = [each.removeprefix(where) for each in problems]
+        return problems
 
     def _split(self, reader: Node, writer: _Writer, where: str) -> list[str]:
         if any(_is_same(reader, each, set()) for each in writer.parts):
@@ -118,8 +142,7 @@ class _Inclusion:
         content, (kind,) = reader.content, writer.types
         for keyword in ("anyOf", "oneOf"):
             if keyword in content:
-                branches = sorted(reader.subschemas(keyword), key=lambda each: not _has_type(each, kind))
-                yield from self._check_alternatives(branches, writer, where)
+                yield from self._check_alternatives(list(reader.subschemas(keyword)), writer, where)
         if "enum" in content or "const" in content:
             finite: dict[str, list[Any]] = {"null": [None], "boolean": [False, True]}
             if kind in finite:
@@ -139,12 +162,12 @@ class _Inclusion:
 
     def _check_alternatives(self, branches: Sequence[Node], writer: _Writer, where: str) -> list[str]:
         """Return nothing if some branch accepts the writer, and otherwise the problems of the closest branch."""
-        results = []
-        for branch in branches:
-            results.append(self.check(branch, [], where, writer))
-            if not results[-1]:
-                break
-        return min(results, key=len)
+        ranked = sorted(branches, key=lambda each: _likeness(each, writer), reverse=True)
+        problems = self.check(ranked[0], [], where, writer)
+        others = (each for each in ranked[1:] if _likeness(each, writer).has_tags)
+        if problems and all(self.check(each, [], where, writer) for each in others):
+            return problems
+        return []
 
     def _check_object(self, reader: Node, writer: _Writer, where: str) -> Iterator[str]:
         content, roles = reader.content, self._roles
@@ -153,22 +176,25 @@ class _Inclusion:
             if name not in required:
                 yield f"{where}.{name} is required by the {roles.reader} schema, but not by the {roles.writer} one"
         written = dict.fromkeys(name for names in writer.values("properties") for name in names)
-        for name in {**written, **content.get("properties", {})}:
+        is_trusted = roles.is_lenient and _is_open_model(writer)
+        added = {} if is_trusted else content.get("properties", {})
+        for name in {**written, **added}:
             inner = f"{where}.{name}"
             writers = [each for part in writer.parts for each in _of_property(part, name, if_unknown=False)]
             readers = _of_property(reader, name, if_unknown=True)
             problems = [problem for each in readers for problem in self.check(each, writers, inner)]
             if problems and name not in written:
+                advice = "; to allow that, set compatibilityPolicy to LENIENT" if _is_open_model(writer) else ""
                 yield (
                     f"{inner} is only in the {roles.reader} schema, but the {roles.writer} one allows additional "
-                    f'properties, so its data may have any value there; schemas with "additionalProperties": false '
-                    "can gain properties"
+                    f"properties, so its data may have any value there{advice}"
                 )
             elif problems and name not in content.get("properties", {}):
                 yield f"{inner} is only in the {roles.writer} schema, and the {roles.reader} one does not allow it"
             else:
                 yield from problems
-        yield from self._check_other_properties(reader, writer, f"{where}.*")
+        if not is_trusted:
+            yield from self._check_other_properties(reader, writer, f"{where}.*")
 
     def _check_other_properties(self, reader: Node, writer: _Writer, where: str) -> list[str]:
         """Check the properties that neither side names. One part of the writer must restrict them enough."""
@@ -197,6 +223,51 @@ class _Inclusion:
 
     def _narrowed(self, where: str, change: str) -> str:
         return f"{where} {change} in the {self._roles.reader} schema, unlike in the {self._roles.writer} one"
+
+
+class _Likeness(NamedTuple):
+    """How well a branch of the reader's union pairs with the writer. The closest branch compares as the greatest.
+
+    Attributes:
+        has_tags: whether the branch allows the writer's constant properties. If not, it cannot accept the writer.
+    """
+
+    has_type: bool
+    has_tags: bool
+    has_title: bool
+    shared_properties: int
+
+
+def _likeness(branch: Node, writer: _Writer) -> _Likeness:
+    reader = _Writer(_flatten([branch]) or ())
+    own = _properties(reader)
+    written = _properties(writer)
+    shared = own.keys() & written.keys()
+    return _Likeness(
+        has_type=all(_has_type(part, writer.types[0]) for part in reader.parts),
+        has_tags=writer.types != ("object",) or not any(_are_disjoint(own[name], written[name]) for name in shared),
+        has_title=any(title in writer.values("title") for title in reader.values("title")),
+        shared_properties=len(shared),
+    )
+
+
+def _properties(schema: _Writer) -> dict[str, object]:
+    return {name: each for properties in schema.values("properties") for name, each in properties.items()}
+
+
+def _are_disjoint(one: object, other: object) -> bool:
+    """Return whether two schemas are different constants."""
+    match one, other:
+        case ({"const": left} | {"enum": [left]}, {"const": right} | {"enum": [right]}):
+            return bool(left != right)
+        case _:
+            return False
+
+
+def _is_open_model(writer: _Writer) -> bool:
+    """Return whether an object names its properties and says nothing about others, unlike a map."""
+    is_open = all(each in (True, {}) for each in writer.values("additionalProperties"))
+    return is_open and bool(writer.values("properties")) and not writer.values("patternProperties")
 
 
 def _flatten(nodes: Sequence[Node]) -> tuple[Node, ...] | None:

@@ -21,6 +21,7 @@ from grpc_tools import protoc
 from exactlog.core.schemas.rejections import invalid_schema
 from exactlog.core.schemas.state import Source
 from exactlog.schemas.checks.protobuf_builtins import builtin_file
+from exactlog.schemas.checks.protobuf_dialect import for_protoc, restore_maps
 
 FILE_NAME: Final = "default"
 """The name of a schema that is not an import, as in Confluent's registry."""
@@ -68,11 +69,14 @@ def decode_descriptor(text: str) -> FileDescriptorProto | None:
 def _compile(text: str, name: str, files: dict[str, FileDescriptorProto]) -> FileDescriptorProto:
     """Compile one file, after adding the built-in files that it imports to `files`."""
     file = decode_descriptor(text)
-    _add_builtins(_IMPORT.findall(text) if file is None else file.dependency, files)
     if file is None:
+        text = for_protoc(text)
+        _add_builtins(_IMPORT.findall(text), files)
         imports = FileDescriptorSet(file=files.values()).SerializeToString()
         file = FileDescriptorSet.FromString(_run_protoc(text, imports)).file[0]
-    elif missing := [each for each in file.dependency if each not in files]:
+        restore_maps(file.message_type)
+    _add_builtins(file.dependency, files)
+    if missing := [each for each in file.dependency if each not in files]:
         raise invalid_schema(f"the import {missing[0]!r} is unknown; add it to `references` under that name")
     file.name = name
     file.ClearField("source_code_info")

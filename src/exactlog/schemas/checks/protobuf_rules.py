@@ -136,10 +136,14 @@ def _oneof(field: FieldDescriptor) -> str:
 
 
 def _canonical(compiled: Compiled) -> bytes:
-    """Serialize a file without the parts that depend on the compiler or on the order of fields."""
+    """Serialize a file without the parts that depend on the compiler or on the order of fields and imports."""
     file = FileDescriptorProto()
     file.CopyFrom(compiled.file)
     file.syntax = file.syntax or "proto2"
+    imports = sorted(file.dependency)
+    for indexes in (file.public_dependency, file.weak_dependency):
+        indexes[:] = sorted(imports.index(file.dependency[each]) for each in indexes)
+    file.dependency[:] = imports
     _normalize(file.message_type, file.extension)
     content: bytes = with_extensions(file, compiled.pool).SerializeToString(deterministic=True)
     return content

@@ -31,6 +31,9 @@ class _Rules(Protocol):
     def describe(self, source: Source) -> bytes:
         """Only Protobuf has this."""
 
+    def validate(self, source: Source, value: bytes) -> list[str]:
+        """Only JSON Schema has this."""
+
 
 def _execute(job: jobs.Job) -> jobs.Result:
     schema = (job.reader if isinstance(job, jobs.Compare) else job.source).schema
@@ -42,10 +45,13 @@ def _execute(job: jobs.Job) -> jobs.Result:
             return jobs.Parsed(text, hashlib.sha256(canonical).digest())
         case jobs.Compare():
             roles = Roles("new", "old") if job.is_reader_new else Roles("old", "new")
+            roles = roles._replace(is_lenient=job.is_lenient)
             messages = list(dict.fromkeys(rules.compare(job.reader, job.writer, roles)))
             return jobs.Compared([each[:_MESSAGE_LENGTH_MAX] for each in messages[:MESSAGES_MAX]])
         case jobs.Describe():
             return jobs.Described(rules.describe(job.source))
+        case jobs.Validate():
+            return jobs.Compared(rules.validate(job.source, job.value))
         case _:
             assert_never(job)
 

@@ -7,6 +7,7 @@ are strings. A union of several types is an object with one member.
 import math
 import struct
 from base64 import b64encode
+from collections.abc import Callable
 from datetime import date, timedelta
 from decimal import Decimal
 from functools import lru_cache
@@ -28,7 +29,12 @@ _encode: Final = msgspec.json.Encoder().encode
 
 def json_text(value_type: ValueType, value: object) -> bytes:
     """Return the compact JSON of a raw value. Raises one of `BAD_VALUE`."""
-    return _encode(_json_form(value_type, value))
+    return _encode(_json_form(value_type, value, _scalar_form))
+
+
+def display_text(value_type: ValueType, value: object) -> bytes:
+    """Return JSON in which a scalar that is out of range, such as a date after 9999, keeps its stored number."""
+    return _encode(_json_form(value_type, value, _scalar_or_stored))
 
 
 def scalar_text(scalar: Scalar, value: Any) -> str:  # noqa: ANN401, C901  one case for each kind
@@ -67,21 +73,35 @@ def decimal_of(scalar: Scalar, value: bytes) -> Decimal:
     return Decimal(f"{int.from_bytes(value, signed=True)}E{-scalar.scale}")
 
 
-def _json_form(value_type: ValueType, value: Any) -> object:  # noqa: ANN401  the type determines the value's type
+def _json_form(value_type: ValueType, value: Any, form: Callable[[Scalar, Any], object]) -> object:  # noqa: ANN401
     if value is None:
         return None
     match value_type:
+        case Scalar():
+            return form(value_type, value)
         case Record():
-            return {f.name: _json_form(f.type, value[f.name]) for f in value_type.fields if f.name in value}
+            return {f.name: _json_form(f.type, value[f.name], form) for f in value_type.fields if f.name in value}
         case ListOf():
-            return [_json_form(value_type.item, item) for item in value]
+            return [_json_form(value_type.item, item, form) for item in value]
         case MapOf():
-            return {key: _json_form(value_type.item, item) for key, item in dict(value).items()}
-        case Scalar(kind=kind):
-            text = scalar_text(value_type, value)
-            is_finite = kind in {"float", "double"} and math.isfinite(value)
-            is_bare = is_finite or kind in INTEGER_RANGES or kind in {"decimal", "boolean", "json"}
-            return msgspec.Raw(text.encode()) if is_bare else text
+            return {key: _json_form(value_type.item, item, form) for key, item in dict(value).items()}
+
+
+def _scalar_form(scalar: Scalar, value: Any) -> object:  # noqa: ANN401  the type determines the value's type
+    kind = scalar.kind
+    text = scalar_text(scalar, value)
+    is_finite = kind in {"float", "double"} and math.isfinite(value)
+    is_bare = is_finite or kind in INTEGER_RANGES or kind in {"decimal", "boolean", "json"}
+    return msgspec.Raw(text.encode()) if is_bare else text
+
+
+def _scalar_or_stored(scalar: Scalar, value: object) -> object:
+    if scalar.kind in {"string", "int", "long", "boolean"} or isinstance(value, msgspec.Raw):
+        return value
+    try:
+        return _scalar_form(scalar, value)
+    except BAD_VALUE:
+        return value
 
 
 @lru_cache(maxsize=256)

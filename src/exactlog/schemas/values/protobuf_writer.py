@@ -7,9 +7,11 @@ A field that tracks its presence is None if it is unset. Any other has Protobuf'
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import date
 from decimal import Decimal
+from functools import cached_property
 from operator import attrgetter
 from typing import Any, Final
 
+import msgspec
 from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message, message_factory
 from google.protobuf.descriptor import FieldDescriptor
 
@@ -30,7 +32,7 @@ from exactlog.schemas.values.value_types import (
 
 _Read = Callable[[Any], object]
 
-_SCALARS: Final = {
+SCALARS: Final = {
     FieldDescriptor.CPPTYPE_BOOL: Scalar("boolean"),
     FieldDescriptor.CPPTYPE_INT32: Scalar("int"),
     FieldDescriptor.CPPTYPE_UINT32: Scalar("long"),
@@ -102,8 +104,9 @@ class ProtobufWriter:
 
     format: Final = "PROTOBUF"
 
-    def __init__(self, descriptor: Any) -> None:  # noqa: ANN401  the library has no annotations
+    def __init__(self, descriptor: Any, *, is_tolerant: bool = False) -> None:  # noqa: ANN401  no annotations
         self.descriptor = descriptor
+        self._is_tolerant = is_tolerant
         self.is_plain = True
         self._messages: dict[str, tuple[Record, _Read]] = {}
         self._open: set[Record] = set()
@@ -116,6 +119,25 @@ class ProtobufWriter:
         except (message.DecodeError, json_format.Error, *BAD_VALUE) as error:
             raise DecodeError(f"it is not a valid Protobuf message {self.descriptor.full_name}") from error
 
+    def decode_for_display(self, payload: bytes) -> object:
+        return self._tolerant.decode(payload)
+
+    @cached_property
+    def _tolerant(self) -> "ProtobufWriter":
+        return ProtobufWriter(self.descriptor, is_tolerant=True)
+
+    def _guarded(self, value_type: ValueType, read: _Read) -> tuple[ValueType, _Read]:
+        """If this writer is tolerant, let a value that cannot be converted become Protobuf's text for it."""
+
+        def read_or_print(found: object) -> object:
+            try:
+                return read(found)
+            except (json_format.Error, *BAD_VALUE):
+                text = found.decode(errors="replace") if isinstance(found, bytes) else " ".join(str(found).split())
+                return msgspec.Raw(msgspec.json.encode(text))
+
+        return value_type, read_or_print if self._is_tolerant else read
+
     def _message(self, descriptor: Any) -> tuple[ValueType, _Read]:  # noqa: ANN401
         name = descriptor.full_name
         if name in self._messages:
@@ -127,7 +149,7 @@ class ProtobufWriter:
         self.is_plain &= file.syntax == "proto3" and len(descriptor.fields) > 0
         self.is_plain &= not name.startswith(("google.", "confluent."))
         if name in _KNOWN:
-            return _KNOWN[name]
+            return self._guarded(*_KNOWN[name])
         if descriptor.file.name == "google/protobuf/wrappers.proto":
             return self._single(descriptor.fields[0])[0], attrgetter("value")
         record, readers = Record(frozenset({name})), list[tuple[str, bool, _Read]]()
@@ -164,8 +186,8 @@ class ProtobufWriter:
             symbols = tuple((each.number, each.name) for each in field.enum_type.values)
             return Scalar("enum", symbols=symbols, is_open=True), int
         if field.type == FieldDescriptor.TYPE_STRING:
-            return STRING, _text
-        return _SCALARS.get(field.cpp_type, Scalar("bytes")), lambda found: found
+            return self._guarded(STRING, _text)
+        return SCALARS.get(field.cpp_type, Scalar("bytes")), lambda found: found
 
 
 def _all(read: _Read, items: Iterable[object]) -> list[object]:

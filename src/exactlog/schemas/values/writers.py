@@ -7,7 +7,7 @@ import msgspec
 
 from exactlog.core.model.errors import DecodeError
 from exactlog.schemas.values.avro_schema import DEPTH_MAX, AvroSchema
-from exactlog.schemas.values.json_form import BAD_VALUE, json_text
+from exactlog.schemas.values.json_form import BAD_VALUE, display_text
 from exactlog.schemas.values.value_types import ValueType
 
 _check_json: Final = msgspec.json.Decoder(msgspec.Raw).decode
@@ -23,14 +23,17 @@ class Writer(Protocol):
     def decode(self, payload: bytes) -> object:
         """Return the raw value. Raises `DecodeError`."""
 
+    def decode_for_display(self, payload: bytes) -> object:
+        """Return a value for `display_text`, even if one field is invalid. Raises `DecodeError`."""
+
 
 def decode_to_json(writer: Writer, payload: bytes) -> bytes:
     """Return the JSON of a payload. Raises `DecodeError`."""
-    value = writer.decode(payload)
+    value = writer.decode_for_display(payload)
     try:
-        return payload if writer.format == "JSON" else json_text(writer.type, value)
+        return payload if writer.format == "JSON" else display_text(writer.type, value)
     except BAD_VALUE as error:
-        raise DecodeError(f"it has a field that is out of range: {error}") from error
+        raise DecodeError(f"it cannot be shown as JSON: {error}") from error
 
 
 class AvroWriter:
@@ -47,9 +50,15 @@ class AvroWriter:
         self._read = fastavro.schemaless_reader
 
     def decode(self, payload: bytes) -> object:
+        return self._decode(payload, "strict")
+
+    def decode_for_display(self, payload: bytes) -> object:
+        return self._decode(payload, "replace")
+
+    def _decode(self, payload: bytes, unicode_errors: str) -> object:
         stream = BytesIO(payload)
         try:
-            value = self._read(stream, self.parsed, None)
+            value = self._read(stream, self.parsed, None, handle_unicode_errors=unicode_errors)
         except (EOFError, IndexError, TypeError, MemoryError, *BAD_VALUE) as error:
             raise DecodeError(
                 f"it is not valid Avro for its schema, or is nested more than {DEPTH_MAX} levels deep"
@@ -73,3 +82,6 @@ class JsonWriter:
             return _check_json(payload)
         except (msgspec.DecodeError, *BAD_VALUE) as error:
             raise DecodeError("it is not JSON in UTF-8") from error
+
+    def decode_for_display(self, payload: bytes) -> object:
+        return self.decode(payload)
