@@ -11,6 +11,28 @@ from exactlog.core.protocol.messages.produce import PartitionProduceData, Produc
 from exactlog.core.record.batch_builder import build_batch
 from tests.support.raw_client import RawClient
 
+SCHEMA_PAGES = {
+    "GET /registry/subject": ("DESCRIBE", "", None),
+    "GET /registry/compare": ("DESCRIBE", "&old=1&new=1", None),
+    "GET /registry/register": ("DESCRIBE", "", None),
+    "GET /registry/delete": ("DESCRIBE", "", None),
+    "POST /registry/register": ("WRITE", "", "subject={}&schema=%22long%22"),
+    "POST /registry/subject": ("ALTER_CONFIGS", "", "level=FULL"),
+    "POST /registry/delete": ("DELETE", "", ""),
+}
+"""The console's routes about one subject, with the operation that each needs, its further query and its form."""
+
+PARCELS = {
+    "AVRO": """{"type": "record", "name": "Parcel", "doc": "<b>bold</b>", "fields": [{"name": "grams", "type": "int"},
+        {"name": "state", "type": {"type": "enum", "name": "State", "symbols": ["NEW", "LOST"]}},
+        {"name": "note", "type": "string"}]}""",
+    "PROTOBUF": """syntax = "proto3"; // <b>bold</b>
+        enum State { NEW = 0; LOST = 1; }
+        message Parcel { int32 grams = 1; State state = 2; string note = 3; }""",
+    "JSON": """{"type": "object", "description": "<b>bold</b>", "properties": {"grams": {"type": "integer"},
+        "state": {"enum": ["NEW", "LOST"]}, "note": {"type": "string"}}}""",
+}
+
 
 class Reply(NamedTuple):
     status: int

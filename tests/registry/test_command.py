@@ -138,3 +138,21 @@ def test_copy_changes_nothing_if_the_target_uses_an_id_for_another_schema(run, s
 
         assert run("copy", "--registry", old.registry_url, "--to", new.registry_url)[0] == 4
         assert Api(new.registry_url).get("/subjects") == [subject]
+
+
+def test_versions_are_compared_configured_and_deleted(run, api, name):
+    first = api.register(name, record(name, "a"))
+    api.register(name, record(name, "b"))
+
+    changed = [line.split() for line in run("diff", name)[1].splitlines()[2:] if line[0] in "+-"]
+    assert changed == [["-", '"name":', '"a",'], ["+", '"name":', '"b",']]
+    run("config", name, "--level", "full", "--policy", "lenient")
+    assert json.loads(run("config", name)[1]) == {"subject": name, "level": "FULL", "policy": "LENIENT"}
+    with Broker(registry=True) as target:
+        run("copy", name, "--to", target.registry_url)
+        assert Api(target.registry_url).get(f"/config/{name}") == api.get(f"/config/{name}")
+    assert "--yes" in run("delete", name)[1]
+    assert json.loads(run("delete", name, "--version", 1, "--yes")[1])["deleted"] == [1]
+    assert api("GET", f"/schemas/ids/{first}").status == 200
+    assert json.loads(run("delete", name, "--permanent", "--yes")[1])["deleted"] == [1, 2]
+    assert api("GET", f"/schemas/ids/{first}").error == 40403

@@ -22,7 +22,7 @@ from exactlog.pipeline.read.read_options import parse_read_options
 from exactlog.pipeline.read.row_layout import default_schema
 from exactlog.testing import Broker
 from tests.http.support import Http
-from tests.registry.support import Api, produce, reference
+from tests.registry.support import PARCELS, Api, produce, reference
 from tests.support.generated_schemas import avro, decimal_type, logical, record
 from tests.support.waiting import wait_until
 
@@ -189,3 +189,18 @@ def test_directory_and_backup_are_read_with_their_own_schemas(tmp_path):
         assert ddl.startswith("`day` date, `_corrupt_record` binary, `key` struct<`id`:int>, `_corrupt_key` binary")
         rows = [(str(row["day"]), row["key"], row["_corrupt_key"]) for row in read(columns, **options)]
         assert rows == [("1970-01-02", {"id": 5}, None), ("1970-01-02", {"id": None}, b"text")]
+
+
+@pytest.mark.parametrize("kind", ["PROTOBUF", "JSON"])
+def test_produce_writes_the_other_formats_and_keys_with_their_latest_schema(run, api, name, tmp_path, kind):
+    (tmp_path / "schema").write_text(PARCELS[kind], encoding="utf-8-sig")
+    api.register(f"{name}-key", '"long"')
+    value = '{"grams":5,"state":"LOST","note":"a"}'
+    assert (
+        run(
+            "produce", name, "--value-schema", tmp_path / "schema", "--key-schema", "latest", "--key", "07", stdin=value
+        )[0]
+        == 0
+    )
+    assert "field state" in run("produce", name, stdin='{"state": "GONE"}')[2]
+    assert run("consume", name, "--format", "%k=%v")[1] == f"7={value}"

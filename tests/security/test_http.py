@@ -16,6 +16,7 @@ from exactlog.core.security.credentials import Credential
 from exactlog.http.application import ROUTES
 from exactlog.testing import Broker, Security
 from tests.http.support import TIMEOUT_S, Http
+from tests.registry.support import SCHEMA_PAGES
 from tests.security.permissions import CLUSTER, GROUP, HIDDEN, ID, TOPIC
 from tests.security.support import PASSWORD, QUICK, USERS, SecureClient, acl, connected
 from tests.support.raw_client import batch_of
@@ -177,7 +178,7 @@ def call(http, route, topic, started=0):
 
 
 def test_every_route_has_a_row():
-    assert {f"{method} {path}" for method, path, _ in ROUTES} == {*NEEDS, "GET /registry/subject"}
+    assert {f"{method} {path}" for method, path, _ in ROUTES} == {*NEEDS, *SCHEMA_PAGES}
 
 
 @pytest.mark.sample(20)

@@ -18,11 +18,12 @@ from exactlog.http.limits import FOLLOWER_LAG_WAIT_S, WAIT_S_MAX
 from exactlog.http.log_ids import log_id_of
 from exactlog.http.operations import appends, browsing, cluster, groups, reads, topics, transactions, versions
 from exactlog.http.operations.listing import page_of
+from exactlog.http.operations.record_decoding import decode_records
+from exactlog.http.operations.record_encoding import new_records
 from exactlog.http.operations.selection import Cursor, Selection, parse_cursor, print_cursor
 from exactlog.http.operations.transaction_runner import TopicRecord
 from exactlog.http.problems import invalid
-from exactlog.http.record_decoding import decode_records
-from exactlog.http.record_json import json_record, new_record
+from exactlog.http.record_json import json_record
 from exactlog.http.times import parse_as_of, parse_time
 from exactlog.storage.partition.partition_log import PartitionLog
 
@@ -149,7 +150,7 @@ async def append_batch(
         exchange.caller,
         topic,
         partition,
-        [new_record(record) for record in body.records],
+        await new_records(exchange.caller, body.records, [topic] * len(body.records)),
         expected_version=body.expected_version if matched is None else matched,
         txn_id=idempotency_key or body.txn_id,
         conflict_status=409 if matched is None else 412,
@@ -168,7 +169,7 @@ async def append_records(
     exchange: Exchange, *, topic: str, body: models.RecordsInput, idempotency_key: str | None
 ) -> models.WriteResult:
     """Append records to the partitions that their keys select. With an Idempotency-Key, this is one transaction."""
-    records = [new_record(record) for record in body.records]
+    records = await new_records(exchange.caller, body.records, [topic] * len(body.records))
     if idempotency_key is None:
         return await appends.append_records(exchange.caller, topic, records)
     addressed = [TopicRecord(topic, None, record) for record in records]
@@ -187,7 +188,8 @@ async def run_transaction(
     exchange: Exchange, *, body: models.TransactionInput, idempotency_key: str | None
 ) -> models.WriteResult:
     """Commit records and consumer offsets together. With an Idempotency-Key, this happens exactly once."""
-    records = [TopicRecord(record.topic, record.partition, new_record(record)) for record in body.records]
+    converted = await new_records(exchange.caller, body.records, [each.topic for each in body.records])
+    records = [TopicRecord(each.topic, each.partition, new) for each, new in zip(body.records, converted, strict=True)]
     return await exchange.server.transactions.run(exchange.caller, records, body.offsets, idempotency_key)
 
 

@@ -35,6 +35,7 @@ from exactlog.http.local_connection import LocalBroker
 from exactlog.http.pacing import Pacer
 from exactlog.http.problems import ProblemError, as_problem, unavailable
 from exactlog.http.registry import serving as registry
+from exactlog.http.trends import Trends
 from exactlog.network.connection import Peer
 from exactlog.storage.fs.filesystem import Filesystem
 
@@ -55,7 +56,7 @@ class Application:
 
     def __init__(self, services: BrokerServices, broker: LocalBroker, filesystem: Filesystem) -> None:
         activity = Activity(services)
-        self.state = ServerState(activity, Pacer(activity.count_commits))
+        self.state = ServerState(activity, Pacer(activity.count_commits), Trends(services))
         self._services = services
         self._broker = broker
         self._filesystem = filesystem

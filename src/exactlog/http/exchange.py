@@ -20,6 +20,7 @@ from exactlog.http.operations.transaction_runner import TransactionRunner
 from exactlog.http.pacing import Pacer
 from exactlog.http.problems import MEDIA_TYPE, RETRY_AFTER_S, ProblemError, invalid, unavailable
 from exactlog.http.record_json import too_deep
+from exactlog.http.trends import Trends
 
 T = TypeVar("T")
 
@@ -36,6 +37,7 @@ class ServerState(msgspec.Struct):
 
     activity: Activity
     pacer: Pacer
+    trends: Trends
     waits: Waits = msgspec.field(default_factory=Waits)
     transactions: TransactionRunner = msgspec.field(default_factory=TransactionRunner)
     requests_in_flight: int = 0

@@ -16,8 +16,8 @@ from exactlog.http.event_ids import history_of, print_event_id, resume_offset
 from exactlog.http.exchange import Exchange
 from exactlog.http.models import Isolation
 from exactlog.http.operations.reads import Page, check_online, publish, read_page, readable_end
+from exactlog.http.operations.record_decoding import decode_records
 from exactlog.http.problems import as_problem
-from exactlog.http.record_decoding import decode_records
 from exactlog.http.record_json import json_record
 from exactlog.storage.partition.partition_log import PartitionLog
 

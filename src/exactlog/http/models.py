@@ -38,10 +38,14 @@ class Input(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class Encoded(Input, frozen=True):
-    """Bytes in base64, or a JSON value that is stored as compact JSON text. Set exactly one of them."""
+    """Bytes in base64, or a JSON value. Set exactly one field.
+
+    `json` is stored as compact text. `typed` is encoded with the latest schema of TOPIC-key or TOPIC-value.
+    """
 
     base64: bytes | UnsetType = UNSET
     json: Raw = field(default_factory=Raw)
+    typed: Raw = field(default_factory=Raw)
 
 
 Content = str | Annotated[Encoded, Meta(extra_json_schema={"minProperties": 1, "maxProperties": 1})] | None

@@ -9,7 +9,7 @@ from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.record_format import Record as StoredRecord
 from exactlog.http.limits import JSON_DEPTH_MAX
-from exactlog.http.models import Base64, Content, Decoded, Record, RecordInput, Stored
+from exactlog.http.models import Base64, Content, Decoded, Encoded, Record, RecordInput, Stored
 from exactlog.http.problems import ProblemError, invalid
 
 _AS_SQUARE = bytes.maketrans(b"{}", b"[]")
@@ -17,12 +17,12 @@ _NOT_BRACKETS = bytes(byte for byte in range(256) if byte not in b"[]{}")
 
 
 def new_record(record: RecordInput) -> NewRecord:
-    """Convert a record of a request. It has no timestamp unless the request gave one."""
+    """Convert a record of a request. It has no timestamp unless the request gave one, and typed parts stay JSON."""
     headers = record.headers.items() if isinstance(record.headers, dict) else record.headers
     return NewRecord(
         _to_bytes(record.value),
         _to_bytes(record.key),
-        tuple((name, _to_bytes(value)) for name, value in headers),
+        tuple((name, _header_bytes(value)) for name, value in headers),
         NO_TIMESTAMP if record.timestamp is None else TimestampMs(record.timestamp),
     )
 
@@ -63,16 +63,22 @@ def too_deep() -> ProblemError:
     return invalid(f"the JSON is nested more than {JSON_DEPTH_MAX} levels deep", "Send the value as a string.")
 
 
+def _header_bytes(content: Content) -> bytes | None:
+    if isinstance(content, Encoded) and len(content.typed):
+        raise invalid('a header has no schema, so it cannot be "typed"')
+    return _to_bytes(content)
+
+
 def _to_bytes(content: Content) -> bytes | None:
     if content is None:
         return None
     if isinstance(content, str):
         return content.encode()
-    if (content.base64 is UNSET) == (len(content.json) == 0):
-        raise invalid('a key or value that is an object must have exactly one of "base64" and "json"')
+    if (content.base64 is not UNSET) + (len(content.json) > 0) + (len(content.typed) > 0) != 1:
+        raise invalid('a key or value that is an object must have exactly one of "base64", "json" and "typed"')
     if content.base64 is not UNSET:
         return content.base64
-    compact = msgspec.json.format(bytes(content.json), indent=-1)
+    compact = msgspec.json.format(bytes(content.json) or bytes(content.typed), indent=-1)
     if is_too_deep(compact, JSON_DEPTH_MAX):
         raise too_deep()
     return compact

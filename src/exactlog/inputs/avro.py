@@ -32,7 +32,7 @@ class RecordEncoding(msgspec.Struct, frozen=True):
 
 
 def encoder_for(client: RegistryClient, topic: str, part: str, schema: str | None) -> Encoder:
-    """Register a schema for a topic's keys or values. With None or `latest`, use the latest version of their subject."""
+    """Register a schema for a topic's keys or values. With None or `latest`, use their subject's latest."""
     subject = f"{topic}-{part}"
     if schema is None or schema == "latest":
         return latest(client, subject, hint=f"Give a schema with --{part}-schema FILE.").encoder()

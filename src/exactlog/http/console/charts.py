@@ -1,4 +1,4 @@
-"""Computes the geometry of the overview's charts, which the template draws as SVG."""
+"""Computes the geometry of the console's charts, which the template draws as SVG."""
 
 import math
 from collections.abc import Sequence
@@ -7,7 +7,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from exactlog.http.activity import SAMPLES_MAX
+from exactlog.http import trends
+from exactlog.http.activity import INTERVAL_MS, SAMPLES_MAX
 
 WIDTH: Final = 600
 HEIGHT: Final = 150
@@ -28,9 +29,15 @@ class Chart(Struct, frozen=True):
     top: float
     latest: float | None
     peak: float
+    minutes: int
 
 
-def chart(values: Sequence[float | None]) -> Chart:
+def trend(series: trends.Series | None) -> Chart:
+    """Return the chart of a topic or a group, which is empty before its first sample."""
+    return chart([] if series is None else series.values(), trends.INTERVAL_MS)
+
+
+def chart(values: Sequence[float | None], interval_ms: int = INTERVAL_MS) -> Chart:
     """Scale the values to `WIDTH` and `HEIGHT`."""
     present = [value for value in values if value is not None]
     peak = max(present, default=0)
@@ -43,7 +50,7 @@ def chart(values: Sequence[float | None]) -> Chart:
             path = "M" + "L".join(f"{x:.1f} {y:.1f}" for x, y in points)
             line += f"{path}h0"  # a segment of length zero draws a single value as a dot
             area += f"{path}V{HEIGHT}H{points[0][0]:.1f}Z"
-    return Chart(line, area, top, present[-1] if present else None, peak)
+    return Chart(line, area, top, present[-1] if present else None, peak, SAMPLES_MAX * interval_ms // 60_000)
 
 
 def _round_up(value: float) -> float:

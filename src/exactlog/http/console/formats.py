@@ -87,7 +87,11 @@ def content(value: bytes | str) -> str:
 
 def readable(stored: bytes | None, decoded: Decoded | msgspec.UnsetType) -> bytes | None:
     """Return the JSON of a key or value that was decoded, and otherwise its stored bytes."""
-    return stored if decoded is msgspec.UNSET or decoded.error else bytes(decoded.json)
+    if decoded is msgspec.UNSET or decoded.error:
+        return stored
+    with suppress(msgspec.DecodeError):  # one string is shown without quotes, as the form takes it
+        return msgspec.json.decode(decoded.json, type=str).encode()
+    return bytes(decoded.json)
 
 
 def whole(stored: bytes | None) -> Whole | None:

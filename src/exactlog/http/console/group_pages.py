@@ -1,19 +1,47 @@
 """The pages that list, describe, reset and delete consumer groups."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
+from operator import attrgetter
 from typing import Final, Literal
 
 import msgspec
 from starlette.responses import Response
 
 from exactlog.core.model.authorization import Operation, ResourceType
-from exactlog.http.console.rendering import OPENING_WAIT_S, IdQuery, ListQuery, paginate, redirect, render
+from exactlog.http.caller import Caller
+from exactlog.http.console import charts
+from exactlog.http.console.group_lag import with_uncommitted
+from exactlog.http.console.rendering import (
+    OPENING_WAIT_S,
+    IdQuery,
+    ListPage,
+    ListQuery,
+    paginate,
+    redirect,
+    render,
+    sort_rows,
+)
 from exactlog.http.exchange import Exchange, Handler
-from exactlog.http.models import Count, GroupDetail, Input, Limit, NewOffset, PartitionIndex, ShortText, TopicName
+from exactlog.http.models import (
+    Count,
+    Group,
+    GroupDetail,
+    Input,
+    Limit,
+    NewOffset,
+    PartitionIndex,
+    ShortText,
+    TopicName,
+)
 from exactlog.http.operations import groups
 from exactlog.http.operations.listing import name_matches
 from exactlog.http.problems import invalid
 from exactlog.http.times import parse_typed_time
+
+_COUNTED_ORDERS: Final[Mapping[str, Callable[[GroupDetail], int]]] = {
+    "members": lambda group: len(group.members),
+    "unread": lambda group: group.unread or 0,
+}
 
 
 class _GroupsQuery(ListQuery, frozen=True):
@@ -43,21 +71,41 @@ class _ResetForm(Input, frozen=True):
 
 async def _groups(exchange: Exchange) -> Response:
     caller, query = exchange.caller, exchange.query(_GroupsQuery, is_form=True)
-    found = [each for each in await groups.list_groups(caller) if name_matches(each.group, query.search)]
+    page = await page_of_groups(caller, await groups.list_groups(caller), query)
+    return render(exchange, "groups", query=query, page=page)
+
+
+async def page_of_groups(
+    caller: Caller, listed: Sequence[Group], query: ListQuery, topic: str | None = None
+) -> ListPage[GroupDetail]:
+    """Search, sort and describe groups. Those of other pages are described only if the order needs their counts."""
+
+    async def describe(some: Sequence[Group]) -> list[GroupDetail]:
+        return await with_uncommitted(
+            caller, await groups.describe_groups(caller, some, topic=topic, wait_s=OPENING_WAIT_S)
+        )
+
+    found = [each for each in listed if name_matches(each.group, query.search)]
+    if query.sort.removeprefix("-") in _COUNTED_ORDERS:
+        return paginate(sort_rows(await describe(found), query.sort, _COUNTED_ORDERS), query.page)
+    found = sort_rows(found, query.sort, {"name": attrgetter("group"), "state": lambda each: each.state or ""})
     page = paginate(found, query.page)
-    described = await groups.describe_groups(caller, page.items, wait_s=OPENING_WAIT_S)
-    return render(exchange, "groups", query=query, page=page, groups=described)
+    return ListPage(await describe(page.items), page.number, page.last, page.total)
 
 
 async def _group(exchange: Exchange) -> Response:
     caller, query = exchange.caller, exchange.query(_GroupQuery)
     group = await groups.describe_group(caller, query.id, wait_s=OPENING_WAIT_S)
+    (group,) = await with_uncommitted(caller, [group])
+    series = exchange.server.trends.lag.get(query.id)
+    has_chart = group.protocol_type != "share" and (series is None or all(map(caller.may_describe, series.topics)))
     return render(
         exchange,
         "group",
         group=group,
         query=query,
         page=paginate(group.offsets, query.page),
+        lag=charts.trend(series) if has_chart else None,
         may_reset=caller.allows(Operation.READ, ResourceType.GROUP, query.id),
         may_delete=caller.allows(Operation.DELETE, ResourceType.GROUP, query.id),
     )

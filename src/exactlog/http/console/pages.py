@@ -8,6 +8,7 @@ import shutil
 from collections.abc import Sequence
 from functools import cache
 from importlib.resources import files
+from operator import attrgetter
 from typing import Final
 
 from starlette.responses import Response
@@ -15,9 +16,8 @@ from starlette.responses import Response
 from exactlog.client.transactions import OPEN_STATES, TransactionDescription
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.security.acls import Acl, AclFilter, AclOperation, AclResource, PatternType, Permission
-from exactlog.http.activity import INTERVAL_MS, SAMPLES_MAX
 from exactlog.http.console import charts, group_pages, record_pages, schema_pages, topic_pages
-from exactlog.http.console.rendering import IdQuery, ListQuery, paginate, redirect, render
+from exactlog.http.console.rendering import IdQuery, ListQuery, paginate, redirect, render, sort_rows
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.models import Count, Input, Limit
 from exactlog.http.monitoring import health_notes
@@ -26,6 +26,11 @@ from exactlog.http.operations.listing import name_matches
 from exactlog.http.problems import ProblemError
 
 _OLDEST_TRANSACTIONS: Final = 5
+_TRANSACTION_ORDERS: Final = {
+    "name": attrgetter("transactional_id"),
+    "state": attrgetter("state"),
+    "timeout": attrgetter("timeout_ms"),
+}
 _STATIC_TYPES: Final = {
     "console.css": "text/css",
     "console.js": "text/javascript",
@@ -70,7 +75,6 @@ async def _overview(exchange: Exchange) -> Response:
         throughput=charts.chart([sample.records_per_s for sample in samples]),
         latency=charts.chart([sample.commit_ms for sample in samples]),
         bytes_per_s=samples[-1].bytes_per_s if samples else 0,
-        window_s=SAMPLES_MAX * INTERVAL_MS // 1000,
     )
 
 
@@ -82,7 +86,8 @@ async def _transactions(exchange: Exchange) -> Response:
     caller, query = exchange.caller, exchange.query(_TransactionsQuery, is_form=True)
     listed = await transactions.list_transactions(caller)
     found = [each for each in listed if name_matches(each.transactional_id, query.search)]
-    page = paginate(sorted(found, key=_oldest_open_first), query.page)
+    found.sort(key=_oldest_open_first)
+    page = paginate(sort_rows(found, query.sort, _TRANSACTION_ORDERS), query.page)
     described = await transactions.with_partitions(caller, page.items)
     return render(exchange, "transactions", query=query, page=page, transactions=described)
 

@@ -3,6 +3,7 @@
 import asyncio
 import re
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Final, Literal
 
 from msgspec.structs import asdict
@@ -10,7 +11,7 @@ from starlette.responses import Response
 
 from exactlog.client.transactions import ONGOING
 from exactlog.core.model.authorization import Operation, ResourceType
-from exactlog.core.model.errors import NotFoundError
+from exactlog.core.model.errors import EncodeError, ExactlogError, NotFoundError
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.http.caller import Caller
 from exactlog.http.console import formats
@@ -20,9 +21,10 @@ from exactlog.http.limits import MIB
 from exactlog.http.models import Count, Input, Order, PartitionIndex, ShortText
 from exactlog.http.operations import appends, browsing, reads, topics, versions
 from exactlog.http.operations.log_scan import ALL_STATES, DATA_STATES, Found
+from exactlog.http.operations.record_decoding import DecodedParts, RecordDecoder
+from exactlog.http.operations.record_encoding import TypedPart, encode_parts
 from exactlog.http.operations.selection import Selection, parse_cursor, print_cursor
 from exactlog.http.problems import invalid
-from exactlog.http.record_decoding import DecodedParts, decode_records
 from exactlog.http.times import parse_typed_time
 
 _PAGE_BYTES_MAX: Final = 16 * MIB  # of the records that are read; a page shows only the start of each
@@ -42,6 +44,7 @@ class _BrowserQuery(Input, frozen=True, rename={"start": "from"}):
     back: bool = False
     version: Count | None = None
     live: bool = False
+    markers: bool = False
     written: Count | None = None
     written_to: PartitionIndex = 0
 
@@ -66,6 +69,8 @@ class _ProduceForm(Input, frozen=True):
     value: str = ""
     headers: str = ""
     tombstone: bool = False
+    subject: ShortText = ""
+    raw: bool = False
 
 
 async def _records(exchange: Exchange) -> Response:
@@ -82,7 +87,7 @@ async def _records(exchange: Exchange) -> Response:
         turned or cursor or selection,
         limit=ROWS,
         offset=query.start,
-        states=DATA_STATES if query.is_search else ALL_STATES,
+        states=ALL_STATES if query.markers and not query.is_search else DATA_STATES,
         bytes_max=_PAGE_BYTES_MAX,
     )
     page = await exchange.unless_disconnected(reading)
@@ -97,18 +102,29 @@ async def _records(exchange: Exchange) -> Response:
         log = await caller.log(name, query.partition or 0, Operation.READ)
         await reads.publish(log)
     kept = ("partition", "start", "order", "since", "until", "key", "contains", "header")
+    filters = {field: value for field, value in asdict(query).items() if field in kept}
+    filters["markers"] = "true" if query.markers else None
+    decoder = RecordDecoder(caller)
+    decoded = await _decoded(decoder, page.found)
+    subjects: dict[str, str] = {}
+    with suppress(ExactlogError):  # the records say why they are not decoded, and a write reports it too
+        subjects = await _subjects_of(caller, name)
+    in_use = (decoder.version_of(each.value, f"{name}-value") for each in decoded.values())
     return render(
         exchange,
         "records",
         topic=topic,
         query=query,
-        filters={field: value for field, value in asdict(query).items() if field in kept},
+        filters=filters,
+        form=_ProduceForm(),
+        subjects=subjects,
+        subjects_in_use=[each.subject for each in in_use if each is not None and not each.deleted],
         order=selection.order,
         page=page,
         previous_cursor=previous and print_cursor(previous),
         next_cursor=following and print_cursor(following),
         log=log,
-        decoded=await _decoded(caller, page.found),
+        decoded=decoded,
         owners=await _owners(caller, (each for _, each in page.found)),
         may_write=not topics.is_internal(caller, topic) and caller.allows(Operation.WRITE, ResourceType.TOPIC, name),
     )
@@ -147,14 +163,14 @@ async def _records_as_of(exchange: Exchange, name: str, query: _BrowserQuery, ve
         query=query,
         partition=partition,
         found=[(partition, each) for each in found],
-        decoded=await _decoded(caller, [(partition, each) for each in found]),
+        decoded=await _decoded(RecordDecoder(caller), [(partition, each) for each in found]),
         older=found[-1].record.offset - 1 if has_older else None,
     )
 
 
-async def _decoded(caller: Caller, found: Sequence[tuple[int, Found]]) -> dict[tuple[int, int], DecodedParts]:
+async def _decoded(decoder: RecordDecoder, found: Sequence[tuple[int, Found]]) -> dict[tuple[int, int], DecodedParts]:
     """Return the decoded keys and values of a page, by partition and offset."""
-    decoded = await decode_records(caller, [each for _, each in found])
+    decoded = await decoder.decode_page([each for _, each in found])
     return {(partition, each.record.offset): parts for (partition, each), parts in zip(found, decoded, strict=True)}
 
 
@@ -182,7 +198,8 @@ async def _record(exchange: Exchange) -> Response:
     caller, name, query = exchange.caller, topic_name(exchange), exchange.query(_RecordQuery)
     found = await _find(caller, name, query)
     record, headers = found.record, found.record.headers[:_HEADERS_SHOWN_MAX]
-    (decoded,) = await decode_records(caller, [found])
+    decoder = RecordDecoder(caller)
+    (decoded,) = await decoder.decode_page([found])
 
     def format_all() -> tuple[formats.Whole | None, formats.Whole | None, list[tuple[str, formats.Whole | None]]]:
         key, value = formats.readable(record.key, decoded.key), formats.readable(record.value, decoded.value)
@@ -196,6 +213,7 @@ async def _record(exchange: Exchange) -> Response:
         query=query,
         found=found,
         decoded=decoded,
+        schemas={part: decoder.version_of(each, f"{name}-{part}") for part, each in decoded._asdict().items()},
         key=key,
         value=value,
         headers=shown_headers,
@@ -219,10 +237,29 @@ async def _produce(exchange: Exchange) -> Response:
         raise invalid("a tombstone cannot have a value, so nothing was written", "Clear the value or the check box.")
     value = form.value.replace("\r\n", "\n")  # browsers send every line break as CRLF
     record = NewRecord(None if form.tombstone else value.encode(), form.key.encode() or None, _headers_of(form.headers))
+    topic = appends.writable_topic(exchange.caller, name, form.partition)
+    subjects = {} if form.raw else await _subjects_of(exchange.caller, name)
+    if form.subject and not form.raw:
+        subjects["value"] = form.subject
+    typed = [TypedPart(0, part, subject) for part, subject in subjects.items() if getattr(record, part) is not None]
+    try:
+        (record,) = await encode_parts(exchange.caller, [record], typed, is_json=False)
+    except EncodeError as error:
+        response = render(exchange, "produce", topic=topic, form=form, subjects=subjects, error=str(error))
+        response.status_code = 400
+        return response
     (written,) = (await appends.append_records(exchange.caller, name, [record], partition=form.partition)).records
     return redirect(
         exchange, f"/topics/{name}", partition=form.partition, written=written.offset, written_to=written.partition
     )
+
+
+async def _subjects_of(caller: Caller, topic: str) -> dict[str, str]:
+    """Return the subjects that exist for a topic's `key` and `value`."""
+    if caller.services.schemas is None:
+        return {}
+    state = await caller.services.schemas.current()
+    return {part: f"{topic}-{part}" for part in ("key", "value") if state.latest(f"{topic}-{part}")}
 
 
 def _headers_of(text: str) -> tuple[tuple[str, bytes], ...]:

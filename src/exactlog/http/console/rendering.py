@@ -1,8 +1,8 @@
 """Renders the console's templates, and builds its links and redirects."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache, partial
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 from urllib.parse import urlencode
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
@@ -12,9 +12,10 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 from exactlog import __version__
 from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.http.console import charts, formats
+from exactlog.http.console.rights import Rights
 from exactlog.http.exchange import Exchange, convert
 from exactlog.http.models import Input, Limit, Name, ShortText, TopicName
-from exactlog.http.problems import ProblemError
+from exactlog.http.problems import ProblemError, invalid
 
 T = TypeVar("T")
 
@@ -30,9 +31,10 @@ class IdQuery(Input, frozen=True):
 
 
 class ListQuery(Input, frozen=True):
-    """The search text and page number of a list."""
+    """The search text, order and page number of a list. `sort` names a column, with `-` in front for descending."""
 
     search: ShortText = ""
+    sort: ShortText = ""
     page: Limit = 1
 
 
@@ -43,6 +45,16 @@ class ListPage(Struct, Generic[T], frozen=True):
     number: int
     last: int
     total: int
+
+
+def sort_rows(rows: Iterable[T], sort: str, keys: Mapping[str, Callable[[T], Any]]) -> list[T]:
+    """Sort rows as a `ListQuery` says, or keep their order if it names no column."""
+    if not sort:
+        return list(rows)
+    key = keys.get(sort.removeprefix("-"))
+    if key is None:
+        raise invalid(f"this list cannot be sorted by {sort}", f"Use one of {', '.join(keys)}.")
+    return sorted(rows, key=key, reverse=sort.startswith("-"))
 
 
 def paginate(items: Sequence[T], number: int) -> ListPage[T]:
@@ -64,7 +76,15 @@ def render(exchange: Exchange, template: str, **values: object) -> Response:
     user = None if principal == ANONYMOUS else principal.removeprefix("User:")
     page = _environment().get_template(f"{template}.html")
     has_registry = exchange.caller.services.schemas is not None
-    return HTMLResponse(page.render(values, url=partial(_url, _root(exchange)), user=user, has_registry=has_registry))
+    return HTMLResponse(
+        page.render(
+            values,
+            url=partial(_url, _root(exchange)),
+            user=user,
+            has_registry=has_registry,
+            may=Rights(exchange.caller),
+        )
+    )
 
 
 def redirect(exchange: Exchange, path: str, **parameters: object) -> Response:

@@ -1,6 +1,7 @@
 """The pages that list, describe, create, configure and delete topics."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
+from operator import attrgetter
 from typing import Final, Literal
 
 from starlette.responses import Response
@@ -10,7 +11,18 @@ from exactlog.core.config.topic_configs import find_topic_config_key
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.errors import NotFoundError
 from exactlog.http.caller import Caller
-from exactlog.http.console.rendering import OPENING_WAIT_S, ROWS, ListQuery, paginate, redirect, render, topic_name
+from exactlog.http.console import charts
+from exactlog.http.console.group_pages import page_of_groups
+from exactlog.http.console.rendering import (
+    OPENING_WAIT_S,
+    ROWS,
+    ListQuery,
+    paginate,
+    redirect,
+    render,
+    sort_rows,
+    topic_name,
+)
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.models import (
     Count,
@@ -27,8 +39,14 @@ from exactlog.http.models import (
 from exactlog.http.operations import groups, topics, versions
 from exactlog.http.operations.listing import name_matches
 from exactlog.http.problems import ProblemError, invalid
+from exactlog.storage.partition.partition_log import PartitionLog
 
 _DELETING_KEYS: Final = ("retention", "cleanup", "compact")  # parts of the names of settings that can delete records
+_MEASURES: Final[Mapping[str, Callable[[PartitionLog], int]]] = {
+    "offsets": lambda log: log.high_watermark - log.log_start_offset,
+    "held": lambda log: log.high_watermark - log.last_stable_offset,
+    "size": lambda log: sum(segment.size for segment in log.segments),
+}
 
 
 class _TopicsQuery(ListQuery, frozen=True):
@@ -76,17 +94,33 @@ class _DeleteForm(_Confirmation, frozen=True):
 
 async def _topics(exchange: Exchange) -> Response:
     caller, query = exchange.caller, exchange.query(_TopicsQuery, is_form=True)
-    page = paginate([each for each in topics.list_topics(caller) if name_matches(each.name, query.search)], query.page)
+    found = [each for each in topics.list_topics(caller) if name_matches(each.name, query.search)]
+    page = paginate(await _sorted(caller, found, query.sort), query.page)
     keys = [topics.partitions_of(topic) for topic in page.items]
     await caller.open([key for of_topic in keys for key in of_topic], wait_s=OPENING_WAIT_S)
     partitions = [[topics.describe_partition(caller, key) for key in of_topic] for of_topic in keys]
     return render(exchange, "topics", query=query, page=page, rows=zip(page.items, partitions, strict=True))
 
 
+async def _sorted(caller: Caller, found: list[Topic], sort: str) -> list[Topic]:
+    """Sort topics. A partition that is not open yet counts as empty, and each refresh opens more of them."""
+    column = sort.removeprefix("-")
+    if column not in _MEASURES:
+        return sort_rows(found, sort, {"name": attrgetter("name"), "partitions": attrgetter("partition_count")})
+    await caller.open([key for topic in found for key in topics.partitions_of(topic)], wait_s=OPENING_WAIT_S)
+
+    def total(topic: Topic) -> int:
+        logs = map(caller.open_log, topics.partitions_of(topic))
+        return sum(_MEASURES[column](log) for log in logs if log is not None)
+
+    return sort_rows(found, sort, {column: total})
+
+
 async def _create(exchange: Exchange) -> Response:
     form = await exchange.form(_TopicForm)
     await topics.create_topic(exchange.caller, NewTopic(name=form.name, partitions=form.partitions))
-    return redirect(exchange, f"/topics/{form.name}")
+    tab = "" if exchange.caller.allows(Operation.READ, ResourceType.TOPIC, form.name) else "/details"
+    return redirect(exchange, f"/topics/{form.name}{tab}")
 
 
 async def _versions(exchange: Exchange) -> Response:
@@ -98,11 +132,9 @@ async def _versions(exchange: Exchange) -> Response:
 
 async def _consumers(exchange: Exchange) -> Response:
     caller, name, query = exchange.caller, topic_name(exchange), exchange.query(ListQuery, is_form=True)
-    found = [each for each in await groups.consumers_of(caller, name) if name_matches(each.group, query.search)]
-    page = paginate(found, query.page)
-    described = await groups.describe_groups(caller, page.items, topic=name, wait_s=OPENING_WAIT_S)
+    page = await page_of_groups(caller, await groups.consumers_of(caller, name), query, name)
     topic = caller.topic(name, Operation.DESCRIBE)
-    return render(exchange, "topic_consumers", topic=topic, query=query, page=page, groups=described)
+    return render(exchange, "topic_consumers", topic=topic, query=query, page=page)
 
 
 async def _details(exchange: Exchange) -> Response:
@@ -117,6 +149,7 @@ async def _details(exchange: Exchange) -> Response:
         query=query,
         page=page,
         partitions=[topics.describe_partition(caller, key) for key in page.items],
+        traffic=charts.trend(exchange.server.trends.traffic.get(topic.topic_id)),
         configs=await topics.describe_configs(caller, name),
         may_configure=caller.allows(Operation.ALTER_CONFIGS, ResourceType.TOPIC, name),
         may_grow=_may_change(caller, Operation.ALTER, topic),

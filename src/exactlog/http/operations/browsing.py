@@ -37,6 +37,7 @@ from exactlog.http.operations.log_scan import (
     size_of,
 )
 from exactlog.http.operations.reads import STATES, check_online, readable_end
+from exactlog.http.operations.record_decoding import RecordDecoder
 from exactlog.http.operations.selection import Cursor, RecordFilter, Selection
 from exactlog.http.pacing import Pacer
 from exactlog.http.problems import ProblemError, invalid, unavailable
@@ -74,6 +75,16 @@ class _Search(Struct, frozen=True):
     states: frozenset[State]
     pacer: Pacer
     has_turned: bool
+    decoder: RecordDecoder
+
+    async def needs_decoding(self, content: bytes) -> bool:
+        """Return whether a batch's records may have schemas, and the search concerns their keys or values."""
+        if self.selection.key is None and not self.selection.contains:
+            return False
+        for sign in self.decoder.signs:
+            if await _occurs(sign, content, self.pacer):
+                return True
+        return False
 
 
 async def browse(
@@ -96,7 +107,14 @@ async def browse(
     if isinstance(start, Cursor) and start.topic != name:
         raise invalid(f"the cursor belongs to another topic, not to {name}", "Start again without the cursor.")
     has_turned = isinstance(start, Cursor) and start.has_turned
-    search = _Search(selection, RecordFilter(selection), states or STATES[selection.isolation], pacer, has_turned)
+    search = _Search(
+        selection,
+        RecordFilter(selection),
+        states or STATES[selection.isolation],
+        pacer,
+        has_turned,
+        RecordDecoder(caller),
+    )
     logs = await _logs(caller, name, selection.partition)
     readers = [_PartitionReader(log, search) for log in logs]
     async with pacer.slots:
@@ -275,20 +293,23 @@ class _PartitionReader:
         header, pacer, wanted = batch.header, self._search.pacer, self._search.wanted
         found: deque[Record] = deque(maxlen=limit)
         await pacer.pause()
-        if header.compression is Compression.NONE:
-            content = bytes(batch.stored)
-        else:
-            content = await pacer.run(decompress_in_steps(header.compression, batch.stored))
-        for needle in wanted.needles:
+        content = await _content_of(batch, pacer)
+        is_typed = await self._search.needs_decoding(content)
+        for needle in wanted.needles if is_typed else wanted.needles + wanted.content_needles:
             if not await _occurs(needle, content, pacer):
                 return found
         low, high = self._low, self._high
         for number, record in enumerate(records_of(header, content)):
-            if not number % _RECORDS_PER_PAUSE:
+            if is_typed or not number % _RECORDS_PER_PAUSE:
                 await pacer.pause()
             if record.offset >= high:
                 break
-            if record.offset < low or not wanted.matches(record):
+            if record.offset < low:
+                continue
+            is_match = (
+                await wanted.matches_decoded(record, self._search.decoder) if is_typed else wanted.matches(record)
+            )
+            if not is_match:
                 continue
             if self._is_backward:
                 found.appendleft(record)  # drops the oldest
@@ -314,6 +335,12 @@ class _PartitionReader:
             status, code = (409, "log-changed") if change.kind.is_other_log else (410, "data-loss")
             detail = f"cannot continue to read {self._log.topic_partition}: {change.reason}"
             raise ProblemError(status, code, detail, hint="Start again without the cursor.")
+
+
+async def _content_of(batch: Batch, pacer: Pacer) -> bytes:
+    if batch.header.compression is Compression.NONE:
+        return bytes(batch.stored)
+    return await pacer.run(decompress_in_steps(batch.header.compression, batch.stored))
 
 
 async def _occurs(needle: bytes, content: bytes, pacer: Pacer) -> bool:

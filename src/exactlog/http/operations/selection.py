@@ -2,6 +2,7 @@
 
 import base64
 import zlib
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -13,6 +14,7 @@ from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.record_format import Record
 from exactlog.http.limits import MIB
 from exactlog.http.models import Count, Isolation, Order, PartitionIndex
+from exactlog.http.operations.record_decoding import RecordDecoder
 from exactlog.http.problems import invalid
 
 _CURSOR_VERSION: Final = 1
@@ -37,16 +39,20 @@ class RecordFilter:
 
     Attributes:
         needles: byte strings that the encoded records of a batch must all contain for one of them to match.
+        content_needles: the same for keys and values. They do not apply to records that have a schema.
     """
 
     def __init__(self, selection: Selection) -> None:
         self._since, self._until = selection.since, selection.until
         self._key = None if selection.key is None else selection.key.encode()
-        self._text = selection.contains.encode() if selection.contains else None
+        self._decoded_keys = set() if selection.key is None else _json_spellings(selection.key)
+        text = (selection.contains or "").encode()
+        self._texts = {text, text.replace(b'": ', b'":')} - {b""}  # the console shows compact JSON with this space
         name, equals, value = (selection.header or "").partition("=")
         self._header_name = name if selection.header else None
         self._header_value = value.encode() if equals else None
-        self.needles = [each for each in (self._key, self._text, self._header_value, name.encode()) if each]
+        self.needles = [each for each in (self._header_value, name.encode()) if each]
+        self.content_needles = [each for each in (self._key, *text.split(b'": ')) if each]
 
     def may_match(self, batch: BatchHeader) -> bool:
         """Return whether the batch's header allows a matching record."""
@@ -55,16 +61,45 @@ class RecordFilter:
 
     def matches(self, record: Record) -> bool:
         """Return whether the record passes every filter."""
+        return self._has_time_and_header(record) and self._has_key(record) and self._has_text(record)
+
+    async def matches_decoded(self, record: Record, decoder: RecordDecoder) -> bool:
+        """Return whether the record passes every filter, with its stored bytes or with the JSON that is shown."""
+        if not self._has_time_and_header(record):
+            return False
+        if not self._has_key(record) and await decoder.json_of(record, is_key=True) not in self._decoded_keys:
+            return False
+        if self._has_text(record):
+            return True
+        for is_key in (False, True):
+            shown = await decoder.json_of(record, is_key=is_key)
+            if shown is not None and any(text in shown for text in self._texts):
+                return True
+        return False
+
+    def _has_key(self, record: Record) -> bool:
+        return self._key is None or record.key == self._key
+
+    def _has_text(self, record: Record) -> bool:
+        return not self._texts or any(_contains(record, text) for text in self._texts)
+
+    def _has_time_and_header(self, record: Record) -> bool:
         return (
-            (self._key is None or record.key == self._key)
-            and (self._since is None or record.timestamp_ms >= self._since)
+            (self._since is None or record.timestamp_ms >= self._since)
             and (self._until is None or record.timestamp_ms < self._until)
-            and (self._text is None or _contains(record, self._text))
             and (self._header_name is None or self._has_header(record))
         )
 
     def _has_header(self, record: Record) -> bool:
         return any(name == self._header_name and self._header_value in {None, value} for name, value in record.headers)
+
+
+def _json_spellings(text: str) -> set[bytes]:
+    """Return the compact JSON that a typed key can mean: a string, or else the JSON value that it spells."""
+    spellings = {msgspec.json.encode(text)}
+    with suppress(msgspec.DecodeError, RecursionError):
+        spellings.add(msgspec.json.format(text.encode(), indent=-1))
+    return spellings
 
 
 def _contains(record: Record, text: bytes) -> bool:

@@ -22,7 +22,7 @@ from exactlog.core.schemas.state import RegistryState
 from exactlog.core.schemas.subjects import checked_subject
 from exactlog.http.caller import Caller
 from exactlog.http.problems import invalid
-from exactlog.http.registry.permissions import Permissions
+from exactlog.http.schema_permissions import Permissions
 
 T = TypeVar("T")
 

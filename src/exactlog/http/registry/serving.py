@@ -24,8 +24,8 @@ from exactlog.http.caller import Caller
 from exactlog.http.exchange import Exchange
 from exactlog.http.problems import ProblemError, invalid
 from exactlog.http.registry.calls import Call
-from exactlog.http.registry.permissions import Permissions
 from exactlog.http.registry.routes import ROUTES
+from exactlog.http.schema_permissions import Permissions
 
 _logger = logging.getLogger(__name__)
 
@@ -56,10 +56,14 @@ def is_registry_path(path: str) -> bool:
 
 def find_route(exchange: Exchange) -> str:
     """Return the template of a request's route, or raise a 404 or 405 problem."""
-    if exchange.caller.services.schemas is None:
+    _check_is_on(exchange.caller)
+    return _match(_request_of(exchange, b""))[0]
+
+
+def _check_is_on(caller: Caller) -> None:
+    if caller.services.schemas is None:
         hint = "Start the broker with --set schema.registry.enable=true."
         raise ProblemError(404, "not-found", "the schema registry is off", hint=hint)
-    return _match(_request_of(exchange, b""))[0]
 
 
 async def handle(exchange: Exchange) -> Response:
@@ -70,6 +74,16 @@ async def handle(exchange: Exchange) -> Response:
     else:
         reply = await (_forward(caller, request) if caller.services.is_follower else _execute(caller, request))
     return Response(reply.body, reply.status, media_type=_media_type(exchange))
+
+
+async def change(caller: Caller, method: str, path: str, body: object = None, *, query: str = "") -> bytes:
+    """Execute a request of the console on the leader, and return the response. A rejection raises a problem."""
+    _check_is_on(caller)
+    reply = await _execute(caller, _Request(method, path, query, msgspec.json.encode(body)))
+    if reply.status != 200:
+        code = "not-allowed" if reply.status == 403 else "registry-error"
+        raise ProblemError(reply.status, code, msgspec.json.decode(reply.body)["message"])
+    return reply.body
 
 
 async def serve_relayed(caller: Caller, relayed: Relayed) -> bytes:

@@ -25,7 +25,7 @@ from exactlog.pipeline.typed.encode import encode_rows
 from exactlog.pipeline.typed.registry.avro_rows import avro_schema_of, with_avro_values
 from exactlog.pipeline.typed.types_header_format import HEADER_NAME, types_header
 from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
-from exactlog.schemas.values.avro_encoder import AvroEncoder
+from exactlog.schemas.values.registration import Encoder
 
 _RECORDS: Final = pa.schema(
     [
@@ -56,7 +56,7 @@ class AvroTarget(msgspec.Struct, frozen=True):
     topic: str
     schema: str | None
 
-    def encoder(self, columns: pa.Schema | None = None) -> AvroEncoder:
+    def encoder(self, columns: pa.Schema | None = None) -> Encoder:
         """Use the given schema, or else the subject's latest, or else one for the columns of a Parquet file."""
         try:
             return encoder_for(self.client, self.topic, "value", self.schema)

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from exactlog.pipeline.schema import arrow_schema
 from exactlog.pipeline.write.write_options import AvroOptions, WriteOptions, check_columns, column_name, is_ignored
+from exactlog.schemas.values.value_types import UnsupportedSchemaError
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -36,6 +37,11 @@ def with_registered_schema(schema: "StructType", options: WriteOptions) -> Write
         registered = latest(client, subject, hint="Leave avroSchema out to derive a schema from the columns.")
     else:
         registered = register(client, subject, avro.schema or avro_schema_of(arrow_schema(schema)))
+    if registered.source.schema.type != "AVRO":
+        raise UnsupportedSchemaError(
+            f"schema {registered.id} has the type {registered.source.schema.type}, but the sink writes only Avro",
+            hint="Write these records with `exactlog pipeline load`, or with one of Confluent's serializers.",
+        )
     registered.encoder()  # This rejects an unusable schema before any task starts.
     return replace(options, avro=replace(avro, registered=registered))
 

@@ -97,7 +97,7 @@ def test_new_property_of_an_open_schema_is_explained():
     (problem,) = problems(opened(item=TEXT, price=INT), opened(item=TEXT))
 
     assert problem.startswith("$.price ")
-    assert '"additionalProperties": false' in problem
+    assert "compatibilityPolicy to LENIENT" in problem
 
 
 def test_annotations_may_change_beside_keywords_without_a_rule():
@@ -130,3 +130,34 @@ def test_invalid_schema_is_rejected_with_its_location(schema, named):
         parse(source(schema), is_strict=True)
 
     assert (raised.value.code, named in str(raised.value)) == (Code.INVALID_SCHEMA, True)
+
+
+@pytest.mark.parametrize(
+    ("new", "old", "is_compatible"),
+    [
+        (opened(a=INT, b=TEXT), opened(a=INT), True),
+        (closed(a=INT), opened(a=INT), True),
+        ({**opened(a=INT, b=TEXT), "required": ["b"]}, opened(a=INT), False),
+        (opened(a=TEXT), opened(a=INT), False),
+        (opened(b=TEXT), {"type": "object"}, False),
+        (opened(b=TEXT), {**opened(), "additionalProperties": INT}, False),
+    ],
+)
+def test_lenient_policy_trusts_only_a_model_to_write_no_other_properties(new, old, is_compatible):
+    assert (compare(source(new), source(old), Roles("new", "old", is_lenient=True)) == []) == is_compatible
+
+
+@pytest.mark.parametrize("is_tagged", [True, False])
+def test_recursive_union_is_compared_branch_by_branch(is_tagged):
+    def tree(size):
+        child = {"anyOf": [NULL, *({"$ref": f"#/$defs/n{index}"} for index in range(8))]}
+        tags = [{"kind": {"const": index}} if is_tagged else {f"only{index}": INT} for index in range(8)]
+        nodes = {f"n{index}": closed(left=child, right=child, **tag) for index, tag in enumerate(tags)}
+        nodes["n7"]["properties"]["size"] = size
+        return {**closed(root=child), "$defs": nodes}
+
+    assert problems(tree({"type": "number"}), tree(INT)) == []
+    found = problems(tree(TEXT), tree(INT))
+    assert {each.rpartition(".")[2] for each in found} == {
+        "size does not allow the type integer in the new schema, unlike in the old one"
+    }

@@ -7,7 +7,55 @@ document.addEventListener("htmx:error", () => {
   stale.hidden = false;
 });
 
-// Do not refresh a hidden tab, or while the user is selecting text.
+// Do not refresh a hidden tab, or while the user is selecting text or reading an expanded record.
+const isReading = () => document.querySelector("#live details[open]") !== null;
 document.addEventListener("htmx:before:request", (event) => {
-  if (document.hidden || !document.getSelection().isCollapsed) event.preventDefault();
+  if (document.hidden || !document.getSelection().isCollapsed || isReading()) event.preventDefault();
 });
+document.addEventListener("htmx:before:swap", (event) => {
+  if (isReading()) event.preventDefault();
+});
+
+// Colour JSON. The pieces are inserted as text, so a record can never become markup.
+const COLOURED_LENGTH_MAX = 200000;
+const TOKEN = /("(?:[^"\\]|\\.)*"|[^\s"{}[\],:]+)/;
+
+function colour(root) {
+  for (const block of root.querySelectorAll(".json > bdi")) {
+    if (block.textContent.length > COLOURED_LENGTH_MAX) continue;
+    const pieces = block.textContent.split(TOKEN);
+    block.replaceChildren(pieces[0]);
+    for (let index = 1; index < pieces.length; index += 2) {
+      const span = document.createElement("span");
+      span.className = classOf(pieces[index], pieces[index + 1]);
+      span.textContent = pieces[index];
+      block.append(span, pieces[index + 1]);
+    }
+  }
+}
+
+function classOf(token, following) {
+  if (following.startsWith(":")) return "json-name";
+  return token.startsWith('"') ? "json-string" : "json-literal";
+}
+
+// An expanded record shows the contents of its own page, so a list carries only the start of each value.
+async function expand(details) {
+  const target = details.querySelector(".expanded");
+  const address = details.closest("tr").querySelector("th a").href;
+  target.textContent = "Loading…";
+  try {
+    const response = await fetch(address);
+    if (!response.ok) throw new Error((await response.json()).detail);
+    const contents = new DOMParser().parseFromString(await response.text(), "text/html").getElementById("contents");
+    for (const link of contents.querySelectorAll("a")) link.href = new URL(link.getAttribute("href"), response.url);
+    for (const element of contents.querySelectorAll("[id]")) element.removeAttribute("id");
+    colour(contents);
+    target.replaceChildren(...contents.children);
+  } catch (error) {
+    target.textContent = `The record cannot be loaded: ${error.message}`;
+  }
+}
+
+document.addEventListener("toggle", (event) => event.target.matches(".value > [open]") && expand(event.target), true);
+colour(document);

@@ -8,7 +8,7 @@ import pyarrow as pa
 
 from exactlog.core.model.errors import EncodeError
 from exactlog.pipeline.typed.encode import UnencodableTypeError
-from exactlog.schemas.values.avro_encoder import AvroEncoder
+from exactlog.schemas.values.registration import Encoder
 
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _UNITS: Final = {"s": "millis", "ms": "millis", "us": "micros", "ns": "nanos"}
@@ -24,7 +24,7 @@ def avro_schema_of(schema: pa.Schema) -> str:
     return json.dumps(_avro_type(pa.struct(schema), _RECORD_NAME), separators=(",", ":"))
 
 
-def with_avro_values(records: pa.RecordBatch, encoder: AvroEncoder) -> pa.RecordBatch:
+def with_avro_values(records: pa.RecordBatch, encoder: Encoder) -> pa.RecordBatch:
     """Replace the JSON in the column `value` by Avro. Raises `UnencodableTypeError` if a row does not fit."""
     try:
         values = [encoder.encode(text, is_json=True) for text in records.column("value").to_pylist()]

@@ -1,0 +1,126 @@
+"""Keeps the recent traffic of each topic and the lag of each consumer group, for the console's charts."""
+
+import math
+from array import array
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from itertools import islice
+from typing import Final
+from uuid import UUID
+
+from exactlog.broker.services import BrokerServices
+from exactlog.core.group.shard import GroupShard
+from exactlog.core.model.ids import TopicPartition
+from exactlog.http.activity import SAMPLES_MAX
+
+INTERVAL_MS: Final = 5_000
+SERIES_MAX: Final = 10_000
+"""The number of topics, and of groups, that have a chart. Each takes about a kilobyte."""
+_STEPS_PER_TURN: Final = 50
+
+
+class Series:
+    """The last `SAMPLES_MAX` values of one topic or group.
+
+    Attributes:
+        topics: the topics that the values cover. Only a user who may describe them all may see the values.
+    """
+
+    __slots__ = ("_values", "topics")
+
+    def __init__(self) -> None:
+        self._values = array("f", [math.nan]) * SAMPLES_MAX
+        self.topics: tuple[str, ...] = ()
+
+    def add(self, value: float) -> None:
+        """Replace the oldest value. NaN means unknown."""
+        self._values = self._values[1:] + array("f", [value])
+
+    def values(self) -> list[float | None]:
+        return [None if math.isnan(each) else each for each in self._values]
+
+
+class Trends:
+    """Samples in short steps, so that many topics and groups delay no request. It opens no partition.
+
+    Attributes:
+        traffic: offsets per second, by topic id.
+        lag: the offset lag, by group.
+    """
+
+    def __init__(self, services: BrokerServices) -> None:
+        self.traffic: dict[UUID, Series] = {}
+        self.lag: dict[str, Series] = {}
+        self._services = services
+        self._totals: Mapping[UUID, int] = {}
+        self._sampled_ms = services.clock.monotonic_ms()
+        if not services.is_follower:
+            services.timers.set(self, INTERVAL_MS, self._begin)
+
+    def _begin(self) -> None:
+        self._continue(self._sample())
+
+    def _continue(self, steps: Iterator[None]) -> None:
+        if len(list(islice(steps, _STEPS_PER_TURN))) == _STEPS_PER_TURN:
+            self._services.timers.set(self, 1, lambda: self._continue(steps))
+        else:
+            elapsed_ms = self._services.clock.monotonic_ms() - self._sampled_ms
+            self._services.timers.set(self, max(1, INTERVAL_MS - elapsed_ms), self._begin)
+
+    def _sample(self) -> Iterator[None]:
+        yield from self._sample_topics()
+        yield from self._sample_groups()
+
+    def _sample_topics(self) -> Iterator[None]:
+        registry = self._services.topics
+        now_ms = self._services.clock.monotonic_ms()
+        seconds = max(1, now_ms - self._sampled_ms) / 1000
+        self._sampled_ms = now_ms
+        totals: Counter[UUID] = Counter()
+        kept = {}
+        for topic in list(registry.topics())[:SERIES_MAX]:
+            key = topic.topic_id
+            for index in range(topic.partition_count):
+                if (log := registry.open_partition(topic.name, index)) is not None:
+                    totals[key] += log.committed.end_offset - log.committed.opened_end_offset
+            kept[key] = self.traffic.get(key) or Series()
+            kept[key].add(max(0, totals[key] - self._totals.get(key, 0)) / seconds)
+            yield
+        self._totals = totals
+        self.traffic = kept
+
+    def _sample_groups(self) -> Iterator[None]:
+        kept: dict[str, Series] = {}
+        for runner in list(self._services.groups.runners()):
+            shard = runner.machine
+            for group_id, subscribed in islice(_subscriptions(shard), SERIES_MAX - len(kept)):
+                offsets = {key: each.offset for key, each in shard.offsets(group_id).items()}
+                topics = subscribed | {key.topic for key in offsets}
+                series = self.lag.get(group_id)
+                if series is None or not topics.issuperset(series.topics):  # older values would cover another topic
+                    series = Series()
+                series.topics = tuple(topics)
+                series.add(sum(self._lag_in(name, offsets) for name in topics))
+                kept[group_id] = series
+                yield
+        self.lag = kept
+
+    def _lag_in(self, name: str, offsets: Mapping[TopicPartition, int]) -> float:
+        """Return the lag in a topic, or NaN if a partition is closed. Without a commit, all of a partition counts."""
+        topic = self._services.topics.by_name(name)
+        lag = 0
+        for index in range(0 if topic is None else topic.partition_count):
+            log = self._services.topics.open_partition(name, index)
+            if log is None:
+                return math.nan
+            position = max(offsets.get(TopicPartition(name, index), 0), log.log_start_offset)
+            lag += max(0, log.last_stable_offset - position)
+        return lag
+
+
+def _subscriptions(shard: GroupShard) -> Iterator[tuple[str, set[str]]]:
+    """Yield each group's id and subscribed topics. The shard may change between two items."""
+    for classic in list(shard.classic_groups()):
+        yield classic.group_id, set(classic.subscribed_topics() or ())
+    for group in list(shard.consumer_groups()):
+        yield group.group_id, {name for each in group.subscribers for name in each.topics(group.matches)}
