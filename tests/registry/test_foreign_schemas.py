@@ -4,7 +4,7 @@ import pytest
 from confluent_kafka.schema_registry import SchemaRegistryClient
 from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
 from confluent_kafka.serialization import SerializationContext
-from google.type.money_pb2 import Money
+from google.rpc.http_pb2 import HttpHeader
 
 from exactlog.core.model.errors import ConfigError
 from exactlog.core.schemas.schemas_format import SettingChange, decode_change
@@ -36,8 +36,10 @@ def test_protobuf_is_read_with_the_client_that_registered_or_looked_up_its_schem
     context = SerializationContext(name, "value")
     for registers in (True, False):
         with SchemaRegistryClient({"url": broker.registry_url}) as client:
-            value = ProtobufSerializer(Money, client, {"auto.register.schemas": registers})(Money(units=3), context)
-            assert ProtobufDeserializer(Money, schema_registry_client=client)(value, context).units == 3
+            value = ProtobufSerializer(HttpHeader, client, {"auto.register.schemas": registers})(
+                HttpHeader(key="a"), context
+            )
+            assert ProtobufDeserializer(HttpHeader, schema_registry_client=client)(value, context).key == "a"
 
 
 def test_avro_allows_a_hyphen_only_in_a_namespace_and_no_repeated_definition(api, name):

@@ -120,7 +120,7 @@ class Trends:
 
 def _subscriptions(shard: GroupShard) -> Iterator[tuple[str, set[str]]]:
     """Yield each group's id and subscribed topics. The shard may change between two items."""
-    for classic in list(shard.classic_groups()):
+    for classic in list(shard.classic_groups):
         yield classic.group_id, set(classic.subscribed_topics() or ())
-    for group in list(shard.consumer_groups()):
+    for group in list(shard.consumer_groups):
         yield group.group_id, {name for each in group.subscribers for name in each.topics(group.matches)}

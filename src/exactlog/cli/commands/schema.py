@@ -171,6 +171,7 @@ def delete(
         effect = "their records cannot be decoded" if permanent else "producers cannot look them up"
         raise InvalidUsageError(f"after schemas of {subject} are deleted, {effect}", hint="Add --yes to confirm.")
     path = _path(subject) if number is None else f"{_path(subject)}/versions/{number}"
+    deleted: object = None
     with _client(registry) as client:
         try:
             deleted = client.request("DELETE", path)
@@ -229,7 +230,8 @@ def check(settings: Settings, /, *, subject: str, registry: str, **source: Unpac
 def copy(settings: Settings, /, *, subjects: tuple[str, ...], to: str, dry_run: bool, registry: str) -> None:
     """Copy schemas to another registry, with their ids, versions and levels. Without SUBJECT, it takes all.
 
-    Records carry the id of their schema, so run it whenever topics move. You can repeat it.
+    Records carry the id of their schema, so run it whenever topics move. You can repeat it. The target must support
+    the mode IMPORT, and a conflicting id changes nothing. Keep the subject _exactlog-last-id, which prevents id reuse.
     """
     steps: list[schema_copy.Step] = []
     with _client(registry) as source:
