@@ -78,7 +78,7 @@ class Row:
     """One line of the report."""
 
     name: str
-    """The name that `--only` matches. It must not be a part of another row's name."""
+    """The name that `--only` matches."""
     work: str
     unit: str
     """A rate ends in `/s`. For every other unit, less is better."""

@@ -15,14 +15,17 @@ from bench.rows import P99, VALUE, Figures, MeasurementError, Options, Row, Run,
 
 
 def select(rows: Sequence[Row], texts: Sequence[str]) -> list[Row]:
-    """Return the rows whose name contains one of the texts. A text selects optional rows if it matches no default row.
+    """Return the rows whose name contains one of the texts. A whole name selects only its own row.
+
+    A text selects optional rows if it matches no default row.
 
     Raises:
         ValueError: a text matches no row.
     """
     names = set()
     for text in texts:
-        matching = [row for row in rows if text in row.name]
+        named = [row for row in rows if text == row.name]
+        matching = named or [row for row in rows if text in row.name]
         if not matching:
             raise ValueError(f"{text!r} is not part of any of these names: {', '.join(row.name for row in rows)}")
         names |= {row.name for row in matching if row.is_default} or {row.name for row in matching}
