@@ -94,11 +94,12 @@ def test_static_and_unknown_broker_settings_are_rejected(administration, control
             outcome(administration.incremental_alter_configs([resource]))
 
 
-def test_groups_have_no_settings(administration, new_name):
+def test_groups_have_only_the_settings_of_share_groups(administration, new_name):
     kind = admin.ConfigResource.Type
 
-    with refused("INVALID_REQUEST"):
-        outcome(administration.describe_configs([admin.ConfigResource(kind.GROUP, new_name)]))
-    with refused("INVALID_REQUEST"):
+    (described,) = administration.describe_configs([admin.ConfigResource(kind.GROUP, new_name)]).values()
+
+    assert {key.partition(".")[0] for key in described.result()} == {"share"}
+    with refused("INVALID_CONFIG"):
         changes = altered(kind.GROUP, new_name, "consumer.session.timeout.ms", "50000")
         outcome(administration.incremental_alter_configs([changes]))
