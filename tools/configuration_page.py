@@ -12,6 +12,8 @@ from exactlog.core.config.topic_configs import EXTENSION_KEYS, TOPIC_CONFIG_KEYS
 
 PAGE = Path(__file__).parent.parent / "docs" / "reference" / "configuration.md"
 
+BROKER_KEYS_BY_NAME = {key.name: key for key in BROKER_CONFIG_KEYS}
+
 TEMPLATE = """\
 # Configuration
 
@@ -49,6 +51,8 @@ effect immediately and survives a restart.
 
 ## Broker
 
+The defaults of topics, such as `log.retention.ms`, are [listed with their topic keys](#topic), and are all dynamic.
+
 {broker_table}
 
 ## Topic
@@ -56,22 +60,29 @@ effect immediately and survives a restart.
 Set these keys when you create a topic (`exactlog topic create orders -c retention.ms=60000`, or any Kafka client), or
 later with AlterConfigs or IncrementalAlterConfigs. Changes take effect immediately. An unset key takes the value of its
 broker key, if it has one. Names, types, defaults and ranges follow Apache Kafka 4.4, except that `segment.bytes` has
-the lower minimum of Kafka 3.9. A key marked *No effect* is only validated, stored and reported to clients.
+the lower minimum of Kafka 3.9.
 
 {topic_table}
+
+These keys have no effect, and are only validated, stored and reported to clients: {inert_keys}.
 """
 
 
 def render() -> str:
     """Return the text of the page."""
+    topic_keys = (*TOPIC_CONFIG_KEYS, *EXTENSION_KEYS)
+    acting_keys = [key for key in topic_keys if key.acts]
+    topic_defaults = {key.broker_key for key in acting_keys}
+    broker_keys = [key for key in BROKER_CONFIG_KEYS if key.name not in topic_defaults]
     return TEMPLATE.format(
+        inert_keys=", ".join(_names(key) for key in topic_keys if not key.acts),
         broker_table="\n".join(
-            _table(("key", "type", "default", "valid", "description"), map(_broker_row, BROKER_CONFIG_KEYS))
+            _table(("key", "type", "default", "valid", "description"), map(_broker_row, broker_keys))
         ),
         topic_table="\n".join(
             _table(
                 ("key", "type", "default", "broker key", "valid", "description"),
-                map(_topic_row, (*TOPIC_CONFIG_KEYS, *EXTENSION_KEYS)),
+                map(_topic_row, acting_keys),
             )
         ),
     )
@@ -84,10 +95,13 @@ def _table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> Iterable[s
         yield f"| {' | '.join(row)} |"
 
 
+def _names(key: ConfigKey) -> str:
+    return ", ".join(f"`{name}`" for name in (key.name, *key.aliases))
+
+
 def _broker_row(key: ConfigKey) -> Sequence[str]:
-    names = ", ".join(f"`{name}`" for name in (key.name, *key.aliases))
     return (
-        names,
+        _names(key),
         key.type.name.lower(),
         _default(key),
         _valid(key),
@@ -96,8 +110,8 @@ def _broker_row(key: ConfigKey) -> Sequence[str]:
 
 
 def _topic_row(key: ConfigKey) -> Sequence[str]:
-    broker_key = f"`{key.broker_key}`" if key.broker_key is not None else ""
-    return f"`{key.name}`", key.type.name.lower(), _default(key), broker_key, _valid(key), _description(key)
+    broker_key = _names(BROKER_KEYS_BY_NAME[key.broker_key]) if key.broker_key is not None else ""
+    return _names(key), key.type.name.lower(), _default(key), broker_key, _valid(key), _description(key)
 
 
 def _default(key: ConfigKey) -> str:

@@ -15,20 +15,12 @@ def test_reference_lists_commands_that_are_imported_on_demand():
     assert "\n- `pipeline load " in cli_page.render(cli_page.MARKER)
 
 
-def test_options_that_commands_share_are_listed_once():
-    [line] = [line for line in cli_page.render(cli_page.MARKER).splitlines() if "--principal" in line]
+def test_reference_lists_arguments_and_only_required_options():
+    page = cli_page.render(cli_page.MARKER)
 
-    assert line.startswith("`add`, `delete` and `list` also take ")
-
-
-def test_reference_lists_own_options_but_not_global_or_hidden_ones():
-    lines = cli_page.render(cli_page.MARKER).splitlines()
-
-    [produce] = [line for line in lines if line.startswith("- `produce TOPIC ")]
-    [consume] = [line for line in lines if line.startswith("- `consume TOPIC... ")]
-    assert "[--json]" in produce
-    assert "[-p|--partition N]..." in consume
-    assert not {"[--json]", "[--as-of", "[-b|--bootstrap"} & set(consume.split())
+    assert "- `consume TOPIC...`" in page
+    assert "- `topic trim NAME --to POSITION`" in page
+    assert "- `journal lag --store URL`" in page
 
 
 @pytest.mark.parametrize(("arguments", "code", "is_rewritten"), [(["--check"], 1, False), ([], 0, True)])

@@ -63,7 +63,7 @@ def check_compiled() -> Finding:
     return warn(
         "record scanner",
         f"it runs interpreted, because {compiled.WHY_INTERPRETED}",
-        why="the broker validates each record about 50 times more slowly",
+        why="the broker validates each record far more slowly",
         hint=f"Install a C compiler and Python's headers, reinstall exactlog, and unset {compiled.FORCE_INTERPRETED}.",
     )
 
