@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.core.model.errors import DecodeError
 
@@ -180,8 +181,24 @@ def check_position(
     *,
     needs_every_record: bool = False,
     needs_tombstones: bool = True,
+    readable_from: int | None = None,
+    is_at_marker: bool = False,
+    has_fewer_versions: bool = False,
 ) -> LogChange | None:
-    """Return None if reading on from a position gives exactly the records that the reader lacks."""
+    """Return None if reading on from a position gives exactly the records that the reader lacks.
+
+    Args:
+        needs_every_record: whether a record that compaction removed is a loss.
+        needs_tombstones: whether a tombstone that compaction removed is a loss.
+        readable_from: the log start offset that the reader sees. A past version can start before the history does.
+        is_at_marker: whether the reader knows that its next offset is a transaction marker.
+        has_fewer_versions: whether the log's newest delta version is below one that the reader has read.
+    """
+    if readable_from is not None:
+        history = replace(history, start_offset=readable_from)
+    if is_at_marker and history.deleted_records_end is None and position.offset == history.start_offset - 1:
+        # Apache Kafka does not report what it deleted, but the reader knows that it lacks only the marker.
+        position = replace(position, offset=history.start_offset)
     if (change := check_continuity(position, history)) is not None:
         return change
     if needs_every_record and position.offset < history.intact_from:
@@ -192,7 +209,41 @@ def check_position(
     if position.offset < history.complete_from:
         reason = f"offsets {position.offset} to {history.start_offset - 1} were deleted before they were read"
         return LogChange(ChangeKind.TRIMMED, reason, history.begin(history.start_offset))
-    return check_tombstones(position, history) if needs_tombstones else None
+    if needs_tombstones and (change := check_tombstones(position, history)) is not None:
+        return change
+    # A position that an older release stored has no epoch, but the versions can still reveal an older copy.
+    if has_fewer_versions and position.epoch is None:
+        reason = "the log has fewer versions than were read: it was restored from an older copy"
+        return LogChange(ChangeKind.RESTORED, reason, history.begin(position.offset))
+    return None
+
+
+def check_planned_read(
+    start: ReadPosition, end: ReadPosition, history: PartitionHistory, *, needs_tombstones: bool
+) -> LogChange | None:
+    """Return None if the log still is the one in which a range was planned.
+
+    The history may lack the unpublished tail, so a position after its end is not a change. The read itself fails if the
+    log is really shorter, or if records were deleted.
+    """
+    if start.offset > history.end_offset:
+        return check_continuity(start, replace(history, end_offset=start.offset))
+    furthest = end if end.offset <= history.end_offset else start
+    if (change := check_continuity(furthest, history)) is not None:
+        return change
+    return check_tombstones(start, history) if needs_tombstones else None
+
+
+def check_written(position: ReadPosition, history: PartitionHistory, *, has_last_commit: bool) -> LogChange | None:
+    """Return None if the log has not lost a writer's records. The position is the log's end after its last write.
+
+    Args:
+        has_last_commit: whether the broker still has the progress that the writer committed with those records. A
+            restore has then lost only the offsets of other producers.
+    """
+    if has_last_commit:
+        position = ReadPosition(0, position.topic_id)
+    return check_continuity(position, history)
 
 
 def check_continuity(

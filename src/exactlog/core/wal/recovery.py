@@ -3,7 +3,6 @@
 from collections.abc import Mapping
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.wal.entry_scan import split_log_record
@@ -39,7 +38,7 @@ def plan_recovery(
     wanted = 0 if snapshot is None else recovery_start(snapshot)
     offset = log_start if wanted is None else wanted
     meta = RegionMeta(0) if snapshot is None else RegionMeta.of_snapshot(0, snapshot)
-    change = meta.check_log(replace(history, start_offset=log_start), offset)
+    change = meta.check_log(history, offset, log_start=log_start)
     if change is not None and change.kind.is_other_log:
         return RecoveryPlan(log_start, missing_from=log_end, is_replaced=True, reason=change.reason)
     return RecoveryPlan(max(offset, log_start), missing_from=None if change is None else offset)

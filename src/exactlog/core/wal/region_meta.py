@@ -91,16 +91,19 @@ class RegionMeta:
         firsts = {table: self.tables.get(table, TableMeta(table)).next_seq_num for table in last_sequences}
         return {table: (firsts[table], last) for table, last in last_sequences.items() if firsts[table] <= last}
 
-    def check_log(self, history: PartitionHistory, offset: int) -> LogChange | None:
+    def check_log(self, history: PartitionHistory, offset: int, *, log_start: int) -> LogChange | None:
         """Check an offset of this region against its data topic.
 
         The position needs no epoch, because a restore rolls the snapshots back together with the entries.
         """
         is_after_entry = any(table.current_high_watermark == offset > 0 for table in self.tables.values())
-        if history.deleted_records_end is None and is_after_entry and offset == history.start_offset - 1:
-            offset += 1  # This broker does not say what it deleted, but a commit marker follows every write.
-        # Each entry has its own key, so the region writes no tombstones.
-        return check_position(ReadPosition(offset, self.topic_id), history, needs_tombstones=False)
+        return check_position(
+            ReadPosition(offset, self.topic_id),
+            history,
+            readable_from=log_start,
+            is_at_marker=is_after_entry,  # A commit marker follows every write.
+            needs_tombstones=False,  # Each entry has its own key, so the region writes no tombstones.
+        )
 
     def snapshot(self, *, runs_max: int = SNAPSHOT_RUNS_MAX) -> RegionSnapshot:
         """Return a snapshot. Above `runs_max` runs, use HoraeDB's smaller form, from which recovery reads more."""

@@ -13,7 +13,7 @@ from itertools import groupby
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.core.log.positions import ChangeKind, LogChange, PartitionHistory, ReadPosition, check_position
+from exactlog.core.log.positions import LogChange, PartitionHistory, ReadPosition, check_position
 from exactlog.core.model.errors import DataLossError, ExactlogError, LogChangedError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.export.losses import how_to_accept
@@ -108,14 +108,10 @@ def find_change(
     if not is_newest and done.offset >= extent.end_offset:
         return None
     history = history or PartitionHistory(topic_id=None, start_offset=0, end_offset=extent.end_offset)
-    history = replace(history, start_offset=extent.start_offset)  # The extent of a past version can start earlier.
-    change = check_position(done.position, history)
-    # Progress that an older release stored has no epoch, but its version can still reveal an older copy.
     is_older = extent.version is not None and done.version is not None and extent.version < done.version
-    if change is None and is_newest and is_older and done.epoch is None:
-        reason = "the log has fewer versions than were exported: it was restored from an older copy"
-        return LogChange(ChangeKind.RESTORED, reason, history.begin(done.offset))
-    return change
+    return check_position(
+        done.position, history, readable_from=extent.start_offset, has_fewer_versions=is_newest and is_older
+    )
 
 
 def rejection(where: str, change: LogChange) -> ExactlogError:

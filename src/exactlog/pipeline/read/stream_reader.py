@@ -20,8 +20,8 @@ from exactlog.core.log.positions import (
     PartitionHistory,
     ReadPosition,
     check_continuity,
+    check_planned_read,
     check_position,
-    check_tombstones,
 )
 from exactlog.core.model.errors import NotFoundError, VersionExpiredError
 from exactlog.core.model.ids import TopicPartition
@@ -195,11 +195,7 @@ class BaseStreamReader(DataSourceStreamReader):
         piece = task.pieces[0]
         topic_partition = TopicPartition(piece.topic, piece.partition)
         history = source.histories([topic_partition])[topic_partition]
-        # The task's table may not include its unpublished tail yet, and the read fails if the log is really shorter.
-        end = task.end if task.end.offset <= history.end_offset else task.start
-        change = check_continuity(end, replace(history, end_offset=max(history.end_offset, end.offset)))
-        if change is None and self._options.fail_on_data_loss and task.start.offset <= history.end_offset:
-            change = check_tombstones(task.start, history)
+        change = check_planned_read(task.start, task.end, history, needs_tombstones=self._options.fail_on_data_loss)
         if change is not None:
             raise rejection(topic_partition, Position(piece.start_offset, piece.version), change)
 

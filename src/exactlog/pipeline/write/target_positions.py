@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Struct
 
 from exactlog.client.ports import Client
-from exactlog.core.log.positions import MISSING_PARTITION, ChangeKind, PartitionHistory, ReadPosition, check_continuity
+from exactlog.core.log.positions import MISSING_PARTITION, PartitionHistory, ReadPosition, check_written
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.write.batch_record import TARGET_CHANGED_HINT, TargetChangedError, parse_records
@@ -61,11 +61,9 @@ class TargetPositions:
                 if record is not None and record.version < known.batch:
                     raise self._changed(topic, known, f"it now has only the batches up to {record.version}")
                 for partition, position in known.positions.items():
-                    change = check_continuity(
-                        position, histories.get(TopicPartition(topic, partition), MISSING_PARTITION)
-                    )
-                    # If the record has survived a restore, the lost offsets were those of other producers.
-                    if change is not None and (record is None or change.kind is ChangeKind.RECREATED):
+                    history = histories.get(TopicPartition(topic, partition), MISSING_PARTITION)
+                    change = check_written(position, history, has_last_commit=record is not None)
+                    if change is not None:
                         raise self._changed(topic, known, change.reason)
 
         if written:

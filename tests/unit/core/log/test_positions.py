@@ -13,7 +13,9 @@ from exactlog.core.log.positions import (
     PartitionHistory,
     ReadPosition,
     check_continuity,
+    check_planned_read,
     check_position,
+    check_written,
     parse_origin,
     print_origin,
 )
@@ -134,3 +136,41 @@ def test_writer_epoch_may_differ_by_an_election_but_not_by_a_restore(found, rest
     now = history((found, 0), restored_epoch=restored_epoch)
     position = ReadPosition(50, TOPIC_ID, 500)
     assert {source for source in EpochSource if check_continuity(position, now, source) is None} == accepting
+
+
+def test_reader_of_a_past_version_is_checked_against_its_start():
+    assert check_position(ReadPosition(10), history(start=50), readable_from=10) is None
+    assert check_position(ReadPosition(10), history(start=50), readable_from=11).resume.offset == 11
+
+
+def test_deleted_marker_is_not_a_loss_unless_the_broker_reports_a_record():
+    assert check_position(ReadPosition(49), history(start=50), is_at_marker=True) is None
+    for offset, now in ((48, history(start=50)), (49, history(start=50, deleted_records_end=50))):
+        assert check_position(ReadPosition(offset), now, is_at_marker=True).kind is ChangeKind.TRIMMED
+
+
+def test_fewer_versions_mean_a_restore_only_without_an_epoch():
+    assert check_position(ReadPosition(50), history(), has_fewer_versions=True).kind is ChangeKind.RESTORED
+    assert check_position(ReadPosition(50, epoch=0), history(), has_fewer_versions=True) is None
+
+
+@pytest.mark.parametrize(
+    ("now", "expected"),
+    [
+        (history(end=30), None),
+        (history(end=50), None),
+        (history(end=30, topic_id="other"), ChangeKind.RECREATED),
+        (history((0, 0), (100, 50)), ChangeKind.RESTORED),
+        (history(removed_tombstones_end=45), ChangeKind.TOMBSTONES_REMOVED),
+    ],
+)
+def test_planned_read_may_reach_into_the_unpublished_tail(now, expected):
+    change = check_planned_read(history().begin(40), history().begin(60), now, needs_tombstones=True)
+    assert (change and change.kind) is expected
+
+
+def test_writer_whose_commit_survived_a_restore_has_lost_nothing():
+    written = history().begin(100)
+    assert check_written(written, history(end=90), has_last_commit=True) is None
+    assert check_written(written, history(end=90), has_last_commit=False).kind is ChangeKind.RESTORED
+    assert check_written(written, history(topic_id="other"), has_last_commit=True).kind is ChangeKind.RECREATED
