@@ -1,6 +1,7 @@
 """HTTP on the members of a cluster."""
 
 import json
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -8,7 +9,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from exactlog.testing import Cluster
 from tests.cluster.support import FAST, WAIT_S
-from tests.http.support import Http
+from tests.http.support import Http, transact
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -208,3 +209,15 @@ def test_members_report_their_roles_in_the_api_the_metrics_and_the_console(clust
     wait_until(lambda: metrics(leader)["exactlog_cluster_hint_bytes",] > 5000)
     for path in ("/", "/topics", "/groups", "/transactions", "/api/v1/groups", "/api/v1/topics/orders"):
         assert leader.get(path).status == 200
+
+
+def test_every_member_reads_past_an_open_transaction_as_of_a_time(cluster):
+    transact(cluster, "slow", "orders", "open", end=None)
+    transact(cluster, "quick", "orders", "committed", end="commit")
+    as_of = f"as_of={time.time_ns() // 10**6}"
+
+    for node_id in (a_follower(cluster), cluster.leader):
+        member = http(cluster, node_id)
+        wait_until(lambda: member.read("orders", "isolation=read_uncommitted").json["end_offset"] == 3)  # noqa: B023
+        assert member.values("orders", as_of) == ["committed"]
+        assert member.read("orders", as_of).json["resume_offset"] == 0

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from exactlog.backup import restore_backup
-from exactlog.log import open_partition
+from exactlog.log import OffsetOutOfRangeError, open_partition
 from tests.support.time_travel import START_MS, values_at
 
 VALUES = [b"committed 0", b"plain 0", b"committed 1", b"plain 1"]
@@ -32,3 +32,15 @@ def test_time_selects_the_same_records_before_and_after_recovery(tmp_path, name,
     assert {elapsed: values_at(root, "orders", START_MS + elapsed) for elapsed in counts} == expected
     open_partition(root / "topic=orders-part=0").close()
     assert {elapsed: values_at(root, "orders", START_MS + elapsed) for elapsed in counts} == expected
+
+
+@pytest.mark.parametrize("name", ["commit", "untimed"])
+def test_time_fails_once_its_records_are_deleted(tmp_path, name):
+    with tarfile.open(Path(__file__).parent / "commit_times_1.tar.gz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    with open_partition(tmp_path / name / "topic=orders-part=0") as partition:
+        partition.delete_records_before(3)
+
+    for elapsed in (20, 40, 120):
+        with pytest.raises(OffsetOutOfRangeError):
+            values_at(tmp_path / name, "orders", START_MS + elapsed)

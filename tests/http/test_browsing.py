@@ -135,7 +135,7 @@ def test_cursor_is_rejected_if_it_is_cut_or_belongs_to_another_read(broker, http
 
     for query in (f"cursor={cursor[:-3]}", "cursor=%C3%A9", f"cursor={cursor}&order=oldest", f"cursor={cursor}&key=k"):
         assert http.get(f"topics/{topic}/records?{query}").problem == (400, "usage")
-    assert http.get(f"topics/{topic}/records?since=2026-01-01").problem == (400, "usage")
+    assert http.get(f"topics/{topic}/records?since=2026-13-01").problem == (400, "usage")
     assert http.get(f"topics/{topic}-other/records?cursor={cursor}").problem == (400, "usage")
     assert values(http, topic, cursor=cursor, order="newest") == ["a"]
 

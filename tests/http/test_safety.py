@@ -135,7 +135,7 @@ def test_invalid_queries_and_routes_are_rejected(http, topic):
         "wait=61",
         "isolation=x",
         "verison=1",
-        "as_of=2026-01-01",
+        "as_of=2026-13-01",
         "version=0&as_of=1",
         "from=%ff",
         "limit=1&limit=2",
@@ -168,9 +168,12 @@ def test_error_for_a_bad_body_or_time_names_the_cause(http, topic):
         assert reply.problem == (400, "usage")
         assert cause in reply.json["detail"] + reply.json["hint"]
 
-    too_early = http.read(topic, "as_of=1700000000")
+    in_seconds = http.read(topic, "as_of=1700000000")
+    assert in_seconds.problem == (400, "usage")
+    assert "as_of=1700000000 looks like seconds" in in_seconds.json["detail"]
+    too_early = http.read(topic, "as_of=1700000000000")
     assert (too_early.problem, too_early.json["oldest_version"]) == ((410, "version-expired"), 0)
-    assert "as_of" in too_early.json["detail"]
+    assert "not created until" in too_early.json["detail"]
 
 
 def test_request_that_offers_http2_keeps_its_body_and_its_connection(http, topic):

@@ -12,6 +12,7 @@ from starlette.responses import Response
 
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.ids import TopicPartition
+from exactlog.core.text.quantities import relative_time_in_ms
 from exactlog.http import event_ids, following, models
 from exactlog.http.exchange import Exchange, convert, json_response
 from exactlog.http.limits import FOLLOWER_LAG_WAIT_S, WAIT_S_MAX
@@ -24,7 +25,7 @@ from exactlog.http.operations.selection import Cursor, Selection, parse_cursor, 
 from exactlog.http.operations.transaction_runner import TopicRecord
 from exactlog.http.problems import invalid
 from exactlog.http.record_json import json_record
-from exactlog.http.times import parse_as_of, parse_time
+from exactlog.http.times import parse_time
 from exactlog.storage.partition.partition_log import PartitionLog
 
 PREFIX: Final = "/api/v1"
@@ -199,7 +200,8 @@ async def run_transaction(
 @_endpoint("GET", "/topics/{topic}/records", models.TopicRecordPage, query=models.BrowseQuery)
 async def browse_records(exchange: Exchange, *, topic: str, query: models.BrowseQuery) -> models.TopicRecordPage:
     """Read or search the records of all partitions, newest or oldest first."""
-    reading = browsing.browse(exchange.caller, exchange.server.pacer, topic, _start_of(query), limit=query.limit)
+    start = _start_of(query, exchange.caller.services.clock.now_ms())
+    reading = browsing.browse(exchange.caller, exchange.server.pacer, topic, start, limit=query.limit)
     page = await exchange.unless_disconnected(reading)
     decoded = await decode_records(exchange.caller, [each for _, each in page.found])
     records = [
@@ -213,9 +215,13 @@ async def browse_records(exchange: Exchange, *, topic: str, query: models.Browse
     )
 
 
-def _start_of(query: models.BrowseQuery) -> Selection | Cursor:
+def _start_of(query: models.BrowseQuery, now_ms: int) -> Selection | Cursor:
     given = {name: value for name in Selection.__struct_fields__ if (value := getattr(query, name)) is not UNSET}
-    given |= {name: parse_time(name, given[name]) for name in ("since", "until") if name in given}
+    for name in sorted(given.keys() & {"since", "until"}):
+        if query.cursor and relative_time_in_ms(given[name]) is not None:
+            del given[name]  # The cursor has the time that this meant on the first page.
+        else:
+            given[name] = parse_time(name, given[name], now_ms=now_ms)
     if not query.cursor:
         return Selection(**given)
     cursor = parse_cursor(query.cursor)
@@ -243,7 +249,8 @@ async def read_records(exchange: Exchange, *, topic: str, partition: int, query:
         json_record(log.topic_partition, each.record, each.batch, each.delta_version, decoded=parts)
         for each, parts in zip(page.found, await decode_records(exchange.caller, page.found), strict=True)
     ]
-    return models.RecordPage(records, log_id, page.next_offset, page.version, page.end_offset)
+    resume_offset = UNSET if page.resume_offset is None else page.resume_offset
+    return models.RecordPage(records, log_id, page.next_offset, page.version, page.end_offset, resume_offset)
 
 
 async def _read(exchange: Exchange, log: PartitionLog, query: models.ReadQuery, wait_s: float) -> reads.Page:
@@ -256,6 +263,7 @@ async def _read(exchange: Exchange, log: PartitionLog, query: models.ReadQuery, 
         return await following.poll(
             exchange, log, start, isolation=query.isolation, limit=query.limit, deadline=deadline
         )
+    now_ms = exchange.caller.services.clock.now_ms()
     return await versions.read_as_of(
         exchange.caller,
         log,
@@ -263,7 +271,7 @@ async def _read(exchange: Exchange, log: PartitionLog, query: models.ReadQuery, 
         isolation=query.isolation,
         limit=query.limit,
         version=None if query.version is UNSET else query.version,
-        timestamp_ms=None if query.as_of is UNSET else parse_as_of(query.as_of),
+        timestamp_ms=None if query.as_of is UNSET else parse_time("as_of", query.as_of, now_ms=now_ms),
     )
 
 

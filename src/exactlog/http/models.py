@@ -170,7 +170,7 @@ class ReadQuery(StreamQuery, frozen=True):
     limit: Limit = 100
     version: Annotated[Count, Meta(description="Read the partition as it was at this version.")] | UnsetType = UNSET
     as_of: (
-        Annotated[str, Meta(description="Read the partition as it was at this time: RFC 3339, or ms since 1970.")]
+        Annotated[str, Meta(description="Read the partition as it was at this time: RFC 3339, `-1h` or epoch ms.")]
         | UnsetType
     ) = UNSET
     min_version: Annotated[Count, Meta(description="Fail unless this version exists before `wait` ends.")] = 0
@@ -187,7 +187,7 @@ class BrowseQuery(Input, frozen=True):
     order: Annotated[Order, Meta(description="The default is `newest` first.")] | UnsetType = UNSET
     isolation: Annotated[Isolation, Meta(description="The default is `read_committed`.")] | UnsetType = UNSET
     partition: Annotated[PartitionIndex, Meta(description="Read only this partition.")] | UnsetType = UNSET
-    since: Annotated[str, Meta(description="The earliest timestamp: RFC 3339, or ms since 1970.")] | UnsetType = UNSET
+    since: Annotated[str, Meta(description="The earliest timestamp: RFC 3339, `-1h` or epoch ms.")] | UnsetType = UNSET
     until: Annotated[str, Meta(description="Only timestamps before this one.")] | UnsetType = UNSET
     key: Annotated[ShortText, Meta(description="The whole key.")] | UnsetType = UNSET
     contains: Annotated[ShortText, Meta(description="Text in the key, the value or a header.")] | UnsetType = UNSET
@@ -250,6 +250,9 @@ class RecordPage(Struct, frozen=True):
     """Records in offset order. Continue from `next_offset`; the reader has caught up when it reaches `end_offset`.
 
     `log_id` identifies the log that the offsets belong to.
+
+    A read with `as_of` also has `resume_offset`, from which a read of the present or of a later time misses nothing. It
+    is below `next_offset` if the read skipped an open transaction. Records that were returned after it then come again.
     """
 
     records: list[Record]
@@ -257,6 +260,7 @@ class RecordPage(Struct, frozen=True):
     next_offset: int
     version: int
     end_offset: int
+    resume_offset: int | UnsetType = UNSET
 
 
 class TopicRecordPage(Struct, frozen=True):

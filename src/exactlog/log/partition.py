@@ -2,6 +2,7 @@
 
 import os
 import threading
+import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from datetime import datetime
@@ -19,7 +20,7 @@ from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.payload_crc import payload_crc
 from exactlog.core.record.record_format import Record
-from exactlog.core.text.quantities import time_in_ms
+from exactlog.core.text.quantities import TIME_HINT, time_in_ms
 from exactlog.log.directory_owner import Claim, claim_partition
 from exactlog.log.errors import InvalidArgumentError, PartitionClosedError, ReadOnlyError, TransactionEndedError
 from exactlog.log.new_records import RecordLike, build_stamped_batch, copy_records
@@ -151,8 +152,8 @@ class Partition:
             from_offset: the first offset. If it has been deleted, reading starts at the log start offset.
             to_offset: the exclusive end offset.
             as_of_version: read the table as of this delta version.
-            as_of_timestamp: read the table as of this time: milliseconds since the Unix epoch, or a `datetime` or an
-                ISO 8601 string with a time zone.
+            as_of_timestamp: read the table as of this time: milliseconds since the Unix epoch, a `datetime` with a time
+                zone, ISO 8601 text (in UTC by default), or a relative time such as `-1h`.
             isolation: `read_committed` skips aborted transactions and stops at the version's last stable offset, even
                 if the open transaction has ended since. As of a time, it returns every transaction that had committed
                 by then. `read_uncommitted` returns everything.
@@ -394,15 +395,16 @@ class Transaction:
             raise TransactionEndedError(f"the transaction was already {self._end}", hint="begin a new transaction")
 
 
-def _parse_time(time: int | str | datetime | None) -> int | None:
-    if time is None:
+def _parse_time(given: int | str | datetime | None) -> int | None:
+    if given is None:
         return None
 
     def reject(reason: str) -> InvalidArgumentError:
-        hint = "pass milliseconds since 1970 as an int, or a time with a zone, such as 2026-11-27T10:00:00Z"
-        return InvalidArgumentError(f"as_of_timestamp {time} {reason}", hint=hint)
+        return InvalidArgumentError(f"as_of_timestamp {given} {reason}", hint=TIME_HINT)
 
-    return time_in_ms(str(time), reject, needs_zone=True)
+    if isinstance(given, datetime) and given.tzinfo is None:  # Python means local time, but its text would mean UTC.
+        raise InvalidArgumentError(f"as_of_timestamp {given} has no time zone", hint="pass a datetime with a tzinfo")
+    return time_in_ms(str(given), reject, now_ms=time.time_ns() // 10**6)
 
 
 def _check_isolation(isolation: object) -> IsolationLevel:

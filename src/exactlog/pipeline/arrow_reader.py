@@ -1,17 +1,25 @@
 """Reads topics as Arrow batches in this process, with the reader of Spark's tasks and without Spark."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Unpack
+from typing import TYPE_CHECKING, Final, Unpack
 
 from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.connection import Connection
+from exactlog.pipeline.read.lost_records import ACCEPT_LOSS
+from exactlog.pipeline.read.option_names import naming_options
 from exactlog.pipeline.read.read_options import options_of_log, parse_read_options
 from exactlog.pipeline.spark.spark_requirements import require_arrow
 from exactlog.pipeline.typed.value_conventions import ValueFormat, ValueFormatArguments
 
 if TYPE_CHECKING:
     import pyarrow as pa
+
+_OWN_WORDS: Final = {
+    ACCEPT_LOSS: "To continue without the missing records, pass fail_on_data_loss=False.",
+    "timestampAsOf": "timestamp_as_of",
+    "versionAsOf": "version_as_of",
+}
 
 
 def read_arrow(
@@ -39,7 +47,7 @@ def read_arrow(
         flatten: whether the fields are top-level columns, as in a Spark read with `valueSchema`. `schema` then defaults
             to `infer`.
         version_as_of: read this version of each partition. Requires `path`.
-        timestamp_as_of: read the log as it was at this time, in ISO 8601 or epoch milliseconds. Requires `path`.
+        timestamp_as_of: read the log as it was at this time: ISO 8601, epoch milliseconds or `-1h`. Requires `path`.
         fail_on_data_loss: whether to fail if records are deleted before the stream reaches them.
         value_format: how the values are written, as for `export_delta`.
 
@@ -65,9 +73,16 @@ def read_arrow(
         "failOnDataLoss": fail_on_data_loss,
     }
     given = {name: str(value) for name, value in named.items() if value is not None}
-    options = parse_read_options(options_of_log(path, bootstrap, topics) | given | stated.options())
-    plan = ColumnPlan(registry_plan(options))
-    columns = pa.schema(parse_fields(default_schema(options, plan.registry)))
-    layout = RowLayout(columns, options, plan=plan, is_nested=not flatten)
-    scan = BatchScan(layout, options)
-    return pa.RecordBatchReader.from_batches(layout.schema, scan.read(scan.plan()))
+    with naming_options(_OWN_WORDS):
+        options = parse_read_options(options_of_log(path, bootstrap, topics) | given | stated.options())
+        plan = ColumnPlan(registry_plan(options))
+        columns = pa.schema(parse_fields(default_schema(options, plan.registry)))
+        layout = RowLayout(columns, options, plan=plan, is_nested=not flatten)
+        scan = BatchScan(layout, options)
+        tasks = scan.plan()
+
+    def batches() -> "Iterator[pa.RecordBatch]":
+        with naming_options(_OWN_WORDS):
+            yield from scan.read(tasks)
+
+    return pa.RecordBatchReader.from_batches(layout.schema, batches())

@@ -140,11 +140,12 @@ def test_read_of_a_path_without_a_table_prints_no_heading(run, tmp_path):
     assert (ran.code, ran.out) == (3, "")
 
 
-def test_read_as_of_a_time_before_creation_names_the_oldest_version(run, produce, partition):
+def test_read_as_of_a_time_before_creation_names_the_creation(run, produce, partition):
     produce(b"a")
 
     ran = run("log", "read", partition, "--as-of", "2001-01-01T00:00:00Z")
 
     assert ran.code == 3
     assert ran.error["code"] == "version-expired"
-    assert re.search(r"oldest.*\b0$", ran.error["message"])
+    created = re.search(r"not created until (\S+)$", ran.error["message"])[1]
+    assert run("log", "read", partition, "--as-of", created).code == 0

@@ -127,7 +127,9 @@ def test_notations_of_a_time_select_the_same_records(run, crashed):
     assert [row["offset"] for row in json.loads(printed.out)] == [0, 4]
 
 
-@pytest.mark.parametrize("given", [1_795_773_600, 1_795_773_600 * 10**6, 1_795_773_600 * 10**9, "2026-11-27 10:00"])
+@pytest.mark.parametrize(
+    "given", [1_795_773_600, 1_795_773_600 * 10**6, 1_795_773_600 * 10**9, datetime.fromisoformat("2026-11-27 10:00")]
+)
 def test_table_rejects_a_time_in_another_unit_or_without_a_zone(tmp_path, given):
     with open_partition(tmp_path / PARTITION) as partition, pytest.raises(InvalidArgumentError):
         partition.read(as_of_timestamp=given)

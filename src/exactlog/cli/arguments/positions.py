@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.core.model.ids import DeltaVersion, Offset, TimestampMs
-from exactlog.core.text.quantities import duration_in_ms, time_in_ms, whole_number
+from exactlog.core.text.quantities import time_in_ms, whole_number
 
 _EPOCH_MS: Final = range(10**12, 10**13)  # the years 2001 to 2286; no table has that many versions
 _TIME_HINT: Final = (
@@ -87,10 +87,7 @@ def parse_as_of(text: str) -> AsOfVersion | AsOfTime:
 
 def parse_time(text: str, *, now_ms: TimestampMs) -> TimestampMs:
     """Parse a time, which may be relative and may start with `@`. Raises `InvalidUsageError`."""
-    plain = text.removeprefix("@")
-    if plain.startswith("-") and (ago_ms := duration_in_ms(plain[1:])) is not None:
-        return TimestampMs(max(0, now_ms - ago_ms))
-    return time_in_ms(plain, lambda reason: InvalidUsageError(f"{text!r} {reason}", hint=_TIME_HINT))
+    return time_in_ms(text, lambda reason: InvalidUsageError(f"{text!r} {reason}", hint=_TIME_HINT), now_ms=now_ms)
 
 
 def _parse_number(digits: str, position: str, hint: str) -> int:

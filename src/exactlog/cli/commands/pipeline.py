@@ -1,7 +1,7 @@
 """`exactlog pipeline`: jobs on Apache Spark, locally or on a cluster."""
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import wraps
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final
@@ -164,7 +164,7 @@ def tables(settings: Settings, /, *, job: Job, as_of: str | None) -> None:
     from exactlog.pipeline import explain, profile, register_tables  # noqa: PLC0415  keeps startup fast
 
     options = as_of_options(as_of)
-    with running(settings, job) as (spark, _):
+    with naming_as_of(), running(settings, job) as (spark, _):
         views = register_tables(spark, path=job.path, bootstrap=job.bootstrap, topics=job.topics, options=options)
         counted = profile(spark, path=job.path, bootstrap=job.bootstrap, topics=job.topics, options=options)
         try:
@@ -286,6 +286,14 @@ def write_report(settings: Settings, report: object, *, rows_of: str = "", colum
     write_object({name: value for name, value in metrics.items() if not isinstance(value, list | tuple)}, output=output)
     if rows:
         write_rows(rows, columns=columns, output=output)
+
+
+def naming_as_of() -> AbstractContextManager[None]:
+    """Make errors fit a command that has `--as-of`, and no flag to accept a loss."""
+    from exactlog.pipeline.read.lost_records import ACCEPT_LOSS  # noqa: PLC0415  keeps startup fast
+    from exactlog.pipeline.read.option_names import naming_options  # noqa: PLC0415  keeps startup fast
+
+    return naming_options({ACCEPT_LOSS: "", "timestampAsOf": "--as-of TIMESTAMP", "versionAsOf": "--as-of VERSION"})
 
 
 def as_of_options(text: str | None) -> dict[str, str]:

@@ -14,7 +14,7 @@ import click
 
 from exactlog.cli.arguments.value_options import value_format_options
 from exactlog.cli.client import run_with_client
-from exactlog.cli.commands.pipeline import Job, as_of_option, as_of_options, job_options, running
+from exactlog.cli.commands.pipeline import Job, as_of_option, as_of_options, job_options, naming_as_of, running
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import encode_json, is_terminal, write_bytes, write_line, write_rows
 from exactlog.cli.formats.records import encode_bytes
@@ -70,10 +70,11 @@ def sql(
     if job.path is None:
         run_with_client(settings, lambda client: client.describe_cluster())  # Report a missing broker immediately.
     past = as_of_options(as_of)
-    views = view_names(list_topics(options_of_log(job.path, job.bootstrap, job.topics) | past))
+    with naming_as_of():
+        views = view_names(list_topics(options_of_log(job.path, job.bootstrap, job.topics) | past))
     value_schemas = _schemas_by_topic(schemas, views, default=None if raw else stated.implied_schema)
     used = _mentioned(query, views)
-    with running(settings, job) as (spark, _):
+    with naming_as_of(), running(settings, job) as (spark, _):
         options = options_of_log(job.path, job.bootstrap, ()) | past | stated.options()
         options |= {"subscribe": ",".join(used), "includeHeaders": "true", "warnOnCorrupt": "false"}
         typed = create_views(spark, options, used, value_schemas) if used else {}

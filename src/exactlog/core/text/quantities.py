@@ -8,6 +8,7 @@ from typing import Final
 from exactlog.core.model.ids import TimestampMs
 
 UNITS_MS: Final = {"ms": 1, "s": 1_000, "min": 60_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+TIME_HINT: Final = "Use a time such as 2026-11-27T10:00:00Z (UTC by default) or -1h30m, or milliseconds since 1970."
 
 _DURATION_PART: Final = r"([0-9]{1,15})(ms|s|min|m|h|d)"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -30,12 +31,23 @@ def duration_in_ms(text: str) -> int | None:
     return sum(int(count) * UNITS_MS[unit] for count, unit in re.findall(_DURATION_PART, text))
 
 
-def time_in_ms(text: str, reject: Callable[[str], Exception], *, needs_zone: bool = False) -> TimestampMs:
-    """Convert milliseconds since 1970 or an ISO 8601 time, which is in UTC by default. An earlier time gives 0.
+def relative_time_in_ms(text: str) -> int | None:
+    """Return how long ago a time such as `-1h` or `@-1h` is. Return None for any other text."""
+    text = text.strip().removeprefix("@")
+    return duration_in_ms(text[1:]) if text.startswith("-") else None
+
+
+def time_in_ms(text: str, reject: Callable[[str], Exception], *, now_ms: int) -> TimestampMs:
+    """Convert milliseconds since 1970, an ISO 8601 time (in UTC by default), or a relative time such as `-1h30m`.
+
+    Each form may start with `@`. A time before 1970 gives 0.
 
     Args:
-        reject: creates the error to raise from a reason, such as "has no time zone".
+        reject: creates the error to raise from a reason, such as "looks like seconds since 1970".
     """
+    if (ago_ms := relative_time_in_ms(text)) is not None:
+        return TimestampMs(max(0, now_ms - ago_ms))
+    text = text.strip().removeprefix("@")
     if (number := whole_number(text)) is not None:
         if (notation := _other_notation(number)) is not None:
             raise reject(f"looks like {notation}, but a number means milliseconds")
@@ -45,8 +57,6 @@ def time_in_ms(text: str, reject: Callable[[str], Exception], *, needs_zone: boo
     except ValueError:
         raise reject("is not a time in ISO 8601 or in milliseconds since 1970") from None
     if instant.tzinfo is None:
-        if needs_zone:
-            raise reject("has no time zone")
         instant = instant.replace(tzinfo=UTC)
     return TimestampMs(max(0, (instant - _EPOCH) // timedelta(milliseconds=1)))
 

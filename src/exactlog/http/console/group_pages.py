@@ -116,7 +116,11 @@ async def _preview_reset(exchange: Exchange) -> Response:
     group = await groups.describe_group(caller, query.id, wait_s=0)
     preview = []
     if query.to is not None and not group.members:
-        preview = (await groups.reset_group(caller, query.id, _wanted(query, group), is_applied=False)).offsets
+        preview = (
+            await groups.reset_group(
+                caller, query.id, _wanted(query, group, exchange.caller.services.clock.now_ms()), is_applied=False
+            )
+        ).offsets
     offsets = [
         {"topic": each.topic, "partition": each.partition, "offset": each.new_offset, "log_id": each.log_id}
         for each in preview
@@ -125,13 +129,13 @@ async def _preview_reset(exchange: Exchange) -> Response:
     return render(exchange, "group_reset", group=group, query=query, preview=preview, offsets=encoded)
 
 
-def _wanted(query: _ResetQuery, group: GroupDetail) -> list[NewOffset]:
+def _wanted(query: _ResetQuery, group: GroupDetail, now_ms: int) -> list[NewOffset]:
     if (query.to == "offset") != (query.offset is not None) or (query.to == "time") != bool(query.time):
         raise invalid("the new position does not match the fields", "Fill in an offset or a time only if you chose it.")
     names = [query.topic] if query.topic else sorted({each.topic for each in group.offsets})
     if not names:
         raise invalid(f"group {group.group} has no offsets yet", "Enter a topic.")
-    time = parse_typed_time(query.time) if query.time else None
+    time = parse_typed_time(query.time, now_ms=now_ms) if query.time else None
     offset: int | Literal["start", "end"] | None = query.offset
     if query.to in ("start", "end"):
         offset = query.to

@@ -77,7 +77,7 @@ async def _records(exchange: Exchange) -> Response:
     caller, name, query = exchange.caller, topic_name(exchange), exchange.query(_BrowserQuery, is_form=True)
     if query.version is not None:
         return await _records_as_of(exchange, name, query, query.version)
-    selection = _selection_of(query)
+    selection = _selection_of(query, exchange.caller.services.clock.now_ms())
     cursor = parse_cursor(query.cursor) if query.cursor else None
     turned = cursor.turned() if cursor is not None and query.back else None
     reading = browsing.browse(
@@ -130,14 +130,14 @@ async def _records(exchange: Exchange) -> Response:
     )
 
 
-def _selection_of(query: _BrowserQuery) -> Selection:
+def _selection_of(query: _BrowserQuery, now_ms: int) -> Selection:
     """Convert the search form. A read that starts at an offset or a time goes forwards, unless it has an order."""
     return Selection(
         order=query.order or ("newest" if query.start is None and not query.since else "oldest"),
         isolation="read_uncommitted",
         partition=query.partition,
-        since=parse_typed_time(query.since) if query.since else None,
-        until=parse_typed_time(query.until) if query.until else None,
+        since=parse_typed_time(query.since, now_ms=now_ms) if query.since else None,
+        until=parse_typed_time(query.until, now_ms=now_ms) if query.until else None,
         key=query.key or None,
         contains=query.contains or None,
         header=query.header or None,

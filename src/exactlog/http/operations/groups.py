@@ -93,7 +93,8 @@ async def reset_group(caller: Caller, group_id: str, offsets: Sequence[NewOffset
     targets: dict[TopicPartition, ResetTarget] = {}
     previewed: dict[TopicPartition, str] = {}
     for each in offsets:
-        count, target = caller.topic(each.topic, operation, each.partition).partition_count, _target_of(each)
+        count = caller.topic(each.topic, operation, each.partition).partition_count
+        target = _target_of(each, caller.services.clock.now_ms())
         for partition in range(count) if each.partition is None else (each.partition,):
             if (key := TopicPartition(each.topic, partition)) in targets:
                 raise invalid(f"partition {key} is given more than once")
@@ -116,13 +117,13 @@ async def reset_group(caller: Caller, group_id: str, offsets: Sequence[NewOffset
     return ResetResult(group_id, is_applied, rows)
 
 
-def _target_of(new: NewOffset) -> ResetTarget:
+def _target_of(new: NewOffset, now_ms: int) -> ResetTarget:
     if (new.offset is None) == (new.time is None):
         raise invalid(f"the entry for topic {new.topic} must have exactly one of offset and time")
     if new.log_id is not None and new.partition is None:
         raise invalid(f"the entry for topic {new.topic} has a log_id, which needs a partition")
     if new.offset is None:
-        return ResetTarget(timestamp_ms=parse_time("time", str(new.time)))
+        return ResetTarget(timestamp_ms=parse_time("time", str(new.time), now_ms=now_ms))
     if isinstance(new.offset, int):
         return ResetTarget(offset=new.offset)
     return TO_START if new.offset == "start" else TO_END

@@ -27,6 +27,7 @@ class Page(Struct, frozen=True):
     next_offset: int
     version: int
     end_offset: int
+    resume_offset: int | None = None
 
 
 class Waits:

@@ -1,11 +1,12 @@
 """Lists a partition's delta commits, and reads it as of a version or a time.
 
 These read the commit files, so they run in a worker thread. A commit file can exist shortly before the broker has
-acknowledged its version, so every result is limited to the version that the broker had published at the start.
+acknowledged its version, so every result is limited to what the broker had committed at the start.
 """
 
 import asyncio
 from collections import deque
+from pathlib import Path
 
 from msgspec import UNSET
 
@@ -18,12 +19,11 @@ from exactlog.http.limits import RECORD_BYTES_PER_READ_MAX
 from exactlog.http.models import Isolation, Version, VersionList
 from exactlog.http.operations.log_scan import Found, size_of
 from exactlog.http.operations.reads import Page, publish
-from exactlog.http.problems import ProblemError
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.deltalog.table_versions import TableVersions
 from exactlog.storage.member_advice import correcting_advice
-from exactlog.storage.offline.time_travel import find_cutoff
+from exactlog.storage.offline.directory_reader import DirectoryReader, TableView
 from exactlog.storage.partition.partition_log import PartitionLog
 
 
@@ -70,36 +70,53 @@ async def read_as_of(
     newest = log.table.version
     if version is not None and version > newest:
         raise VersionUnknownError(str(log.topic_partition), newest=newest)
+    high_watermark = log.high_watermark
+    has_tail = log.table.next_offset < high_watermark
+    level = IsolationLevel[isolation.upper()]
 
     def work() -> Page:
-        table = TableReader(caller.filesystem, log.directory)
-        level, number, at_time = IsolationLevel[isolation.upper()], version, None
-        try:
-            if number is None:
-                time_ms = timestamp_ms or 0
-                number, at_time, _ = find_cutoff(table, table.bounds(as_of_timestamp=time_ms), time_ms, level)
-                number = min(newest, number)
-        except VersionExpiredError as error:
-            detail = f"as_of is before version {error.oldest}, the oldest readable version of {log.topic_partition}"
-            hint = "Use a later time. A number is in milliseconds since 1970, not in seconds."
-            raise ProblemError(410, error.code, detail, hint=hint, oldest_version=error.oldest) from error
-        bounds = table.bounds(number)
-        end: int = bounds.last_stable_offset if isolation == "read_committed" else bounds.end_offset
-        whole = number  # A conditional append must not succeed with a version that the caller saw only in part.
-        if at_time is not None and at_time.stable_offset < end:
-            end, whole = at_time.stable_offset, number - 1
-        first = bounds.log_start_offset if start == "start" else end if start == "end" else int(start)
-        found: list[Found] = []
-        size = 0
-        for stored in table.read_stored(first, end, as_of_version=number, isolation=level):
-            if len(found) == limit or size >= RECORD_BYTES_PER_READ_MAX:
-                return Page(found, stored.record.offset, whole, end)
-            found.append(Found(stored.record, stored.batch, "committed", stored.delta_version))
-            size += size_of(stored.record)
-        return Page(found, max(first, end), whole, end)
+        reader = DirectoryReader(caller.filesystem)
+        if timestamp_ms is None:
+            view = reader.view(Path(log.directory), level, version=version)
+        else:
+            view = reader.view_at(Path(log.directory), level, timestamp_ms, has_tail=has_tail)
+        return _read_page(view, start, limit=limit, high_watermark=high_watermark, newest=newest)
 
     with correcting_advice(log.directory):
         return await asyncio.to_thread(work)
+
+
+def _read_page(view: TableView, start: str, *, limit: int, high_watermark: int, newest: int) -> Page:
+    end = min(_end_of(view), high_watermark)
+    first = int({"start": view.start_offset, "end": end}.get(start, start))
+    next_offset = max(first, end)
+    found: list[Found] = []
+    size = 0
+    for stored in view.read_stored(first, end, include_control=False):
+        if len(found) == limit or size >= RECORD_BYTES_PER_READ_MAX:
+            next_offset = stored.record.offset
+            break
+        is_published = stored.delta_version is not None and stored.delta_version <= newest
+        found.append(Found(stored.record, stored.batch, "committed", stored.delta_version if is_published else None))
+        size += size_of(stored.record)
+    if view.cutoff is None:
+        return Page(found, next_offset, view.version, end)
+    version = view.version
+    if view.end_offset < view.table.bounds(version).end_offset:
+        version -= 1  # A conditional append must not succeed with a version that the caller saw only in part.
+    resume_offset = min(next_offset, view.cutoff.stable_offset)
+    return Page(found, next_offset, min(version, newest), end, resume_offset)
+
+
+def _end_of(view: TableView) -> int:
+    """Return the end of a view's pages. They pass an open transaction only if committed records follow it."""
+    if view.cutoff is None:
+        return view.end_offset
+    stable_offset = view.cutoff.stable_offset
+    if stable_offset < view.table.snapshot().log_start_offset:  # A read that needs the deleted records must fail.
+        return view.end_offset
+    following = view.read(stable_offset, None, include_control=False)
+    return stable_offset if next(following, None) is None else view.end_offset
 
 
 async def read_newest_as_of(

@@ -129,7 +129,7 @@ def create_views(
     value_schema: str | Mapping[str, str] | None,
 ) -> dict[str, ReadOptions]:
     """Create a view for each topic in `names`, as `register_tables` documents. Return the options of the typed ones."""
-    options = _with_one_cut(options)
+    options = _at_one_moment(options)
     parsed = parse_read_options(options)
     if value_schema is None and parsed.value_schema is None and not parsed.value_format.is_default:
         value_schema = parsed.value_format.implied_schema
@@ -270,12 +270,15 @@ def _options(
     topics: Sequence[str],
     options: Mapping[str, str] | None,
 ) -> dict[str, str]:
-    return _with_one_cut({**(options or {}), **options_of_log(path, bootstrap, topics)})
+    return _at_one_moment({**(options or {}), **options_of_log(path, bootstrap, topics)})
 
 
-def _with_one_cut(options: Mapping[str, str]) -> dict[str, str]:
-    """Make all reads of a backup use the same cut, so that a join sees whole transactions."""
+def _at_one_moment(options: Mapping[str, str]) -> dict[str, str]:
+    """Make all reads use the same time and the same cut of a backup, so that a join sees whole transactions."""
     parsed = parse_read_options(options)
+    if parsed.timestamp_as_of_ms is not None:  # Each read would resolve a relative time again.
+        options = {name: value for name, value in options.items() if name.lower() != "timestampasof"}
+        options = {**options, "timestampAsOf": str(parsed.timestamp_as_of_ms)}
     if not parsed.reads_backup:
         return dict(options)
     others = {name: value for name, value in options.items() if name.lower() not in {"backupcut", "backuptime"}}

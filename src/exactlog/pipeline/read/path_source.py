@@ -44,6 +44,7 @@ from exactlog.storage.deltalog.table_reader import TableReader, find_tables
 from exactlog.storage.deltalog.table_versions import VersionBounds
 from exactlog.storage.member_advice import correcting_advice
 from exactlog.storage.offline.directory_reader import DirectoryReader
+from exactlog.storage.offline.time_travel import explaining_time
 
 _IN_RECORDS: Final = frozenset(column.name for column in COLUMNS if column.is_in_records)
 
@@ -89,17 +90,8 @@ class PathSource:
             names = sorted(self._partitions.values())
             self._options.require_assigned(names)
             self.topic_ids = {name.topic: str(self._open(name).metadata.topic_id) for name in names}
-            found = {name: self._extent(name) for name in filter(self._options.selects, names)}
-        extents = {topic_partition: extent for topic_partition, extent in found.items() if extent is not None}
-        if found and not extents:
-            topic_partition, created = min(
-                ((topic_partition, self._created(topic_partition)) for topic_partition in found),
-                key=lambda item: item[1],
-            )
-            error = VersionExpiredError(f"{_named(topic_partition)} at the time of timestampAsOf", oldest=0)
-            error.hint = f"Request {created}, when the partition was created, or a later time."
-            raise error
-        return extents
+            selected = list(filter(self._options.selects, names))
+            return {name: self._extent(name) for name in self._existing_at_time(selected)}
 
     def histories(self, topic_partitions: Collection[TopicPartition]) -> Mapping[TopicPartition, PartitionHistory]:
         with correcting_advice(self._path):
@@ -115,11 +107,11 @@ class PathSource:
 
     def split(self, piece: Slice, *, bytes_max: int) -> list[Slice]:
         """Halve a slice repeatedly, until each part is small enough or is a single batch."""
-        with correcting_advice(self._path), _naming(piece):
+        with self._reading(piece):
             return list(_halve(self._locate(piece)[0], piece, bytes_max))
 
     def count_rows(self, piece: Slice) -> int:
-        with correcting_advice(self._path), _naming(piece):
+        with self._reading(piece):
             table, version, cutoff = self._locate(piece)
             return table.count_records(
                 piece.start_offset,
@@ -131,7 +123,7 @@ class PathSource:
             )
 
     def batches(self, piece: Slice) -> Iterator[VisibleBatch]:
-        with correcting_advice(self._path), _naming(piece) as reached:
+        with self._reading(piece) as reached:
             table, as_of_version, cutoff = self._locate(piece)
             adds = _Adds(table, newest=piece.version) if self._needs_versions else None
             found = table.read_batches(
@@ -282,13 +274,25 @@ class PathSource:
                 raise
             return None
 
-    def _extent(self, topic_partition: TopicPartition) -> Extent | None:
-        """Return a table's readable range, or None if it did not exist at the requested time."""
+    @contextmanager
+    def _reading(self, piece: Slice) -> Iterator["_Reached"]:
+        """Make the errors of a slice's read name what was requested."""
+        with correcting_advice(self._path):
+            with _naming(piece):
+                table = self._open(TopicPartition(piece.topic, piece.partition))
+            with explaining_time(table, self._time_ms), _naming(piece) as reached:
+                yield reached
+
+    def _existing_at_time(self, names: list[TopicPartition]) -> list[TopicPartition]:
+        """Omit partitions created after the requested time. If all were, keep the oldest, whose read reports it."""
+        if self._time_ms is None or not names:
+            return names
+        existing = [name for name in names if not self._open(name).was_created_after(self._time_ms)]
+        return existing or [min(names, key=self._created)]
+
+    def _extent(self, topic_partition: TopicPartition) -> Extent:
+        """Return a table's readable range."""
         options = self._options
-        if options.timestamp_as_of_ms is not None and self._open(topic_partition).was_created_after(
-            options.timestamp_as_of_ms
-        ):
-            return None
         is_one_of_many = len(self._partitions) > 1
         requested = options.version_as_of if options.ending_version is None else options.ending_version
         with _naming_version(topic_partition, requested, is_one_of_many=is_one_of_many):
@@ -348,9 +352,10 @@ def _naming_version(
     topic_partition: TopicPartition, version: int | None, *, is_one_of_many: bool = False
 ) -> Iterator[None]:
     """Add the partition and the requested version to a table's errors."""
-    named = f"{_named(topic_partition)}, version {version}"
     if version is None:
-        named = f"{_named(topic_partition)} at the time of timestampAsOf"
+        yield
+        return
+    named = f"{_named(topic_partition)}, version {version}"
     try:
         yield
     except VersionExpiredError as error:

@@ -4,6 +4,7 @@ Spark passes option names in lower case. Errors use the documented spelling.
 """
 
 import re
+import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Final, Literal, TypeVar
@@ -18,7 +19,7 @@ from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.model.topic_name import SCHEMAS_TOPIC, is_internal
-from exactlog.core.text.quantities import duration_in_ms, time_in_ms, whole_number
+from exactlog.core.text.quantities import TIME_HINT, duration_in_ms, time_in_ms, whole_number
 from exactlog.pipeline.capabilities import has_admission_control
 from exactlog.pipeline.connection import Connection, connection_to, split_client_options
 from exactlog.pipeline.errors import InvalidOptionError as InvalidOptionError  # noqa: PLC0414  its released import path
@@ -539,5 +540,7 @@ def _parse_start(name: str, text: str) -> int | Start:
 
 
 def _parse_time(name: str, text: str) -> int:
-    hint = "for example 2026-11-27T10:00:00Z, or milliseconds since 1970"
-    return time_in_ms(text, lambda reason: InvalidOptionError(f"{name} {text!r} {reason}", hint=hint))
+    now_ms = time.time_ns() // 10**6
+    return time_in_ms(
+        text, lambda reason: InvalidOptionError(f"{name} {text!r} {reason}", hint=TIME_HINT), now_ms=now_ms
+    )

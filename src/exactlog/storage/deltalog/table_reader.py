@@ -157,6 +157,10 @@ class TableReader:
         """Return whether the table is known not to have existed at a time."""
         return self.oldest_version == 0 and parse_timestamp(self.bounds(0).timestamp) > timestamp_ms
 
+    def oldest_untrimmed_version(self) -> DeltaVersion:
+        """Return the oldest version that has no offsets below the current log start."""
+        return self._versions.first_from(self._snapshot.log_start_offset)
+
     def commit(self, version: int) -> DeltaCommit:
         """Return the delta commit of a version. Raises `VersionExpiredError`."""
         return self._versions.commit(DeltaVersion(version))
@@ -397,8 +401,7 @@ class TableReader:
     def _check_not_deleted(self, offset: int) -> None:
         log_start = self._snapshot.log_start_offset
         if offset < log_start:
-            oldest_version = self._versions.first_from(log_start)
-            raise OffsetOutOfRangeError(self.name, oldest=log_start, oldest_version=oldest_version)
+            raise OffsetOutOfRangeError(self.name, oldest=log_start, oldest_version=self.oldest_untrimmed_version())
 
     def _overlapping(self, start_offset: int, end_offset: int) -> Iterator[tuple[Segment, TableSegment]]:
         """Yield the segments that overlap an offset range."""

@@ -28,7 +28,7 @@ from exactlog.storage.engines.commit_journal_replay import preview_commit_journa
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
 from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
 from exactlog.storage.fs.partition_links import resolve_log_path
-from exactlog.storage.offline.time_travel import find_cutoff, open_among
+from exactlog.storage.offline.time_travel import explaining_time, find_cutoff, open_among
 from exactlog.storage.offline.unpublished_tail import Acknowledged, with_tail, written_end
 
 T = TypeVar("T")
@@ -45,6 +45,7 @@ class TableView(Struct, frozen=True):
     start_offset: int
     end_offset: int
     cutoff: Cutoff | None = None
+    time_ms: int | None = None
 
     def read(self, from_offset: int, to_offset: int | None, *, include_control: bool) -> Iterator[Record]:
         """See `TableReader.read`."""
@@ -55,14 +56,15 @@ class TableView(Struct, frozen=True):
         return self._read(self.table.read_stored, from_offset, to_offset, include_control=include_control)
 
     def _read(self, read: Callable[..., T], from_offset: int, to_offset: int | None, *, include_control: bool) -> T:
-        return read(
-            from_offset,
-            self.end_offset if to_offset is None else min(to_offset, self.end_offset),
-            as_of_version=self.version,
-            cutoff=self.cutoff,
-            isolation=self.isolation,
-            include_control=include_control,
-        )
+        with explaining_time(self.table, self.time_ms):
+            return read(
+                from_offset,
+                self.end_offset if to_offset is None else min(to_offset, self.end_offset),
+                as_of_version=self.version,
+                cutoff=self.cutoff,
+                isolation=self.isolation,
+                include_control=include_control,
+            )
 
 
 class DirectoryReader:
@@ -142,7 +144,7 @@ class DirectoryReader:
             VersionExpiredError, VersionUnknownError: the version or time has expired, or does not exist yet.
         """
         if time_ms is not None:
-            return self._view_at(directory, isolation, time_ms)
+            return self.view_at(directory, isolation, time_ms)
         table = self.table(directory) if version is not None else self._present(directory)
         bounds = table.bounds(version)
         end_offset: int = bounds.end_offset
@@ -216,15 +218,20 @@ class DirectoryReader:
 
     # --- reads as of a time ---------------------------------------------------------------------------------------
 
-    def _view_at(self, directory: Path, isolation: IsolationLevel, time_ms: int) -> TableView:
-        """Search the published versions, and consult the tail and the coordinator only if the result needs them."""
+    def view_at(self, directory: Path, isolation: IsolationLevel, time_ms: int, *, has_tail: bool = True) -> TableView:
+        """Search the published versions, and consult the tail and the coordinator only if the result needs them.
+
+        Args:
+            has_tail: False if the caller knows that every acknowledged record has a version.
+        """
 
         def search(table: TableReader) -> tuple[int, Cutoff, set[int]]:
-            return find_cutoff(table, self.table(directory).bounds(as_of_timestamp=time_ms), time_ms, isolation)
+            with explaining_time(table, time_ms):
+                return find_cutoff(table, self.table(directory).bounds(as_of_timestamp=time_ms), time_ms, isolation)
 
         table = self.table(directory)
         version, cutoff, unmarked = search(table)
-        if unmarked or cutoff.end_offset == table.snapshot().next_offset:
+        if unmarked or (has_tail and cutoff.end_offset == table.snapshot().next_offset):
             table = self.acknowledged(directory)
             version, cutoff, unmarked = search(table)
         if unmarked and self._load_committing(directory):
@@ -237,7 +244,7 @@ class DirectoryReader:
             for each in cutoff.open_transactions
         )
         cutoff = replace(cutoff, open_transactions=decided)
-        return TableView(table, isolation, version, cutoff.start_offset, cutoff.end_offset, cutoff)
+        return TableView(table, isolation, version, cutoff.start_offset, cutoff.end_offset, cutoff, time_ms)
 
     def _load_committing(self, directory: Path) -> bool:
         """Read the coordinator's commits that may lack markers, as after a crash. Return False if they were loaded.

@@ -7,14 +7,17 @@ A transaction is visible from the time of its outcome. All of its records were w
 carry that time, so each partition reaches the same result on its own.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from msgspec.structs import replace
 
 from exactlog.core.deltalog.commit_format import DeltaCommit
-from exactlog.core.deltalog.timestamps import parse_timestamp
+from exactlog.core.deltalog.timestamps import format_timestamp, parse_timestamp
 from exactlog.core.log.cutoff import Cutoff, OpenTransaction
+from exactlog.core.model.errors import OffsetOutOfRangeError, VersionExpiredError
+from exactlog.core.model.ids import TimestampMs
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS, TRANSACTION_STATE
 from exactlog.core.record.batch_format import BatchHeader
@@ -49,6 +52,35 @@ def find_cutoff(
             if header.max_timestamp <= time_ms and _is_commit_marker(table, header):
                 found[header.producer_id] = replace(found[header.producer_id], is_committed=True)
     return version, Cutoff(base.log_start_offset, end_offset, tuple(found.values())), unmarked
+
+
+@contextmanager
+def explaining_time(table: TableReader, time_ms: int | None) -> Iterator[None]:
+    """Reword the errors of a read as of a time, so that they name times instead of versions."""
+    try:
+        yield
+    except (VersionExpiredError, OffsetOutOfRangeError) as error:
+        if time_ms is not None:
+            _reword(error, table, TimestampMs(time_ms))
+        raise
+
+
+def _reword(error: VersionExpiredError | OffsetOutOfRangeError, table: TableReader, time_ms: TimestampMs) -> None:
+    if isinstance(error, OffsetOutOfRangeError):
+        version = error.oldest_version or 0
+        problem = f"records of that time have been deleted; the first remaining offset is {error.oldest}"
+    else:
+        version = error.oldest
+        problem = "that time has expired"
+    if version > table.snapshot().version:  # The records were removed during the read, at a time that is unknown here.
+        error.hint = "Request a later time."
+        return
+    if table.was_created_after(time_ms):
+        problem = f"the partition was not created until {table.bounds(0).timestamp}"
+    readable = table.bounds(max(version, table.oldest_untrimmed_version()))
+    partition = f"topic {table.metadata.topic}, partition {table.metadata.partition}"
+    error.args = (f"cannot read {partition} as of {format_timestamp(time_ms)}: {problem}",)
+    error.hint = f"Request {readable.timestamp} or a later time."
 
 
 def open_among(headers: Iterable[BatchHeader]) -> dict[int, OpenTransaction]:
@@ -91,7 +123,9 @@ def _untimed_end(table: TableReader, commit: DeltaCommit, start_offset: int, tim
     if parse_timestamp(commit.timestamp) <= time_ms:
         return commit.end_offset
     is_brokers_topic = table.metadata.topic in (CONSUMER_OFFSETS, TRANSACTION_STATE)
-    end_offset = None
+    # Deleted batches no longer show their times. They count as written, so that a read fails instead of returning less.
+    deleted_end = min(table.snapshot().log_start_offset, commit.end_offset)
+    end_offset = deleted_end if deleted_end > start_offset else None
     for header in table.headers(start_offset, None, as_of_version=commit.version):
         has_broker_time = is_brokers_topic or header.is_control or header.is_log_append_time
         if has_broker_time and header.max_timestamp <= time_ms:

@@ -7,6 +7,7 @@ version: the partition's unpublished tail.
 A reader sees the tail through a provisional version that exists only in its own memory. Nothing on disk changes.
 """
 
+import os
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -52,7 +53,8 @@ class Acknowledged:
     """How far the partitions of a data directory were acknowledged, and when, as of this object's creation."""
 
     def __init__(self, filesystem: Filesystem, root: Path) -> None:
-        self._is_member = filesystem.exists(str(root / MEMBER_FILE))
+        # The file system of a running member shows only replicated files, so the disk is checked too.
+        self._is_member = filesystem.exists(str(root / MEMBER_FILE)) or os.access(root / MEMBER_FILE, os.F_OK)
         self._ends: defaultdict[tuple[str, str], dict[str, int]] = defaultdict(dict)
         self._times: defaultdict[tuple[str, str], list[TimedRange]] = defaultdict(list)
         for name, topic_id, timed in read_commit_times(filesystem, str(root)).rows:

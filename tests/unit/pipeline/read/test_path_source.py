@@ -322,9 +322,9 @@ def test_vacuumed_version_is_rejected(tmp_path):
         message, hint = rejection(VersionExpiredError, tmp_path, **{option: 3})
         assert message.startswith("topic orders, partition 0, version 3:")
         assert f"version {oldest} " in hint
-    assert re.match(
-        r"topic orders, partition 0 .*timestampAsOf", rejection(VersionExpiredError, tmp_path, timestamp_as_of_ms=5)[0]
-    )
+    message, hint = rejection(VersionExpiredError, tmp_path, timestamp_as_of_ms=5)
+    assert message.endswith("topic orders, partition 0 as of 1970-01-01T00:00:00.005Z: that time has expired")
+    assert open_table(tmp_path / "topic=orders-part=0").bounds(oldest).timestamp in hint
 
 
 def test_version_range_needs_the_commit_file_of_its_first_version(tmp_path):
@@ -362,7 +362,7 @@ def test_timestamp_before_all_partitions_is_rejected(tmp_path):
 
     message, hint = rejection(VersionExpiredError, tmp_path, timestamp_as_of_ms=5)
 
-    assert re.match(r"topic orders, partition 0 .*timestampAsOf.* 0$", message)
+    assert re.search(r"topic orders, partition 0 .*not created until 2025-11-07T18:15:02.883Z$", message)
     assert "2025-11-07T18:15:02.883Z" in hint
 
 
