@@ -98,6 +98,11 @@ class KeyIdentity(msgspec.Struct, frozen=True, dict=True):
         return Resolver(self.open_lookup().find)
 
 
+def column_names(identity: bytes) -> tuple[str, ...]:
+    """Return the sorted names in the identity of a decoded key. That of a single column has none."""
+    return tuple(_decode(identity)[0]) if identity.startswith(b"[{") else ()
+
+
 def _identity(value: object) -> bytes:
     """Encode a key without its types. A single column also loses its name, so that it may be renamed."""
     if isinstance(value, dict) and len(value) == 1:

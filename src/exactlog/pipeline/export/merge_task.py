@@ -14,6 +14,7 @@ from msgspec import Struct
 from exactlog.core.log.commit_spans import SpanLookup
 from exactlog.pipeline.export.evolution import convert_rows
 from exactlog.pipeline.export.files import StoredFile
+from exactlog.pipeline.export.key_columns import ColumnsByTopic, columns_by_topic
 from exactlog.pipeline.export.key_search import ROW, KeyRange, KeySearch
 from exactlog.pipeline.export.periods import with_periods
 from exactlog.pipeline.export.rewrite import Rewrite, rows_per_file
@@ -57,6 +58,7 @@ class Merged(Struct):
         replaced: the paths of the files that it has rewritten.
         stale: the rows that must still be removed from files which other ranges share, by path.
         key_versions: the versions of the new keys of each topic, if the export uses a registry.
+        key_columns: the columns of the new keys, if they belong to change events.
         incomplete: how many rows it has marked, because the table lacks a cell that Debezium did not send.
     """
 
@@ -64,6 +66,7 @@ class Merged(Struct):
     stale: dict[str, RowSet] = {}
     marks: list[MarkFile] = []
     key_versions: "dict[str, set[KeyVersion]]" = {}
+    key_columns: ColumnsByTopic = {}
     incomplete: int = 0
 
 
@@ -95,6 +98,9 @@ class Merge(Struct, frozen=True):
 
             result.key_versions = versions_by_topic(new, rewrite.columns)
         ranks = _ranks(new, rewrite, is_deleted=_is_deleted(new, rewrite))
+        if rewrite.layout.keys.is_by_value:
+            written = new[rewrite.layout.names.key]
+            result.key_columns = columns_by_topic(topics=ranks["topic"], keys=written, identities=ranks["key"])
         keys = pc.unique(ranks["key"]).sort()
         stored = _without_topics(_stored_ranks(part, keys, rewrite), "topic", self.truncated)
         marks = map(as_ranks, part.marks.find(keys, RANKS.names).values())

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final
 
 from exactlog.core.log.commit_spans import SpanLookup
 from exactlog.pipeline.export.files import FileLayout, StoredFile, WrittenFile
+from exactlog.pipeline.export.key_columns import KeyColumns
 from exactlog.pipeline.export.key_search import KeyRange, KeySearch
 from exactlog.pipeline.export.merge_task import Merge, Merged, MergePart, RowSet
 from exactlog.pipeline.export.rewrite import Rewrites, count_rows, rows_per_file
@@ -59,6 +60,7 @@ class Upserts:
         self._marks_search = KeySearch(self._marks.folder, "key", layout.keys)
         self._accepts_mixed_keys = "schema-differs" in options.accepted_losses
         self._key_versions: KeyVersions | None = None
+        self._key_columns = KeyColumns(accepts_loss=self._accepts_mixed_keys)
 
     def merge(
         self,
@@ -86,6 +88,7 @@ class Upserts:
         merge = Merge(self._marks, spans, truncated, count_rows(files), len(parts), rewrites.has_feed)
         results = rewrites.run(merge.apply, parts)
         self._check_key_versions(results, files, rewrites)
+        self._key_columns.check((result.key_columns for result in results), truncated, files, rewrites)
         self.incomplete = sum(result.incomplete for result in results)
         if truncated and rewrites.has_feed:
             rewrites.run(merge.record_truncate, files)

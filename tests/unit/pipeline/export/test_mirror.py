@@ -177,3 +177,38 @@ def test_change_feed_has_only_the_changed_rows(kind, run, bytes_per_task):
         *((n, "delete") for n in (2, 3, 5, 6, 7)),
         (8, "insert"),
     ]
+
+
+PAIR = b'{"id": 1, "region": "eu"}'
+
+
+@pytest.mark.parametrize("kind", TABLES[:2], indirect=True)
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [(key_of(1), PAIR), (PAIR, key_of(1)), (PAIR, b'{"id": 1, "zone": "eu"}')],
+    ids=["added", "dropped", "renamed"],
+)
+def test_json_key_with_other_columns_is_rejected_in_any_commit_or_run(kind, run, old, new):
+    with pytest.raises(SchemaDiffersError, match="region"):
+        run(columns_of(), upsert=True).commit(change(old, n=1), change(new, n=2))
+    first = run(columns_of(), upsert=True)
+    first.commit(change(old, n=1))
+
+    for export in (first, run(columns_of(), upsert=True)):
+        with pytest.raises(SchemaDiffersError, match="region"):
+            export.commit(change(new, n=2))
+
+    assert cells(kind) == [(1, None, None)]
+
+
+@delta
+def test_json_key_may_change_its_columns_after_a_truncate_or_with_an_accepted_loss(kind, run, caplog):
+    export = run(columns_of(), upsert=True)
+    export.commit(change(key_of(1), n=1))
+    export.commit(change(None, "t"), change(PAIR, n=2))
+    run(columns_of(), upsert=True).commit(change(PAIR, n=3))
+
+    run(columns_of(), upsert=True, accepted_losses=frozenset({"schema-differs"})).commit(change(key_of(1), n=4))
+
+    assert cells(kind) == [(3, None, None), (4, None, None)]
+    assert "region" in caplog.text
