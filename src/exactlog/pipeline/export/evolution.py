@@ -271,6 +271,8 @@ def _widened(stored: DataType, found: Numbers) -> DataType:
         known = Numbers(is_bigint=False)
     else:
         return stored
+    if found.is_decimal and found.numeric_ddl() != "double":
+        found = replace(found, is_double=False)
     both = merge(known, replace(found, is_decimal=False))  # All 38 digits, so that the next number needs no rewrite.
     assert isinstance(both, Numbers), "both sides are numbers"
     return _scalar(both.numeric_ddl()) or stored

@@ -74,7 +74,20 @@ def widen(
             for members in filter(None, map(load_object, some.to_pylist())):
                 merge(found, _shape_of(members | dict.fromkeys(maps), rules, depth=0))
     if stated:
-        merge(fields, found | stated)
+        checked_types = {name: _checked(shape, found.get(name)) for name, shape in stated.items() if name not in maps}
+        merge(fields, found | stated | checked_types)
+
+
+def _checked(stated: Shape, found: Shape) -> Shape:
+    """Note whether doubles hold the values of a declared decimal, because another source may declare it as DOUBLE."""
+    if isinstance(stated, dict):
+        members = found if isinstance(found, dict) else {}
+        return {name: _checked(shape, members.get(name)) for name, shape in stated.items()}
+    if isinstance(stated, list):
+        return [_checked(stated[0], found[0] if isinstance(found, list) else None)]
+    if isinstance(stated, Numbers) and stated.is_decimal:
+        return replace(stated, is_double=found is None or (isinstance(found, Numbers) and found.is_double))
+    return stated
 
 
 def measure(column: pa.Array, known: Shape = None) -> Shape:

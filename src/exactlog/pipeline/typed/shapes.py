@@ -29,7 +29,7 @@ class Numbers(Struct, frozen=True):
         scale: the most digits after the point, without trailing zeros.
         is_bigint: whether all are written as integers and fit 64 bits.
         is_double: whether a double keeps all digits of each.
-        is_decimal: whether a source declared them as decimals.
+        is_decimal: whether a source declared them as decimals. They are then DOUBLE only if no DECIMAL holds them.
         has_others: whether the field also has values that are not numbers.
     """
 
@@ -44,9 +44,10 @@ class Numbers(Struct, frozen=True):
         """Return the type that keeps all digits, or None if Spark has none."""
         if self.is_bigint:
             return "bigint"
-        if self.is_double:
+        fits_decimal = self.digits + self.scale <= DECIMAL_DIGITS_MAX
+        if self.is_double and not (self.is_decimal and fits_decimal):
             return "double"
-        if self.digits + self.scale > DECIMAL_DIGITS_MAX:
+        if not fits_decimal:
             return None
         return f"decimal({self.digits + self.scale if self.is_decimal else DECIMAL_DIGITS_MAX},{self.scale})"
 

@@ -160,3 +160,17 @@ def test_one_text_among_many_decimals_makes_the_field_text():
     widen(fields, pa.array([b'{"n": 18446744073709551616}'] * 300 + [b'{"n": "007"}']))
 
     assert fields_ddl(fields, unknown=None) == "`n` string"
+
+
+@pytest.mark.parametrize(
+    ("exact", "expected"), [("3.10", [3.1, 1.5]), ("12345678901234567.89", ["12345678901234567.89", "1.5"])]
+)
+def test_declared_decimals_and_doubles_are_doubles_if_that_keeps_every_digit(broker, tmp_path, exact, expected):
+    for name, cells in {"a": pa.array([Decimal(exact)], pa.decimal128(38, 2)), "b": pa.array([1.5])}.items():
+        write(tmp_path / f"{name}.parquet", {"total": cells, "parts": pa.ListArray.from_arrays([0, 1], cells)})
+    load(broker, tmp_path)
+
+    export(broker, tmp_path)
+
+    assert read(broker, "total", "parts") == {"total": expected, "parts": [[each] for each in expected]}
+    assert Delta(tmp_path / "lake").rows().sort_by("_offset")["total"].to_pylist() == expected
