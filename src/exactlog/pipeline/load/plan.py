@@ -6,6 +6,7 @@ from pathlib import PurePosixPath
 from typing import Final, cast
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.core.codec.compression import Compression
 from exactlog.core.text.decoding import InputError
@@ -106,7 +107,7 @@ def plan_load(addresses: Sequence[str], options: LoadOptions) -> list[FileLoad]:
     files = find_files(addresses)
     formats = [options.file_format or _format_of(file.name) for file in files]
     _check_notation(options.value_format, formats, infers=options.infers_numbers or options.infers_types)
-    readings = {name: _reading(name, options) for name in sorted(set(formats))}
+    readings = {name: _reading(name, _options_for(name, formats, options)) for name in sorted(set(formats))}
     names = {file.name for file in files}
     return [
         FileLoad(file, readings[name], options, file.aliases - names, is_alone=len(files) == 1)
@@ -117,15 +118,32 @@ def plan_load(addresses: Sequence[str], options: LoadOptions) -> list[FileLoad]:
 def summarize(topic: str, outcomes: Sequence[FileOutcome], *, say: Callable[[str], None]) -> LoadReport:
     """Give each piece of advice once, and return the totals."""
     if any(outcome.has_text_numbers for outcome in outcomes):
-        say("numbers were written as text; give --schema to pipeline sql and export, or load with --infer-types")
+        say(
+            "numbers were written as text; give --schema or schema= to a query or an export, "
+            "or load with --infer-types or infer_types=True"
+        )
     advice = dict.fromkeys(line for outcome in outcomes for line in outcome.advice)
     for line in advice:
         say(line)
     if advice:
-        say("pipeline sql and export take these options too, with --schema, so no second load is needed")
+        say(
+            "pipeline sql and export take these options too, with --schema, so no second load is needed; "
+            "in Python they are spelled like date_format= and nulls=[...]"
+        )
     records = sum(outcome.records for outcome in outcomes)
     skipped = sum(outcome.is_skipped for outcome in outcomes)
     return LoadReport(topic, records, is_skipped=skipped == len(outcomes), files=len(outcomes), skipped_files=skipped)
+
+
+def _options_for(file_format: str, formats: Sequence[str], options: LoadOptions) -> LoadOptions:
+    """Leave out the options that are meant for the load's other formats, so that no fingerprint depends on them."""
+    if file_format != "csv" and "csv" in formats:
+        options = replace(
+            options, value_format=PLAIN, infers_numbers=False, infers_types=False, separator=None, skip_lines=None
+        )
+    if file_format == "parquet" and set(formats) != {"parquet"}:
+        options = replace(options, encoding=None)
+    return options
 
 
 def _reading(file_format: str, options: LoadOptions) -> FileOptions:
@@ -146,7 +164,7 @@ def _reading(file_format: str, options: LoadOptions) -> FileOptions:
 def _check_notation(stated: ValueFormat, formats: list[str], *, infers: bool) -> None:
     if (stated.timestamp_format or "").startswith("epoch-"):
         raise InputError("load cannot detect which numbers are times", hint=_DECODE_LATER)
-    if set(formats) != {"csv"} and (infers or not stated.is_default):
+    if "csv" not in formats and (infers or not stated.is_default):
         raise InputError("the options for types, dates, numbers and nulls require --format csv", hint=_DECODE_LATER)
 
 

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 
 from exactlog.cli.main import main
@@ -82,3 +83,24 @@ def test_speculative_attempt_does_not_fence_an_attempt_that_is_writing(broker):
         is_second_done.set()
 
     assert (first.result().records, second.is_skipped) == (130, True)
+
+
+def test_csv_options_apply_only_to_the_csv_files_of_a_directory(broker, load, tmp_path):
+    (tmp_path / "0.csv").unlink()
+    options = {"infer_types": True, "nulls": ["NA"], "separator": ";", "encoding": "latin-1"}
+    load(LocalTasks(), **options)
+    pq.write_table(pa.table({"id": [30]}), tmp_path / "3.parquet")
+    (tmp_path / "4.jsonl").write_text('{"id": 40}\n')
+
+    assert load(LocalTasks(), **options).records == 2
+
+    assert load(LocalTasks(), sources=tmp_path / "3.parquet").is_skipped
+    assert ids(broker) == [10, 11, 20, 21, 30, 40]
+    with pytest.raises(InputError):
+        load(LocalTasks(), sources=tmp_path / "4.jsonl", infer_types=True)
+
+
+def test_advice_names_the_python_argument(load, caplog):
+    load(LocalTasks())
+
+    assert "infer_types=True" in caplog.text
