@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.export.column_names import DECODED_KEY
+from exactlog.pipeline.export.column_names import DATE, DECODED_KEY, flat_name
 from exactlog.pipeline.export.columns import ExportColumns, export_columns, parse_value_type
 from exactlog.pipeline.export.plan import (
     LogPart,
@@ -90,6 +90,10 @@ class TableSchema:
         from exactlog.pipeline.export.evolution import in_stored_order  # noqa: PLC0415  needs Spark
 
         stored, kept = self._stored_types()
+        if stored is not None and self.transformation is None and not self._settings.partition_by:
+            date = flat_name(DATE) if self._settings.is_flat else DATE
+            if date not in stored.names:  # The table keeps its partitioning, so it needs no column for the default one.
+                self._settings = replace(self._settings, is_by_date=False)
         wanted = self._columns.value_type
         if stored is not None and "key" in self._registry_parts:
             if DECODED_KEY not in stored.names:

@@ -19,6 +19,7 @@ from exactlog.errors import (
     InvalidOptionError,
     SchemaDiffersError,
 )
+from exactlog.log import open_partition
 from exactlog.pipeline.export.columns import export_columns
 from exactlog.pipeline.export.delta_log import storage_options
 from exactlog.pipeline.export.evolution import DigitsLostError
@@ -27,6 +28,7 @@ from exactlog.pipeline.export.plan import ExportedUpTo
 from tests.peers.gate import skip_without_peer
 from tests.peers.toolchain import PeerMissingError
 from tests.support.export_targets import TABLES, Delta, Exporter, Iceberg, Parquet, Record, commit
+from tests.support.local_session import LocalSession
 
 SHOPS = ["plain", "a/b c%41=é#?", "a_b_c_41____", "..", None]
 
@@ -318,3 +320,15 @@ def test_delta_table_stays_readable_when_it_gains_a_local_timestamp(tmp_path, wi
         (0, None),
         (1, "2026-02-03T10:00:00"),
     ]
+
+
+@pytest.mark.parametrize("kind", TABLES[:2], indirect=True)
+def test_later_run_without_partition_by_keeps_the_partitioning(kind, tmp_path):
+    log = tmp_path / "data" / "topic=orders-part=0"
+    for n, partition_by in enumerate([["month(day)"], []]):
+        with open_partition(log) as table:
+            table.append([record(n, day=f"31.01.202{n}").value])
+        options = {"flatten": True, "date_format": "dd.MM.yyyy", "partition_by": partition_by}
+        type(kind).run(LocalSession(), path=log, target=kind.address, **options)
+
+    assert sorted(path.split("day_month=")[1][:7] for path in kind.data_files()) == ["2020-01", "2021-01"]
