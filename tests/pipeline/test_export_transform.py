@@ -9,7 +9,7 @@ import pytest
 from pyspark.sql import functions as sf
 
 from exactlog.cli.main import main
-from exactlog.errors import ExactlogError, InvalidOptionError, SchemaDiffersError
+from exactlog.errors import ExactlogError, InvalidOptionError, SchemaDiffersError, TableRuleError
 from exactlog.log import open_partition
 from exactlog.pipeline import export_delta, load_files, read_arrow
 from exactlog.testing import Broker
@@ -169,3 +169,30 @@ def test_outer_join_with_a_nested_lookup_column_keeps_times_in_another_session_z
 
     first, second = read_arrow(path=log).read_all()["timestamp"].to_pylist()
     assert cells(Delta(tmp_path / "lake"), "_timestamp", "place") == [(first, {"a": [7]}), (second, None)]
+
+
+def test_untyped_null_takes_the_type_of_its_stored_column(export, log, tmp_path):
+    export(transform="SELECT id, shop FROM records")
+    append(log, {"id": 3, "shop": "c"})
+
+    export(transform="SELECT id, NULL AS shop FROM records")
+
+    assert cells(Delta(tmp_path / "lake"), "id", "shop") == [(1, "a"), (2, "b"), (3, None)]
+
+
+def test_upsert_gets_past_a_constraint_with_a_corrected_record_instead_of_a_transform(export, tmp_path):
+    table = Delta(tmp_path / "lake")
+    with Broker() as broker:
+
+        def upsert(total):
+            broker.produce("orders", {"id": 1, "total": total}, key="1")
+            export(path=None, bootstrap=broker.bootstrap_servers, upsert=True)
+
+        upsert(1)
+        table.table().alter.add_constraint({"positive": "total > 0"})
+        with pytest.raises(TableRuleError) as raised:
+            upsert(-1)
+        upsert(2)
+
+    assert "upsert" in raised.value.hint
+    assert cells(table, "total") == [(2,)]

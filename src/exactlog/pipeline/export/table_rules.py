@@ -18,7 +18,8 @@ class TableRuleError(ExactlogError):
 def broken_rule(rule: str) -> TableRuleError:
     return TableRuleError(
         f"a new row breaks the table's {rule}; nothing of this step was added",
-        hint="Drop the constraint, or filter such rows out with a transform. Tombstones and corrupt values have NULLs.",
+        hint="Drop the constraint, or filter such rows out with a transform. In an upsert, which takes no transform, "
+        "write a corrected record for the key. Tombstones and corrupt values have NULLs.",
     )
 
 

@@ -14,7 +14,8 @@ import pyarrow as pa
 from msgspec.structs import replace
 from pyspark import Accumulator, AccumulatorParam
 from pyspark.sql import DataFrame, SparkSession
-from pyspark.sql.types import StructField, StructType
+from pyspark.sql.functions import lit
+from pyspark.sql.types import NullType, StructField, StructType
 
 from exactlog.pipeline.capabilities import is_connect
 from exactlog.pipeline.errors import InvalidOptionError, explain, preserve_hints
@@ -59,8 +60,8 @@ class Transformation:
 
     def open(self, target: ExportTarget, columns: ExportColumns) -> None:
         """Open the target with the columns of the result. A stored column that the result lacks gets NULL."""
-        result = self._apply(self._spark.range(1).mapInArrow(_reject_action, _labelled(columns))).schema
         stored = target.stored_type() or StructType()
+        result = self._apply(self._spark.range(1).mapInArrow(_reject_action, _labelled(columns)), stored).schema
         fields = [StructField(field.name, field.dataType) for field in result.toNullable()]
         if added := [field for field in fields if field.name not in stored.names]:
             added[0].metadata = {TRANSFORM_INPUT: columns.written_type.json()}
@@ -80,13 +81,13 @@ class Transformation:
         """Write the result for the records of one commit. Return its files, and the counts of the records."""
         self._counts.value = {}
         build = partial(_build_rows, read=read, columns=columns, totals=self._counts)
-        result = self._apply(inputs.mapInArrow(build, _labelled(columns)))
+        result = self._apply(inputs.mapInArrow(build, _labelled(columns)), self._table_type)
         _require_covered(result.schema, self._table_type)
         write = partial(_write_result, schema=arrow_schema(self._table_type), layout=layout)
         files = [file for written in collect_results(result, write) for file in written]
         return files, list(self._counts.value.values())
 
-    def _apply(self, records: DataFrame) -> DataFrame:
+    def _apply(self, records: DataFrame, table: StructType) -> DataFrame:
         records = records.alias(RECORDS_ALIAS)
         result: object
         try:
@@ -104,8 +105,9 @@ class Transformation:
         if not isinstance(result, DataFrame):
             raise InvalidOptionError(f"the transform must return a DataFrame, not {type(result).__name__}")
         require_row_wise(result)
-        _require_storable(result.schema)
-        return result
+        typed = _with_typed_nulls(result, table)
+        _require_storable(typed.schema)
+        return typed
 
     def _query(self, text: str, records: DataFrame) -> DataFrame:
         """Analyze SQL as a subquery, so that it cannot be a command and hides no view of the user's."""
@@ -131,6 +133,14 @@ def _labelled(columns: ExportColumns) -> StructType:
     return StructType(
         [StructField(each.name, each.dataType, metadata={_ORIGIN: each.name}) for each in columns.written_type]
     )
+
+
+def _with_typed_nulls(result: DataFrame, table: StructType) -> DataFrame:
+    """Give a plain `NULL AS name` the type of the table's column."""
+    for field in result.schema:
+        if isinstance(field.dataType, NullType) and field.name in table.names:
+            result = result.withColumn(field.name, lit(None).cast(table[field.name].dataType))
+    return result
 
 
 def _require_storable(result: StructType) -> None:
