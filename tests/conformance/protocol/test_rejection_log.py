@@ -24,6 +24,7 @@ from exactlog.storage.catalog.catalog import Catalog
 from exactlog.storage.rate_limited_log import RateLimitedLog
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.raw_client import ConnectionClosed
+from tests.support.raw_transactions import TransactionalProducer
 
 
 def join(*, session_timeout_ms=60_000, metadata=b""):
@@ -135,3 +136,18 @@ def test_disk_error_is_named_in_the_response_and_in_the_log(faulty, logged, monk
     assert os.strerror(errno.ENOSPC) in result.error_message
     (line,) = logged()
     assert result.error_message in line
+
+
+def test_write_with_an_id_that_expired_at_the_limit_logs_the_limit(logged):
+    with FaultyBroker({"transactional.ids.max": 1}) as faulty:
+        raw = faulty.connect()
+        topic = raw.create_topic()
+        rare = TransactionalProducer(raw, "rare")
+        assert rare.init() is ErrorCode.NONE
+        assert TransactionalProducer(raw, "sink").init() is ErrorCode.NONE
+
+        assert rare.add((topic, 0)) == [ErrorCode.INVALID_PRODUCER_ID_MAPPING]
+
+    (line,) = logged()
+    assert "'rare'" in line
+    assert "transactional.ids.max (1)" in line

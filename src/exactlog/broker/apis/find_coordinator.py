@@ -23,9 +23,11 @@ from exactlog.core.protocol.messages.find_coordinator import (
     FindCoordinatorRequest,
     FindCoordinatorResponse,
 )
+from exactlog.core.security.needs import Need
 
 SEVERAL_KEYS_SINCE = 4
 GROUP, TRANSACTION = 0, 1
+_QUOTED_KEY_LENGTH_MAX = 1_000  # keeps a message within the 32,767 bytes of a protocol string
 
 
 def handle(
@@ -89,7 +91,7 @@ def _respond(request: FindCoordinatorRequest, context: RequestContext) -> FindCo
 def _find(key: str, key_type: int, context: RequestContext) -> Coordinator:
     denied = _authorization_error(key, key_type, context)
     if denied is not None:
-        return _rejected(key, "The client is not authorized to describe this key.", denied)
+        return _rejected(key, _explain_denial(key, key_type), denied)
     if key_type not in (GROUP, TRANSACTION):
         return _rejected(key, f"Coordinator type {key_type} is not supported.")
     if key_type == TRANSACTION and not context.broker.transactions.is_enabled:
@@ -117,6 +119,14 @@ def _authorization_error(key: str, key_type: int, context: RequestContext) -> Er
     if key_type == TRANSACTION and not context.allows(Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID, key):
         return ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
     return None
+
+
+def _explain_denial(key: str, key_type: int) -> str:
+    if len(key) > _QUOTED_KEY_LENGTH_MAX:
+        return "The user needs describe on this key."
+    resource_type = ResourceType.GROUP if key_type == GROUP else ResourceType.TRANSACTIONAL_ID
+    need = Need(Operation.DESCRIBE, resource_type, key)
+    return f"The user needs {need}. {need.hint()}"
 
 
 def _rejected(key: str, reason: str, error_code: ErrorCode = ErrorCode.INVALID_REQUEST) -> Coordinator:

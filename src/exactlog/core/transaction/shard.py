@@ -314,6 +314,12 @@ class TransactionShard:
                 f"a transaction can write to at most {limits.partitions_per_transaction_max} partitions; "
                 "abort it and write to fewer, or raise transaction.partitions.max"
             )
+        is_unknown = error is ErrorCode.INVALID_PRODUCER_ID_MAPPING and head.get(transactional_id) is None
+        if is_unknown and self.is_near_id_limit:
+            return (
+                "the id is unknown, and may have expired early because of transactional.ids.max "
+                f"({limits.transactional_ids_max}); restart its producer, and raise that limit"
+            )
         if error is not ErrorCode.CONCURRENT_TRANSACTIONS:
             return None
         if len(self._deferred.by_id.get(transactional_id, ())) >= DEFERRED_REQUESTS_PER_TRANSACTION_MAX:
