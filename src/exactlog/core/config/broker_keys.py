@@ -224,7 +224,7 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
         10_000, "The time between checks for timed-out transactions.", Between(1), name="check_interval_ms"
     )
     write_abort_markers: bool = setting(
-        True, "Write abort markers for a transaction that timed out.", name="write_abort_markers"
+        True, "Abort a transaction that has timed out. If false, it stays open.", name="write_abort_markers"
     )
     fence_on_timeout: bool = setting(
         True,
