@@ -34,6 +34,7 @@ class GroupMember(msgspec.Struct, frozen=True):
         member_id: the id that the coordinator assigned.
         group_instance_id: the id of a static member (KIP-345).
         assigned: its partitions; None if the assignment does not use the consumer protocol.
+        group_protocol: `classic`, `consumer` or `share`; None if the broker does not report it.
     """
 
     member_id: str
@@ -41,6 +42,7 @@ class GroupMember(msgspec.Struct, frozen=True):
     client_id: str
     client_host: str
     assigned: tuple[TopicPartition, ...] | None
+    group_protocol: str | None = None
 
 
 class CommittedOffset(msgspec.Struct, frozen=True):

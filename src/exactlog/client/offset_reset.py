@@ -41,7 +41,8 @@ async def reset_offsets(
     Raises:
         KafkaError: NON_EMPTY_GROUP, if the group has members.
     """
-    committed = await _offsets_of_empty_group(client, group_id)
+    group = await _find_empty_group(client, group_id)
+    committed = {} if group is None else await offsets_of(client, group)
     starts = await client.list_offsets(dict.fromkeys(targets, EARLIEST))
     ends = await client.list_offsets(dict.fromkeys(targets, LATEST))
     times = {key: TimestampMs(each.timestamp_ms) for key, each in targets.items() if each.timestamp_ms is not None}
@@ -54,15 +55,15 @@ async def reset_offsets(
         resets.append(OffsetReset(*key, committed[key].offset if key in committed else None, new, end))
     if is_applied:
         offsets = {TopicPartition(each.topic, each.partition): Offset(each.new_offset) for each in resets}
-        await client.commit_offsets(group_id, offsets)
+        await client.commit_offsets(group_id, offsets, detect_type=group is None)
     return resets
 
 
-async def _offsets_of_empty_group(client: Client, group_id: str) -> Mapping[TopicPartition, CommittedOffset]:
+async def _find_empty_group(client: Client, group_id: str) -> GroupDescription | None:
     try:
         described = await client.describe_group(group_id)
     except NotFoundError:
-        return {}  # committing the offsets creates the group
+        return None  # committing the offsets creates the group
     if described.state != EMPTY:
         raise KafkaError(
             ErrorCode.NON_EMPTY_GROUP,
@@ -71,7 +72,7 @@ async def _offsets_of_empty_group(client: Client, group_id: str) -> Mapping[Topi
             hint=f"Stop its members first; `exactlog group describe {group_id}` lists them. A crashed member is "
             "removed when its session times out.",
         )
-    return await offsets_of(client, described)
+    return described
 
 
 async def offsets_of(client: Client, group: GroupDescription) -> Mapping[TopicPartition, CommittedOffset]:

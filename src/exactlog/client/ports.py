@@ -412,8 +412,14 @@ class GroupAdmin(Protocol):
         With `is_stable`, wait until no transaction has pending offsets of the group (KIP-447).
         """
 
-    async def commit_offsets(self, group_id: str, offsets: Mapping[TopicPartition, Offset]) -> None:
-        """Set the offsets of an empty or new group. Raise `KafkaError` with NON_EMPTY_GROUP if it has members."""
+    async def commit_offsets(
+        self, group_id: str, offsets: Mapping[TopicPartition, Offset], *, detect_type: bool = False
+    ) -> None:
+        """Set the offsets of an empty or new group. Raise `KafkaError` with NON_EMPTY_GROUP if it has members.
+
+        A new group becomes a consumer group. With `detect_type`, it becomes a share group if it has `share.*` settings
+        that the user may describe.
+        """
 
     async def delete_offsets(self, group_id: str, places: Collection[TopicPartition]) -> None:
         """Delete a group's offsets. Raise `KafkaError` with GROUP_SUBSCRIBED_TO_TOPIC if a member reads them."""

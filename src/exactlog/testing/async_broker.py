@@ -83,6 +83,7 @@ class AsyncBroker:
     reset = _awaited(Broker.reset)
     produce = _awaited(Broker.produce)
     create_topic = _awaited(Broker.create_topic)
+    configure_group = _awaited(Broker.configure_group)
     metrics = _awaited(Broker.metrics)
     describe = _awaited(Broker.describe)
     client_config = _awaited(Broker.client_config)

@@ -280,6 +280,20 @@ class Broker:
 
         self._call(create)
 
+    def configure_group(self, group_id: str, config: Mapping[str, ConfigValue]) -> None:
+        """Change settings of a share group, which need not exist yet: `{"share.auto.offset.reset": "earliest"}`.
+
+        Raises:
+            KafkaError: INVALID_CONFIG, if a key is unknown or a value is invalid.
+        """
+        changes = {key: format_config_value(value) for key, value in config.items()}
+
+        async def configure() -> None:
+            async with self._connect() as client:
+                await client.alter_group_configs(group_id, changes)
+
+        self._call(configure)
+
     def produce(
         self,
         topic: str,

@@ -25,7 +25,7 @@ async def describe(services: BrokerServices) -> str:
     lines = [
         f"broker {address.host}:{address.port}: {len(topics)} topics, {len(groups)} groups",
         *(_topic(topic, services) for topic in topics[:TOPICS_MAX]),
-        *(line for shard, group in groups[-GROUPS_MAX:] for line in _group(shard, group)),
+        *(line for shard, group in groups[-GROUPS_MAX:] for line in _group(shard, group, services)),
     ]
     return "\n".join(lines)
 
@@ -53,20 +53,21 @@ def _topic(topic: Topic, services: BrokerServices) -> str:
     return f"  topic {topic.name}: {_some(shown, of=topic.partition_count)}"
 
 
-def _group(shard: GroupShard, group: GroupOverview) -> Iterator[str]:
+def _group(shard: GroupShard, group: GroupOverview, services: BrokerServices) -> Iterator[str]:
     names = []
+    shown = [f"{key.topic}-{key.partition} {each.offset}" for key, each in shard.offsets(group.group_id).items()]
     if (classic := shard.describe(group.group_id)) is not None:
         names = [member.client_id or member.member_id for member in classic.members]
     elif (consumers := shard.describe_consumer_group(group.group_id)) is not None:
         names = [member.metadata.client_id or member.member_id for member in consumers.members]
+    elif shard.shares is not None and (workers := shard.shares.groups.get(group.group_id)) is not None:
+        names = [member.client_id or member_id for member_id, member in workers.members.items()]
+        for topic_id, windows in workers.windows.items():
+            if (topic := services.topics.by_id(topic_id)) is not None:
+                shown += [f"{topic.name}-{index} {window.start_offset}" for index, window in windows.items()]
     members = ", ".join(names) or "no members"
     yield f"  group {group.group_id}: {group.state}, {members}"
-    offsets = shard.offsets(group.group_id)
-    if offsets:
-        shown = [
-            f"{topic_partition.topic}-{topic_partition.partition} {offset.offset}"
-            for topic_partition, offset in offsets.items()
-        ]
+    if shown:
         yield f"    committed: {_some(shown[:OFFSETS_MAX], of=len(shown))}"
 
 

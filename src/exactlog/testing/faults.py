@@ -28,7 +28,7 @@ class Faults(ResponseFaults):
         return self.drop_answer(api, **only)
 
     def rebalance(self, group_id: str) -> None:
-        """Force a rebalance of a group, as if a member had joined. It has begun when this returns.
+        """Force a rebalance of a consumer group, as if a member had joined. It has begun when this returns.
 
         Raises:
             KafkaError: GROUP_ID_NOT_FOUND, if the group does not exist.
@@ -37,7 +37,11 @@ class Faults(ResponseFaults):
 
         def begin(services: BrokerServices) -> None:
             if not services.groups.force_rebalance(group_id):
-                raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"group {group_id} does not exist")
+                raise KafkaError(
+                    ErrorCode.GROUP_ID_NOT_FOUND,
+                    f"consumer group {group_id} does not exist",
+                    hint="Wait until a member has joined. A share group never rebalances.",
+                )
 
         self._do_in_broker(begin)
 

@@ -8,6 +8,8 @@ import aiokafka
 import pytest
 from confluent_kafka import Consumer
 
+from exactlog.cli.commands.group import describe_group
+from exactlog.client import connect
 from exactlog.testing import Broker
 from tests.support.raw_client import RawClient
 from tests.support.raw_groups import list_groups
@@ -57,6 +59,10 @@ async def test_aiokafka_shares_a_topic_with_a_member_of_the_consumer_protocol():
                 await async_wait_until(is_shared)
 
                 assert {each.partition for each in (*old.assignment(), *new.assignment())} == {0, 1, 2, 3}
+                async with connect(f"kafka://{broker.bootstrap_servers}") as client:
+                    members = (await describe_group(client, "g")).members
+                protocols = {each["group_protocol"]: each["client_id"].split("-")[0] for each in members}
+                assert protocols == {"classic": "aiokafka", "consumer": "rdkafka"}
             await async_wait_until(has_everything)
 
 

@@ -1,6 +1,7 @@
 """Share groups lock, count and redeliver single records, and their confirmed acknowledgements are durable."""
 
 import errno
+import re
 import subprocess
 import sys
 
@@ -8,8 +9,12 @@ import pytest
 from msgspec.structs import replace
 
 from exactlog.broker.coordinator.groups import READER_GRACE_MS
+from exactlog.client import adapters
+from exactlog.client.offset_reset import ResetTarget, reset_offsets
 from exactlog.cluster.admin import update_state, upgrade_cluster
 from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import KafkaError
+from exactlog.core.model.ids import TopicPartition
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest
@@ -137,6 +142,40 @@ def test_last_attempts_are_delivered_alone_and_then_skipped(broker, raw, topic, 
     ]
 
 
+def test_log_names_every_skipped_offset(raw, topic, join, caplog):
+    raw.produce(topic, jobs(3))
+    member = join(delivery_count_limit=2)
+    member.fetch()
+    for acknowledgement in (0, 2, RELEASE), (0, 0, RELEASE), (1, 1, ACCEPT), (2, 2, RELEASE):
+        member.fetch(acknowledgement)
+    assert re.findall(rf"skips offset (\d+) of {topic.name}-0", caplog.text) == ["0", "2"]
+
+
+def test_test_broker_configures_and_describes_a_group(broker, raw, topic):
+    raw.produce(topic, jobs(2))
+    member = ShareMember(raw, topic, group="workers")
+    broker.configure_group("workers", {"share.auto.offset.reset": "earliest", "share.delivery.count.limit": 3})
+    member.heartbeat(0)
+    assert member.fetch() == [(0, 1, 1)]
+    member.acknowledge((0, 0, ACCEPT))
+    assert f"group workers: Stable, raw\n    committed: {topic.name}-0 1" in broker.describe()
+    with pytest.raises(KafkaError) as raised:
+        broker.faults.rebalance("workers")
+    assert "share group" in raised.value.hint
+
+
+@pytest.mark.parametrize("is_configured", [False, True])
+async def test_reset_of_a_new_group_follows_its_settings(broker, raw, topic, is_configured):
+    raw.produce(topic, jobs(3))
+    if is_configured:
+        broker.configure_group("workers", {"share.delivery.count.limit": 3})
+    async with adapters.connect(f"kafka://{broker.bootstrap_servers}") as client:
+        await reset_offsets(client, "workers", {TopicPartition(topic.name, 0): ResetTarget(offset=1)}, is_applied=True)
+        (group,) = await client.list_groups()
+    assert group.group_type == ("share" if is_configured else "classic")
+    assert f"committed: {topic.name}-0 1" in broker.describe()
+
+
 @pytest.mark.parametrize("is_rewritten", [False, True])
 def test_kill_keeps_members_verdicts_and_counts_but_no_locks(
     broker, raw, topic, join, *, connect, monkeypatch, is_rewritten
@@ -259,7 +298,8 @@ def test_recreated_topic_starts_afresh(broker, raw, topic, join):
     assert join(again).fetch() == [(0, 0, 1)]
 
 
-def test_group_id_has_one_type_until_the_group_is_deleted(raw, topic, join):
+def test_group_id_has_one_type_until_the_group_is_deleted(raw, topic, join, caplog, monkeypatch):
+    monkeypatch.setattr("exactlog.broker.rejection_log._rejections._logged", {})
     member = join()
     commit = replace(VALID_REQUESTS[ApiKey.OFFSET_COMMIT](topic, 9), group_id=member.group)
     delete = DeleteGroupsRequest(groups_names=(member.group,))
@@ -269,6 +309,7 @@ def test_group_id_has_one_type_until_the_group_is_deleted(raw, topic, join):
     assert raw.ask(delete, 2).results[0].error_code == 0
     assert raw.ask(commit, 9).topics[0].partitions[0].error_code == 0
     assert member.heartbeat(0).error_code == ErrorCode.GROUP_ID_NOT_FOUND
+    assert "A consumer group has this id" in caplog.text
 
 
 @pytest.mark.parametrize("broker", [{"group.share.max.size": 1, "group.share.max.share.sessions": 1}], indirect=True)
@@ -277,6 +318,20 @@ def test_members_and_sessions_are_limited(raw, topic, join):
     late = ShareMember(raw, topic)
     assert late.heartbeat(0).error_code == ErrorCode.GROUP_MAX_SIZE_REACHED
     assert raw.ask(late.fetch_request(), 2).error_code == ErrorCode.SHARE_SESSION_LIMIT_REACHED
+
+
+def test_partitions_of_all_sessions_are_limited(broker, raw, topic, join):
+    def fill(node):  # real requests would take many seconds
+        (session,) = node.services.groups.share_sessions.by_member.values()
+        session.partitions = dict.fromkeys((topic.topic_id, index) for index in range(499_999))
+
+    join().fetch()
+    broker._query_node(fill)
+    greedy = join()
+    greedy.partitions = (0, 1)
+    assert greedy.raw.ask(greedy.fetch_request(), 2).error_code == ErrorCode.SHARE_SESSION_LIMIT_REACHED
+    raw.produce(topic, jobs(1))
+    assert join().fetch() == [(0, 0, 1)]
 
 
 def test_cluster_stores_nothing_for_share_groups_before_its_upgrade():

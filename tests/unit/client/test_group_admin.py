@@ -53,7 +53,7 @@ async def test_describe_group_includes_assignments(highest):
         "consumer",
         "range",
         f"127.0.0.1:{cluster.brokers[1].port}",
-        (GroupMember("m", "i" if highest >= 4 else None, "c", "/127.0.0.1", (PLACE, OTHER)),),
+        (GroupMember("m", "i" if highest >= 4 else None, "c", "/127.0.0.1", (PLACE, OTHER), "classic"),),
     )
 
 

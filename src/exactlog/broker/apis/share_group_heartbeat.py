@@ -11,6 +11,7 @@ upgraded), NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGR
 from collections.abc import Iterable
 
 from exactlog.broker.handling.share_shard import ShareShard, check_member_id, require_on_group
+from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.reconciliation import JOIN_EPOCH
 from exactlog.core.group.requests import Client
@@ -32,6 +33,9 @@ async def handle(request: ShareGroupHeartbeatRequest, context: RequestContext) -
         _check(request, context)
         return await _execute(request, context)
     except KafkaError as error:
+        if error.error_code is ErrorCode.GROUP_ID_NOT_FOUND and request.member_epoch == JOIN_EPOCH:
+            # librdkafka drops the message, and reports that the group does not exist.
+            log_rejection("ShareGroupHeartbeat", error.error_code, f"group {request.group_id!r}: {error}")
         return ShareGroupHeartbeatResponse(error_code=error.error_code, error_message=str(error))
 
 

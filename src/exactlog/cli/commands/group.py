@@ -26,7 +26,7 @@ from exactlog.client.ports import Client, IsolationLevel
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 
 _GROUP_COLUMNS: Final = ("group", "state", "protocol_type", "type")
-_MEMBER_COLUMNS: Final = ("member_id", "instance_id", "client_id", "host", "assigned")
+_MEMBER_COLUMNS: Final = ("member_id", "instance_id", "client_id", "host", "assigned", "group_protocol")
 _OFFSET_COLUMNS: Final = (
     "topic",
     "partition",
@@ -198,6 +198,7 @@ async def describe_group(client: Client, group_id: str) -> DescribedGroup:
             "assigned": None
             if member.assigned is None
             else [_partition_row(topic_partition) for topic_partition in member.assigned],
+            "group_protocol": member.group_protocol,
         }
         for member in described.members
     ]

@@ -17,6 +17,7 @@ from exactlog.client.wire.retries import retry
 from exactlog.client.wire.share_admin import (
     NO_SUCH_GROUP,
     describe_share_group,
+    has_share_settings,
     read_group_settings,
     set_start_offsets,
     write_group_settings,
@@ -55,6 +56,7 @@ Result = TypeVar("Result")
 
 _DEAD: Final = "Dead"
 _LAST_VERSION_WITH_NAMES: Final = 9
+_PROTOCOL_BY_MEMBER_TYPE: Final = {0: "classic", 1: "consumer"}
 
 
 class WireGroupAdmin:
@@ -169,13 +171,19 @@ class WireGroupAdmin:
             what, lambda: committed_offsets(self._coordinators, group_id, what=what, is_stable=is_stable)
         )
 
-    async def commit_offsets(self, group_id: str, offsets: Mapping[TopicPartition, Offset]) -> None:
+    async def commit_offsets(
+        self, group_id: str, offsets: Mapping[TopicPartition, Offset], *, detect_type: bool = False
+    ) -> None:
         """See `GroupAdmin`."""
         check_text("group_id", group_id)
         check_offsets(offsets)
+        check_flags(detect_type=detect_type)
         what = f"set offsets of group {group_id}"
 
         async def attempt() -> None:
+            if detect_type and await has_share_settings(self._coordinators, group_id, what):
+                await set_start_offsets(self._coordinators, group_id, offsets, what)
+                return
             connection = await self._coordinators.connection(group_id)
             version = connection.versions.pick(ApiKey.OFFSET_COMMIT, at_most=_LAST_VERSION_WITH_NAMES)
             request = offset_commit_request(group_id, offsets)
@@ -257,13 +265,17 @@ def _member(member: DescribedGroupMember, *, is_consumer: bool) -> GroupMember:
         client_id=member.client_id,
         client_host=member.client_host,
         assigned=_assigned(member.member_assignment) if is_consumer else None,
+        group_protocol="classic",
     )
 
 
 def _consumer(member: DescribedConsumer) -> GroupMember:
     topics = member.assignment.topic_partitions
     assigned = sorted(TopicPartition(topic.topic_name, index) for topic in topics for index in topic.partitions)
-    return GroupMember(member.member_id, member.instance_id, member.client_id, member.client_host, tuple(assigned))
+    protocol = _PROTOCOL_BY_MEMBER_TYPE.get(member.member_type)
+    return GroupMember(
+        member.member_id, member.instance_id, member.client_id, member.client_host, tuple(assigned), protocol
+    )
 
 
 def _assigned(assignment: bytes) -> tuple[TopicPartition, ...] | None:

@@ -62,8 +62,8 @@ _JOIN_MARGIN_MS: Final = 5_000  # added to the rebalance timeout, because the re
 _NOT_A_MEMBER: Final = frozenset({ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION})
 _JOIN_AGAIN: Final = _NOT_A_MEMBER | {ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.MEMBER_ID_REQUIRED}
 _JOIN_HINTS: Final = {
-    ErrorCode.INCONSISTENT_GROUP_PROTOCOL: "the group's members do not use the range assignor, or are not "
-    "consumers; check with `exactlog group describe`, and use another group",
+    ErrorCode.INCONSISTENT_GROUP_PROTOCOL: "it is a share group, or its members do not use the range assignor "
+    "or are not consumers; check with `exactlog group describe`, and use another group",
     ErrorCode.GROUP_MAX_SIZE_REACHED: "the broker's group.max.size has been reached",
     ErrorCode.INVALID_SESSION_TIMEOUT: "the session timeout must be between the broker's "
     "group.min.session.timeout.ms and group.max.session.timeout.ms",

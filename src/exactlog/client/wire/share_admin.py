@@ -21,6 +21,7 @@ from exactlog.core.protocol.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
     DescribeConfigsResponse,
+    DescribeConfigsResult,
 )
 from exactlog.core.protocol.messages.describe_share_group_offsets import (
     DescribeShareGroupOffsetsRequest,
@@ -48,6 +49,7 @@ NO_SUCH_GROUP: Final = frozenset(
 """The errors of describing a group that does not have the request's type."""
 
 _GROUP_RESOURCE: Final = 32
+_GROUP_OVERRIDE_SOURCE: Final = 8
 _SET: Final = 0
 _DELETE: Final = 1
 
@@ -79,7 +81,7 @@ async def describe_share_group(coordinators: Coordinators, group_id: str, what: 
 def _member(member: Member) -> GroupMember:
     topics = member.assignment.topic_partitions
     assigned = sorted(TopicPartition(topic.topic_name, index) for topic in topics for index in topic.partitions)
-    return GroupMember(member.member_id, None, member.client_id, member.client_host, tuple(assigned))
+    return GroupMember(member.member_id, None, member.client_id, member.client_host, tuple(assigned), "share")
 
 
 async def _offsets(coordinators: Coordinators, group_id: str, what: str) -> dict[TopicPartition, ShareOffset]:
@@ -117,12 +119,29 @@ async def set_start_offsets(
             )
 
 
-async def read_group_settings(coordinators: Coordinators, group_id: str, what: str) -> dict[str, str | None]:
+async def _describe_settings(coordinators: Coordinators, group_id: str, what: str) -> DescribeConfigsResult:
     resource = DescribeConfigsResource(resource_type=_GROUP_RESOURCE, resource_name=group_id, configuration_keys=None)
     response = await _send(
         coordinators, group_id, DescribeConfigsRequest(resources=(resource,)), DescribeConfigsResponse
     )
-    result = single_result(response.results, what)
+    return single_result(response.results, what)
+
+
+async def has_share_settings(coordinators: Coordinators, group_id: str, what: str) -> bool:
+    """Return whether the group overrides a `share.*` setting, as far as the user may know."""
+    connection = await coordinators.connection(group_id)
+    if ApiKey.ALTER_SHARE_GROUP_OFFSETS not in connection.versions.served:
+        return False
+    result = await _describe_settings(coordinators, group_id, what)
+    if as_error_code(result.error_code) in {*NO_SUCH_GROUP, ErrorCode.GROUP_AUTHORIZATION_FAILED}:
+        return False
+    coordinators.check(group_id, result.error_code, what, result.error_message)
+    overrides = [each.name for each in result.configs if each.config_source == _GROUP_OVERRIDE_SOURCE]
+    return any(name.startswith("share.") for name in overrides)
+
+
+async def read_group_settings(coordinators: Coordinators, group_id: str, what: str) -> dict[str, str | None]:
+    result = await _describe_settings(coordinators, group_id, what)
     needs = [on_group(Operation.DESCRIBE_CONFIGS, group_id)]
     coordinators.check(group_id, result.error_code, what, result.error_message, needs=needs)
     return {each.name: each.value for each in result.configs}

@@ -10,8 +10,8 @@ class WindowChanged(Struct, frozen=True):
 
     Attributes:
         share_partition: the group id, the topic id and the partition index.
-        exhausted_count: the records that have reached the delivery limit.
+        exhausted: the offsets that have reached the delivery limit.
     """
 
     share_partition: tuple[str, UUID, int]
-    exhausted_count: int
+    exhausted: tuple[range, ...]

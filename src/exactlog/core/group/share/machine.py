@@ -138,8 +138,8 @@ class ShareMachine(ShareState):
         stored = window.stored()
         if stored != stored_before:
             draft.write_window(share_partition, stored)
-            draft.effects.append(WindowChanged(share_partition, window.exhausted_count))
-            window.exhausted_count = 0
+            draft.effects.append(WindowChanged(share_partition, tuple(window.exhausted)))
+            window.exhausted.clear()
         return result
 
     def release_member(self, group_id: str, member_id: str) -> Decision:

@@ -129,13 +129,13 @@ class ShareWindow:
     """The runs of one share partition. They are contiguous from `start_offset`, and the first is never finished.
 
     Attributes:
-        exhausted_count: the records that have reached the delivery limit since the caller last reset this.
+        exhausted: the offsets that have reached the delivery limit since the caller last cleared this.
     """
 
     def __init__(self, stored: StoredWindow) -> None:
         self.start_offset = stored.start_offset
         self.first_partition_count = stored.first_partition_count
-        self.exhausted_count = 0
+        self.exhausted: list[range] = []
         self._runs: list[_Run] = []
         for run in stored.runs:
             self._runs.append(_Run(self.end_offset, run.end_offset, run.delivery_count))
@@ -271,7 +271,7 @@ class ShareWindow:
     def _release(self, run: _Run) -> None:
         assert run.lock is not None
         if run.delivery_count >= run.lock.delivery_count_limit:
-            self.exhausted_count += run.end - run.first
+            self.exhausted.append(range(run.first, run.end))
             run.finish()
         run.lock = None
 
