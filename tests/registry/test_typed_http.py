@@ -78,7 +78,11 @@ def test_protobuf_round_trips_well_known_types_and_never_guesses_a_message(http,
         "card": "AP8=",
         "cash": None,
     }
-    for value in (sale, {"@type": "Line", "n": 7}, {**sale, "day": {"month": 5}}):
+    for value in (
+        sale,
+        {"@type": "Line", "n": 7},
+        {**sale, "day": {"month": 5}, "at": "9999-12-31 23:59:59.000000001"},
+    ):
         assert http.append(name, {"typed": value}).status == 201
 
     assert shown(http, name) == [{**sale, "day": "month: 5"}, {"n": 7}, sale]
@@ -95,3 +99,35 @@ def test_endless_date_and_invalid_text_leave_the_other_fields_readable(broker, h
     schema_id = api.register(f"{name}-value", record("R", until=logical("date", "int"), text="string", n="int"))
     produce(broker, name, NewRecord(id_prefix(schema_id) + bytes.fromhex("feffffff0f 0461ff 54")))
     assert shown(http, name, contains="42") == [{"until": 2**31 - 1, "text": "a\ufffd", "n": 42}]
+
+
+def test_avro_uuid_rejects_other_text(http, api, name):
+    api.register(f"{name}-value", record("R", id=["null", logical("uuid", "string")]))
+    good = {"id": "4e67e232-bc9f-49a9-b672-7b4946888872"}
+    assert "does not fit uuid" in http.append(name, {"typed": {"id": "order-1"}}).json["detail"]
+    http.append(name, {"typed": {"id": ""}}, {"typed": good})
+    assert shown(http, name) == [good, {"id": None}]
+
+
+def test_optional_avro_value_may_name_its_branch_unless_that_is_ambiguous(http, api, name):
+    types = {
+        "text": "string",
+        "day": logical("date", "int"),
+        "part": record("shop.Part", n="int"),
+        "box": record("Box", Box="int"),
+        "blob": "bytes",
+    }
+    api.register(f"{name}-value", record("R", **{field: ["null", each] for field, each in types.items()}))
+    named = {"text": {"string": "a"}, "day": {"int": 1}, "part": {"shop.Part": {"n": 1}}, "box": {"Box": 2}}
+    http.append(name, {"typed": named})
+    assert http.append(name, {"typed": {"blob": {"bytes": "abcd"}}}).status == 400
+    assert shown(http, name) == [{"text": "a", "day": "1970-01-02", "part": {"n": 1}, "box": {"Box": 2}, "blob": None}]
+
+
+def test_protobuf_duration_and_field_mask_may_be_text(http, api, name):
+    schema = """syntax = "proto3"; import "google/protobuf/duration.proto"; import "google/protobuf/field_mask.proto";
+    message M { google.protobuf.Duration ttl = 1; google.protobuf.FieldMask mask = 2; }"""
+    api.register(f"{name}-value", schema, schemaType="PROTOBUF")
+    http.append(name, {"typed": {"ttl": "1.5s", "mask": "orderId"}})
+    assert "field ttl" in http.append(name, {"typed": {"ttl": 5}}).json["detail"]
+    assert shown(http, name) == [{"ttl": {"seconds": 1, "nanos": 500_000_000}, "mask": {"paths": ["order_id"]}}]

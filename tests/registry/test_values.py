@@ -204,3 +204,34 @@ def test_produce_writes_the_other_formats_and_keys_with_their_latest_schema(run,
     )
     assert "field state" in run("produce", name, stdin='{"state": "GONE"}')[2]
     assert run("consume", name, "--format", "%k=%v")[1] == f"7={value}"
+
+
+def test_produce_warns_of_plain_keys_only_if_the_keys_have_a_schema(run, api, name):
+    api.register(f"{name}-value", '"long"')
+    assert "--key-schema" not in run("produce", name, 1, "-k", "a")[2]
+    api.register(f"{name}-key", '"string"')
+    assert "--key-schema latest" in run("produce", name, 1, "-k", "a")[2]
+    assert run("produce", name, 1, "-k", "a", "--key-schema", "latest")[2] == ""
+    assert run("produce", name, 1)[2] == ""
+
+
+def test_missing_and_used_references_say_what_to_do(run, api, name, tmp_path):
+    (tmp_path / "a.json").write_text('{"$ref": "part"}')
+    register = ("schema", "register", name, tmp_path / "a.json")
+    assert "--reference NAME=SUBJECT" in run(*register)[2]
+    api.register(f"{name}-part", {"type": "object"}, schemaType="JSON")
+    schema_id = json.loads(run(*register, "--reference", f"part={name}-part")[1])["id"]
+    assert f"/schemas/ids/{schema_id}/versions" in run("schema", "delete", f"{name}-part", "--yes")[2]
+
+
+@pytest.mark.parametrize("kind", ["PROTOBUF", "JSON"])
+def test_csv_cells_take_the_types_of_the_schema(run, api, name, kind):
+    types = {"zip": "string", "n": "integer", "rank": ["integer", "null"], "ok": "boolean"}
+    schemas = {
+        "JSON": {"type": "object", "properties": {field: {"type": each} for field, each in types.items()}},
+        "PROTOBUF": 'syntax = "proto3"; message M { string zip=1; int32 n=2; optional int32 rank=3; bool ok=4; }',
+    }
+    api.register(f"{name}-value", schemas[kind], schemaType=kind)
+    assert run("produce", name, "--format", "csv", stdin="zip,n,rank,ok\n10,12,,TRUE\n")[0] == 0
+    assert "field n" in run("produce", name, "--format", "csv", stdin="zip,n\n10,\n")[2]
+    assert run("consume", name, "--format", "%v")[1] == '{"zip":"10","n":12,"rank":null,"ok":true}'

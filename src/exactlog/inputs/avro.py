@@ -3,7 +3,7 @@
 import msgspec
 from msgspec.structs import replace
 
-from exactlog.client.registry import RegistryClient
+from exactlog.client.registry import RegistryClient, RegistryError, quote_subject
 from exactlog.core.model.errors import EncodeError
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.schemas.framing import KEY_ID_HEADER, VALUE_ID_HEADER
@@ -37,3 +37,13 @@ def encoder_for(client: RegistryClient, topic: str, part: str, schema: str | Non
     if schema is None or schema == "latest":
         return latest(client, subject, hint=f"Give a schema with --{part}-schema FILE.").encoder()
     return register(client, subject, schema, detect_type(schema) or "AVRO").encoder()
+
+
+def has_key_schema(client: RegistryClient, topic: str) -> bool:
+    """Return whether the topic has a subject for its keys that the user may see."""
+    try:
+        return bool(client.request("GET", f"/subjects/{quote_subject(f'{topic}-key')}/versions"))
+    except RegistryError as error:
+        if error.status in {403, 404}:
+            return False
+        raise

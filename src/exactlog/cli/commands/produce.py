@@ -183,7 +183,7 @@ def produce(
             settings.say("waiting for input: type one record on each line, and press Ctrl-D to finish")
         if not is_format_stated:
             note_unused_format(stream, settings.say)
-    options = replace(options, encoding=_encoding(settings, topic, registry, value=value_schema, key=key_schema))
+    options = replace(options, encoding=_encoding(settings, options, registry, value=value_schema, key=key_schema))
     output = settings.output_of_records()
     with Progress.of(settings, "records", total=reader.size(), is_wanted=not is_typed) as progress:
         source = RecordSource(reader, options, progress=progress, say=settings.say)
@@ -201,7 +201,7 @@ def produce(
 
 
 def _encoding(
-    settings: Settings, topic: str, registry: str | None, *, value: str | None, key: str | None
+    settings: Settings, options: RecordOptions, registry: str | None, *, value: str | None, key: str | None
 ) -> "RecordEncoding | None":
     """Register the given schemas, and return their encoders. Return None without a registry."""
     if registry is None:
@@ -209,10 +209,15 @@ def _encoding(
             raise InvalidUsageError("--value-schema and --key-schema require --registry")
         return None
     from exactlog.client.registry import RegistryClient  # noqa: PLC0415
-    from exactlog.inputs.avro import RecordEncoding, encoder_for  # noqa: PLC0415  keeps startup fast
+    from exactlog.inputs.avro import RecordEncoding, encoder_for, has_key_schema  # noqa: PLC0415  slow to import
 
     client = RegistryClient(registry, timeout_ms=settings.timeout_ms)
+    topic = options.topic
     values = encoder_for(client, topic, "value", value)
+    key_sources = (options.key, options.key_delimiter, options.key_field)
+    has_keys = options.is_json or any(each is not None for each in key_sources)
+    if key is None and has_keys and has_key_schema(client, topic):
+        settings.say(f"the keys are not encoded, although {topic}-key has a schema; add --key-schema latest to use it")
     return RecordEncoding(values, None if key is None else encoder_for(client, topic, "key", key))
 
 

@@ -262,7 +262,8 @@ def _client(url: str) -> Iterator[RegistryClient]:
         if error.status == 409:
             raise SchemaIncompatibleError(error.message) from error
         if error.status == 422:
-            raise InvalidUsageError(error.message) from error
+            hint = "Pass each one as --reference NAME=SUBJECT." if "`references`" in error.message else ""
+            raise InvalidUsageError(error.message, hint=hint) from error
         raise
 
 

@@ -177,7 +177,8 @@ def _check_is_unreferenced(state: RegistryState, deleted: Sequence[Version], *, 
                 raise RejectedError(
                     Code.STILL_REFERENCED,
                     f"Schema {each.id} refers to version {found.version} of subject '{found.subject}'. "
-                    f"Delete that schema{' permanently' if permanent else ''} first.",
+                    f"Delete that schema{' permanently' if permanent else ''} first. "
+                    f"`GET /schemas/ids/{each.id}/versions?deleted=true` lists its subjects.",
                 )
 
 

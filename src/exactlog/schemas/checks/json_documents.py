@@ -1,11 +1,21 @@
 """Validates a JSON Schema, and resolves its `$ref`s among the schema and its references. Nothing is ever fetched."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 from urllib.parse import urljoin
 
-from jsonschema import Draft3Validator, Draft4Validator, Draft6Validator, Draft7Validator, SchemaError, ValidationError
+from jsonschema import (
+    Draft3Validator,
+    Draft4Validator,
+    Draft6Validator,
+    Draft7Validator,
+    Draft202012Validator,
+    FormatChecker,
+    SchemaError,
+    ValidationError,
+)
 from jsonschema.validators import validator_for
 from referencing import Registry, Resource
 from referencing.exceptions import InvalidAnchor, NoSuchAnchor, PointerToNowhere, Unresolvable
@@ -64,8 +74,8 @@ class Node(NamedTuple):
             found = (value if isinstance(value, list) else [value]) if keyword in _SCHEMAS else []
         return (self.inner(each) for each in found if isinstance(each, dict | bool))
 
-    def errors(self, value: object) -> Iterator[ValidationError]:
-        validator = self.dialect(self.content, registry=Registry())
+    def errors(self, value: object, formats: FormatChecker | None = None) -> Iterator[ValidationError]:
+        validator = self.dialect(self.content, registry=Registry(), format_checker=formats)
         yield from validator.descend(value, self.content, resolver=self.resolver)
 
     def accepts(self, value: object) -> bool:
@@ -83,7 +93,7 @@ def load(source: Source) -> Node:
     content = json_text.load(source.schema.text)
     if not isinstance(content, dict | bool):
         raise invalid_schema("a JSON Schema must be an object or a boolean")
-    dialect = _dialect_of(content, Draft7Validator)
+    dialect = _dialect_of(content, None) or _implied_dialect(content, source.schema.text)
     _check_keywords(content, dialect)
     root = _resource(content, dialect)
     base = root.id() or ""
@@ -119,6 +129,15 @@ def _check_keywords(content: Any, dialect: Any) -> None:  # noqa: ANN401
             cause = max(cause.context, key=lambda each: len(each.absolute_path))
         where = "/".join(map(str, ("#", *cause.absolute_path)))
         raise invalid_schema(f"{where}: {cause.message}") from error
+
+
+def _implied_dialect(content: Any, text: str) -> Any:  # noqa: ANN401
+    """Return the draft of a schema that names none. pydantic names none, and draft 7 would ignore its tuples."""
+    if '"prefixItems"' in text:
+        with suppress(SchemaError):
+            Draft202012Validator.check_schema(content, format_checker=None)
+            return Draft202012Validator
+    return Draft7Validator
 
 
 def _dialect_of(content: Any, default: Any) -> Any:  # noqa: ANN401

@@ -7,14 +7,11 @@ reader. A keyword without a rule must be the same on both sides, so an unknown c
 As in Confluent's registry, the reader's `oneOf` counts as `anyOf`, so a branch can be added.
 """
 
-import json
 import re
 from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from fractions import Fraction
 from typing import Any, Final, NamedTuple
-
-from jsonschema.exceptions import best_match
 
 from exactlog.core.schemas.json_layout import minified
 from exactlog.core.schemas.limits import MESSAGES_MAX
@@ -38,7 +35,6 @@ _OPAQUE: Final = {
 }
 """Groups of keywords that the reader may drop, but not add or change, by the type that they restrict."""
 _ANNOTATIONS: Final = frozenset({"title", "description", "examples", "default", "$comment", "deprecated"})
-_REASON_LENGTH_MAX: Final = 300
 _ANYTHING: Final = Node(content=True, resolver=None, dialect=None)
 
 
@@ -63,20 +59,6 @@ def parse(source: Source, *, is_strict: bool) -> tuple[str, bytes]:
 def compare(reader: Source, writer: Source, roles: Roles) -> list[str]:
     """Return the reasons why `reader` rejects a value that `writer` allows."""
     return _Inclusion(roles).check(json_documents.load(reader), [json_documents.load(writer)], "$")
-
-
-def validate(source: Source, value: bytes) -> list[str]:
-    """Return the main reason why a schema rejects a JSON value, or nothing if it accepts the value."""
-    try:
-        error = best_match(json_documents.load(source).errors(json.loads(value)))
-    except (re.error, TypeError, ValueError, ArithmeticError, RecursionError) as failure:
-        return [f"a pattern, a number or the depth of the value cannot be evaluated: {failure}"]
-    if error is None:
-        return []
-    message = error.message[-_REASON_LENGTH_MAX:]  # it starts with the value, which may be long
-    if error.absolute_path:
-        return [f"field {'.'.join(map(str, error.absolute_path))}: {message}"]
-    return [message]
 
 
 class _Inclusion:

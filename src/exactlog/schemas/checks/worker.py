@@ -31,9 +31,6 @@ class _Rules(Protocol):
     def describe(self, source: Source) -> bytes:
         """Only Protobuf has this."""
 
-    def validate(self, source: Source, value: bytes) -> list[str]:
-        """Only JSON Schema has this."""
-
 
 def _execute(job: jobs.Job) -> jobs.Result:
     schema = (job.reader if isinstance(job, jobs.Compare) else job.source).schema
@@ -51,7 +48,9 @@ def _execute(job: jobs.Job) -> jobs.Result:
         case jobs.Describe():
             return jobs.Described(rules.describe(job.source))
         case jobs.Validate():
-            return jobs.Compared(rules.validate(job.source, job.value))
+            from exactlog.schemas.checks.json_validation import validate  # noqa: PLC0415  slow to import
+
+            return jobs.Compared(validate(job.source, job.value))
         case _:
             assert_never(job)
 

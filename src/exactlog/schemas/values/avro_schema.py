@@ -198,6 +198,8 @@ def _annotated(scalar: Scalar, attributes: Mapping[str, Any]) -> Scalar:
         return Scalar(kind, unit=unit)
     if logical == "uuid" and scalar.size == 16:
         return replace(scalar, kind="uuid")
+    if logical == "uuid" and scalar.kind == "string":
+        return replace(scalar, is_uuid=True)
     precision, scale = attributes.get("precision"), attributes.get("scale", 0)
     is_valid = type(precision) is int and type(scale) is int and 0 <= scale <= min(precision, _SCALE_MAX)
     if logical == "decimal" and scalar.kind == "bytes" and is_valid and precision:

@@ -43,10 +43,12 @@ def parse_input(text: bytes, *, is_bare: bool) -> object:
 
 def raw_value(value_type: ValueType, given: object, path: str, *, is_nullable: bool) -> object:
     """Convert parsed JSON. Raises an `EncodeError` that names the field at `path`."""
-    keeps_blank = isinstance(value_type, Scalar) and value_type.kind in {"string", "bytes"}
+    keeps_blank = isinstance(value_type, Scalar) and value_type.kind in {"string", "bytes"} and not value_type.is_uuid
     is_blank = given == "" and not keeps_blank and not (isinstance(value_type, Record) and value_type.is_union)
     if is_nullable and (given is None or is_blank):
         return None
+    if is_nullable and isinstance(given, dict):
+        given = _without_branch_name(value_type, given)
     match value_type, given:
         case Record(is_union=True) as union, _ if given is not None:
             return _branch(union, given, path)
@@ -76,9 +78,32 @@ def misfit(given: object, path: str, expected: str) -> EncodeError:
     return EncodeError(f"{where} {shown[:_SHOWN_LENGTH_MAX]}, which does not fit {expected}")
 
 
+def _without_branch_name(value_type: ValueType, given: dict[str, object]) -> object:
+    """Unwrap an optional value as Avro's own JSON spells it, such as `{"string": "a"}`.
+
+    Bytes stay wrapped and are rejected, because that JSON has them in Latin-1, which could pass for base64 or a number.
+    """
+    if len(given) != 1:
+        return given
+    [(name, inner)] = given.items()
+    match value_type:
+        case Record(names, fields):
+            is_branch = name.rpartition(".")[2] in names and all(field.name != name for field in fields)
+        case ListOf():
+            is_branch = name == "array"
+        case Scalar(kind="date" | "time" | "timestamp" | "local_timestamp"):
+            is_branch = name in _INTEGERS
+        case Scalar(kind):
+            is_branch = kind == "enum" or (name == kind and kind != "bytes")
+        case _:
+            is_branch = False  # In a map, the name could be a key.
+    return inner if is_branch else given
+
+
 def _field(field: Field, members: dict[str, object], path: str) -> object:
     if field.name in members:
-        given, kind = members[field.name], getattr(field.type, "kind", None)
+        given = members[field.name]
+        kind = field.type.kind if isinstance(field.type, Scalar) and not field.type.is_uuid else None
         if (type(given), kind) in _UNCHANGED or (type(given) is int and given in _SMALL and kind in _INTEGERS):
             return given  # This shortcut for the most common fields makes encoding several times faster.
         return raw_value(field.type, given, path, is_nullable=field.is_nullable)
@@ -126,6 +151,8 @@ def _scalar(scalar: Scalar, given: Any) -> object:  # noqa: ANN401  JSON
         return _checked(content, is_valid=scalar.size in {None, len(content)})
     if kind == "enum":
         return [name for _, name in scalar.symbols].index(given)
+    if scalar.is_uuid:
+        UUID(given)  # Consumers parse it, and fail on any other text.
     return given if kind == "string" else UUID(given).bytes if kind == "uuid" else _time(scalar, given)
 
 
@@ -166,10 +193,18 @@ def _time(scalar: Scalar, text: str) -> object:
     found = _TIMESTAMP.fullmatch(f"{EPOCH_DAY}T{text}" if scalar.kind == "time" else text)
     if found is None or (found[6] and scalar.kind != "timestamp"):
         raise ValueError(text)
+    count, rest = divmod(timestamp_nanos(found[0]), scalar.unit)
+    return _checked(count, is_valid=not rest and count in INTEGER_RANGES["long"])
+
+
+def timestamp_nanos(text: str) -> int:
+    """Convert ISO 8601 to nanoseconds since 1970. The default zone is UTC. Raises `ValueError`."""
+    found = _TIMESTAMP.fullmatch(text)
+    if found is None:
+        raise ValueError(text)
     day, hour, minute, second, fraction, zone = found.groups("")
     instant = datetime.fromisoformat(f"{day}T{hour}:{minute}:{second or '00'}{zone or 'Z'}")
-    count, rest = divmod((instant - _EPOCH) // timedelta(seconds=1) * NANOS + int(fraction.ljust(9, "0")), scalar.unit)
-    return _checked(count, is_valid=not rest and count in INTEGER_RANGES["long"])
+    return (instant - _EPOCH) // timedelta(seconds=1) * NANOS + int(fraction.ljust(9, "0"))
 
 
 def member_path(path: str, name: str) -> str:
@@ -180,6 +215,8 @@ def _described(value_type: ValueType) -> str:
     match value_type:
         case Scalar(kind="decimal"):
             return f"decimal({value_type.precision},{value_type.scale})"
+        case Scalar(is_uuid=True):
+            return "uuid"
         case Scalar(kind="enum"):
             return f"the enum of {', '.join(name for _, name in value_type.symbols)}"
         case Scalar(kind="time" | "timestamp" | "local_timestamp"):

@@ -15,7 +15,7 @@ from google.protobuf import json_format, message_factory
 from exactlog.core.model.errors import EncodeError
 from exactlog.core.schemas.framing import encode_message_indexes, id_prefix
 from exactlog.schemas.values.json_form import BAD_VALUE, EPOCH_DAY
-from exactlog.schemas.values.json_input import member_path, misfit, parse_input, raw_value
+from exactlog.schemas.values.json_input import member_path, misfit, parse_input, raw_value, timestamp_nanos
 from exactlog.schemas.values.protobuf_writer import SCALARS
 from exactlog.schemas.values.value_types import STRING, Scalar
 
@@ -25,6 +25,8 @@ _Message = Any
 _Json = Any
 
 _TYPE_MEMBER: Final = "@type"
+_WRITTEN_AS_TEXT: Final = frozenset({"google.protobuf.Duration", "google.protobuf.FieldMask"})
+_HOLDS_BLANK: Final = frozenset({"google.protobuf.StringValue", "google.protobuf.BytesValue", "google.protobuf.Value"})
 _ANY_JSON: Final = frozenset({"google.protobuf.Struct", "google.protobuf.Value", "google.protobuf.ListValue"})
 
 
@@ -85,7 +87,7 @@ def _fill_fields(message: _Message, given: _Json, path: str) -> None:
         field = descriptor.fields_by_name.get(name) or descriptor.fields_by_camelcase_name.get(name)
         if field is None:
             raise EncodeError(f"the schema has no field {inner}")
-        if value is None:
+        if value is None or (value == "" and _is_unset_when_blank(field)):
             continue
         if field.containing_oneof is not None and (other := message.WhichOneof(field.containing_oneof.name)):
             raise EncodeError(f"the fields {other} and {inner} are in one oneof, so only one may be set")
@@ -95,6 +97,13 @@ def _fill_fields(message: _Message, given: _Json, path: str) -> None:
             raise
         except (TypeError, json_format.Error, *BAD_VALUE) as error:
             raise misfit(value, inner, "its type") from error
+
+
+def _is_unset_when_blank(field: _Descriptor) -> bool:
+    """Return whether a field is optional and cannot hold an empty string, as an empty CSV cell gives it."""
+    if field.message_type is not None:
+        return field.has_presence and field.message_type.full_name not in _HOLDS_BLANK
+    return field.has_presence and field.type not in {field.TYPE_STRING, field.TYPE_BYTES}
 
 
 def _set_field(message: _Message, field: _Descriptor, given: _Json, path: str) -> None:
@@ -138,6 +147,8 @@ def _fill(message: _Message, given: _Json, path: str) -> None:
     elif descriptor.file.name == "google/protobuf/wrappers.proto":
         message.value = _scalar(descriptor.fields[0], given, path)
     elif descriptor.full_name == "google.protobuf.Timestamp":
+        message.FromNanoseconds(timestamp_nanos(given))
+    elif descriptor.full_name in _WRITTEN_AS_TEXT:
         message.FromJsonString(given)
     elif descriptor.full_name == "google.type.Date":
         day = EPOCH_DAY + timedelta(days=_converted(Scalar("date"), given, path))

@@ -27,7 +27,7 @@ class Encoder(Protocol):
 
 def _validate_here(source: Source, value: bytes) -> list[str]:
     try:
-        from exactlog.schemas.checks.json_rules import validate  # noqa: PLC0415  optional dependency
+        from exactlog.schemas.checks.json_validation import validate  # noqa: PLC0415  optional dependency
     except ImportError as error:
         message = f"JSON Schema values need the package {error.name}, which is not installed"
         raise ConfigError(message, hint=install_hint("registry")) from error

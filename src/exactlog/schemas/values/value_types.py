@@ -48,6 +48,7 @@ class Scalar:
         size: the length of an Avro `fixed`.
         symbols: the numbers and names of an enum.
         is_open: whether an enum may have a number without a name.
+        is_uuid: whether a string must spell a UUID when it is written. Readers treat it as any string.
     """
 
     kind: Kind
@@ -57,6 +58,7 @@ class Scalar:
     size: int | None = None
     symbols: tuple[tuple[int, str], ...] = ()
     is_open: bool = False
+    is_uuid: bool = field(default=False, compare=False)
 
 
 @dataclass(frozen=True)

@@ -8,6 +8,7 @@ from exactlog.core.schemas.rejections import Code, RejectedError
 from exactlog.core.schemas.schemas_format import Schema
 from exactlog.core.schemas.state import Source
 from exactlog.schemas.checks.json_rules import compare, parse
+from exactlog.schemas.checks.json_validation import validate
 from exactlog.schemas.checks.roles import Roles
 
 INT, TEXT, NULL = {"type": "integer"}, {"type": "string"}, {"type": "null"}
@@ -161,3 +162,32 @@ def test_recursive_union_is_compared_branch_by_branch(is_tagged):
     assert {each.rpartition(".")[2] for each in found} == {
         "size does not allow the type integer in the new schema, unlike in the old one"
     }
+
+
+def test_tuples_are_compared_without_a_named_draft():
+    single = {"type": "array", "prefixItems": [INT], "maxItems": 1}
+    assert problems({**single, "prefixItems": [TEXT]}, single)
+    assert not problems({"type": "array", "items": INT}, single)
+    assert not problems(closed(a={"pattern": "x"}, b=single), closed(a={"pattern": "x"}))
+
+
+PAYMENT = {"oneOf": [NULL, opened(kind={"const": "bank"}), {**opened(kind={"const": "card"}), "required": ["last4"]}]}
+
+
+@pytest.mark.parametrize(
+    ("schema", "good", "bad", "reason"),
+    [
+        ({"prefixItems": [INT]}, [1], ["x"], "field a.0"),
+        ({"prefixItems": [TEXT], "items": [INT]}, [1], ["x"], "field a.0"),
+        ({"format": "uuid"}, "4e67e232-bc9f-49a9-b672-7b4946888872", "7", "'uuid'"),
+        ({"format": "date"}, "2024-02-29", "2023-02-29", "'date'"),
+        ({"anyOf": [NULL, {"format": "date-time"}]}, "2024-02-29T10:00:00", "yesterday", "'date-time'"),
+        ({"anyOf": [TEXT, NULL, False]}, None, 5, "field a"),
+        ({"anyOf": [TEXT, NULL]}, None, 5, "'string'"),
+        (PAYMENT, {"kind": "bank"}, {"kind": "card"}, "'last4' is a required"),
+    ],
+)
+def test_validation_names_the_cause(schema, good, bad, reason):
+    outer = source(opened(a=schema))
+    assert validate(outer, json.dumps({"a": good}).encode()) == []
+    assert reason in validate(outer, json.dumps({"a": bad}).encode())[0]
