@@ -1,11 +1,34 @@
 """The definition of a projection: its name, events, handlers and rules for failures."""
 
+import logging
+
 from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.core.journal.projection_format import VERSION, Header
 from exactlog.journal.projections.target import Handler
-from exactlog.journal.scans.event_feed import EventFeed
+from exactlog.journal.scans.event_feed import EventFeed, SubscribedEvent
+
+_log = logging.getLogger(__name__)
+
+
+class MissingForget:
+    """The default `forget` handler. It warns only once, because an application may purge journals all day."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._has_warned = False
+
+    def __call__(self, event: SubscribedEvent, _target: object) -> None:
+        """See `Handler`."""
+        if not self._has_warned:
+            self._has_warned = True
+            _log.warning(
+                "projection %s has no `forget` handler, so it keeps what it has derived from the removed events of "
+                "journal %r and of later ones; if that is intended, pass a handler that does nothing",
+                self._name,
+                event.key_id,
+            )
 
 
 class Definition(Struct, frozen=True, kw_only=True):
@@ -19,7 +42,7 @@ class Definition(Struct, frozen=True, kw_only=True):
     topic: str
     selection: EventFeed
     handle: Handler
-    forget: Handler | None
+    forget: Handler
     attempts: int
     sets_aside: bool
     starts_at_end: bool

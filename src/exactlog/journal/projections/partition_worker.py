@@ -61,15 +61,8 @@ class _Batch:
                 assert step.error is None, "an unreadable event is never in a batch"
             elif type(event.record.event) is not Erased:
                 call(handle, event)
-            elif forget is not None:
-                call(forget, event)
             else:
-                _log.warning(
-                    "projection %s has no `forget` handler, so it keeps what it has derived from the removed events "
-                    "of journal %r",
-                    self._definition.name,
-                    step.key_id,
-                )
+                call(forget, event)
             self.done += 1
             if time.monotonic() > deadline:
                 break

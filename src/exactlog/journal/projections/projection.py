@@ -20,7 +20,7 @@ from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.metrics import Registry
 from exactlog.journal.parts import Parts
-from exactlog.journal.projections.definition import Definition
+from exactlog.journal.projections.definition import Definition, MissingForget
 from exactlog.journal.projections.position_watch import PositionWatch
 from exactlog.journal.projections.sql_target import Database, SqlTarget
 from exactlog.journal.projections.sqlite_database import SqliteDatabase
@@ -120,7 +120,7 @@ class Projection:
             topic=check_topic(topic),
             selection=EventFeed(parts.codec, types, tags, is_strict=True),
             handle=handle,
-            forget=forget,
+            forget=MissingForget(name) if forget is None else forget,
             attempts=check_integer("attempts", attempts, lowest=1),
             sets_aside=on_error == "set_aside",
             starts_at_end=start == "latest",
