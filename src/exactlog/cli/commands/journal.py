@@ -480,6 +480,8 @@ def copy(
     other = settings if to is None else target_settings(settings, to, to_config, to_assignments)
 
     async def work(old: Journals) -> Row:
+        if to is None and to_store == store:  # the store then records the source, for erasures
+            return msgspec.structs.asdict(await old.copy(source, target, partitions=partitions))
         async with Journals.open(broker_url(other), store=to_store, client_settings=client_settings(other)) as new:
             return msgspec.structs.asdict(await old.copy(source, target, partitions=partitions, to=new))
 

@@ -20,6 +20,7 @@ from exactlog.core.model.errors import ExactlogError, NotFoundError, Unsupported
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.store_binding import checked_topic
 from exactlog.journal.log.store_positions import record_applied_end
+from exactlog.journal.maintenance.copy_remnants import erase_from_sources
 from exactlog.journal.parts import Parts
 from exactlog.journal.read.view import StateAtOffset
 from exactlog.journal.replication.partition_replicator import PartitionReplicator
@@ -139,6 +140,7 @@ async def erase_from_store(parts: Parts, topic_partition: TopicPartition, record
         await _replicate_to(parts, topic_partition, records[-1].offset)
     for record in records:
         await _delete_snapshots(parts, record)
+    await erase_from_sources(parts, topic_partition.topic, [record.key.id for record in records])
     if isinstance(store, ScrubbableStore):
         await store.scrub()
     if isinstance(store, SamplingStore):

@@ -18,6 +18,7 @@ from exactlog.core.record.batch_builder import NewRecord
 from exactlog.journal.log.closing import closing
 from exactlog.journal.log.store_binding import TopicInfo, checked_topic
 from exactlog.journal.log.topic_guard import NEVER_EXPIRE, create_topic
+from exactlog.journal.maintenance.copy_remnants import record_source
 from exactlog.journal.maintenance.copy_source import CopySource
 from exactlog.journal.parts import Parts
 
@@ -50,6 +51,8 @@ async def copy_topic(old: Parts, source: str, new: Parts, target: str, partition
             await reader.check_unchanged()
             journals = {key: journal for key, journal in reader.journals.items() if journal.state is not None}
             snapshots = await _copy_snapshots(old, new, target, journals)
+            if new is old:
+                await record_source(new.store, source=source, target=target)
         except ExactlogError as error:
             _log.warning("the copy has failed (%s); delete the incomplete topic %s", error.code, target)
             raise

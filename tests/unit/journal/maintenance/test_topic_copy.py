@@ -5,6 +5,7 @@ import pytest
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.journal import JournalInputError, Journals, Repartitioned, Retriable
+from tests.support.waiting import async_wait_until
 
 
 async def test_new_topic_rejects_added_partitions_and_a_grown_one_can_be_copied(journals, log_url):
@@ -66,3 +67,30 @@ async def test_copy_keeps_appends_near_the_size_limit(journals, journal, topic):
         await journal.append([event])
     await journals.copy(topic, "large")
     assert [record.event async for record in journals["large", journal.key.id].read()] == events
+
+
+async def test_erasure_in_a_copy_reports_a_source_that_exists_and_cleans_up_a_deleted_one(tmp_path, caplog):
+    def stored():
+        return b"".join(path.read_bytes() for path in tmp_path.glob("store.db*"))
+
+    store = f"sqlite:///{tmp_path}/store.db"
+    async with Journals.open("memory:", store=store, replicate=["first", "third"]) as journals:
+        for name in ("ann", "ben"):
+            await journals["first", name].append([f"{name}@example.org"])
+            await journals["first", name].snapshot(f"state of {name}")
+        await async_wait_until(lambda: journals.parts.store.head(journals["first", "ben"].key))
+        await journals.copy("first", "second", partitions=2)
+        await journals.copy("second", "third", partitions=3)
+
+        await journals["third", "ann"].erase()
+        assert "copied from first" in caplog.text
+        assert [record.event async for record in journals["first", "ann"].read()] == ["ann@example.org"]
+
+        for source in ("first", "second"):
+            await journals.parts.client.delete_topic(source)
+        caplog.clear()
+        await journals["third", "ann"].erase()
+        assert "copied from" not in caplog.text
+        assert b"ann@example.org" not in stored()
+        assert b"state of ann" not in stored()
+        assert (await journals["third", "ben"].latest_snapshot()).state == "state of ben"
