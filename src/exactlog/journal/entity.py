@@ -44,6 +44,9 @@ class Entity(Generic[State]):
         self._encoded: list[NewEvent] = []
         self._is_closed = False
 
+    def __repr__(self) -> str:
+        return f"Entity(state={self.state!r}, seq_nr={self.seq_nr})"
+
     @property
     def events(self) -> tuple[object, ...]:
         """The events that will be appended."""

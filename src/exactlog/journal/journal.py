@@ -450,7 +450,10 @@ class Journal:
             revision = fold.revision
         payload = state_payload(parts.codec, state)
         facts = SnapshotMetadata(
-            shape=shape_of(type(state)), revision=_check_revision(revision), data=metadata_text(metadata)
+            shape=shape_of(type(state)),
+            revision=_check_revision(revision),
+            data=metadata_text(metadata),
+            unlisted=tuple(sorted(parts.unlisted.get(self.key, ()))),
         )
         now_ms = parts.clock.now_ms()  # before the load, so that an erasure that the view misses deletes this snapshot
         view = await parts.views.load(self.key)

@@ -53,6 +53,7 @@ class Parts(Struct, frozen=True, kw_only=True):
     settings: JournalSettings
     loses_snapshots: bool = False  # the store ends with this process, but the log does not
     folds: dict[JournalKey, Fold] = {}  # of the entities that were loaded last, oldest first
+    unlisted: dict[JournalKey, set[str]] = {}  # the event classes that their loads have lacked, oldest first
     update_locks: WeakValueDictionary[JournalKey, asyncio.Lock] = field(default_factory=WeakValueDictionary)
 
     @property
@@ -66,3 +67,10 @@ class Parts(Struct, frozen=True, kw_only=True):
         self.folds[key] = fold
         if len(self.folds) > self.settings.journals_remembered_max:
             del self.folds[next(iter(self.folds))]
+
+    def remember_unlisted(self, key: JournalKey, name: str) -> None:
+        """Remember that an entity's state was computed without an event class, for its later snapshots."""
+        self.unlisted[key] = self.unlisted.pop(key, set())
+        self.unlisted[key].add(name)
+        if len(self.unlisted) > self.settings.journals_remembered_max:
+            del self.unlisted[next(iter(self.unlisted))]

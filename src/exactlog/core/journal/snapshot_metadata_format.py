@@ -25,6 +25,7 @@ class SnapshotMetadata(Struct, frozen=True, kw_only=True):
         revision: the application's number for the code that computed the state, if it gave one.
         data: the writer's metadata, as JSON text.
         fold: the names of the initial state's class and of `evolve`, if they led to a state of another class.
+        unlisted: the stored names of the event classes that the writer lacked, so that `evolve` got dicts.
     """
 
     is_checked: bool = True
@@ -32,6 +33,7 @@ class SnapshotMetadata(Struct, frozen=True, kw_only=True):
     revision: int | None = None
     data: str | None = None
     fold: tuple[str, str] | None = None
+    unlisted: tuple[str, ...] = ()
 
 
 class _Stored(Struct, omit_defaults=True):
@@ -40,11 +42,14 @@ class _Stored(Struct, omit_defaults=True):
     revision: int | None = None
     metadata: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
     fold: tuple[str, str] | None = None
+    unlisted: tuple[str, ...] = ()
 
 
 def encode_snapshot_metadata(metadata: SnapshotMetadata) -> str:
     """Return the text of the column."""
-    stored = _Stored(VERSION, metadata.shape, metadata.revision, raw_data(metadata.data), metadata.fold)
+    stored = _Stored(
+        VERSION, metadata.shape, metadata.revision, raw_data(metadata.data), metadata.fold, metadata.unlisted
+    )
     return msgspec.json.encode(stored).decode()
 
 
@@ -62,5 +67,9 @@ def decode_snapshot_metadata(text: str | None) -> SnapshotMetadata:
             hint="upgrade exactlog",
         )
     return SnapshotMetadata(
-        shape=stored.shape, revision=stored.revision, data=data_of(stored.metadata), fold=stored.fold
+        shape=stored.shape,
+        revision=stored.revision,
+        data=data_of(stored.metadata),
+        fold=stored.fold,
+        unlisted=stored.unlisted,
     )

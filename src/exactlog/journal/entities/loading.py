@@ -1,7 +1,8 @@
 """Computes an entity's state from its newest usable snapshot and the events after it.
 
-A snapshot is *outdated* if it has another revision than the caller's, or if the class of its state has changed shape
-since. Loading from it could give another state than the events do, so it is skipped.
+A snapshot is *outdated* if it has another revision than the caller's, if the class of its state has changed shape
+since, or if its writer lacked the class of one of its events and the caller has it. Loading from it could give another
+state than the events do, so it is skipped.
 """
 
 import logging
@@ -21,7 +22,7 @@ from exactlog.core.journal.snapshot_metadata_format import SnapshotMetadata, dec
 from exactlog.core.journal.state import JournalState
 from exactlog.core.model.errors import DecodeError
 from exactlog.journal.encoding.state_shape import shape_of
-from exactlog.journal.encoding.typed_events import EventCodec
+from exactlog.journal.encoding.typed_events import EventCodec, TypedEvents
 from exactlog.journal.event_record import Snapshot, event_record_of
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Fold, Parts
@@ -72,7 +73,9 @@ async def current_snapshots(
         except DecodeError as error:
             _log.warning("journal %s: skipping snapshot %d, which cannot be decoded: %s", key, row.seq_nr, error)
             continue
-        if stored.recorded.revision == revision and _has_same_shape(stored, row, parts.codec):
+        if _lacks_listed_class(stored.recorded, parts.codec):
+            _log.info("journal %s: skipping snapshot %d, whose writer lacked an event class", key, row.seq_nr)
+        elif stored.recorded.revision == revision and _has_same_shape(stored, row, parts.codec):
             yield stored
         else:
             _log.info("journal %s: skipping snapshot %d, whose revision or class has changed", key, row.seq_nr)
@@ -82,7 +85,9 @@ async def replay(key: JournalKey, parts: Parts, fold: Fold, view: JournalView) -
     """Yield (seq_nr, state) for the newest usable snapshot or the initial state, and then after each later event."""
     found = view.state
     assert found is not None
-    seq_nr, state = await _starting_point(key, parts, found, fold)
+    seq_nr, state, unlisted = await _starting_point(key, parts, found, fold)
+    for inherited in unlisted:
+        parts.remember_unlisted(key, inherited)
     if seq_nr < found.delete_to and not fold.allow_deleted and not await _has_first_event(key, parts, view, found):
         raise SnapshotMissing(
             f"cannot load journal {key}: events {seq_nr + 1} to {found.delete_to} are deleted, and the store has no "
@@ -94,8 +99,24 @@ async def replay(key: JournalKey, parts: Parts, fold: Fold, view: JournalView) -
     yield seq_nr, state
     if seq_nr < found.seq_nr:
         async for row in parts.reader.read_view(key, view, SeqRange(SeqNr(seq_nr + 1), SEQ_NR_MAX)):
-            state = fold.evolve(state, event_record_of(key, row, parts.codec, is_strict=True, state=state).event)
+            event = event_record_of(key, row, parts.codec, is_strict=True, state=state).event
+            if (name := _unlisted_name_of(event, parts.codec)) is not None:
+                parts.remember_unlisted(key, name)
+            state = fold.evolve(state, event)
             yield row.seq_nr, state
+
+
+def _unlisted_name_of(event: object, codec: EventCodec) -> str | None:
+    """Return the class name in a `dict` event, unless the program uses no classes at all."""
+    if type(event) is dict and isinstance(codec, TypedEvents) and codec.classes:
+        return codec.class_name_of(event)
+    return None
+
+
+def _lacks_listed_class(recorded: SnapshotMetadata, codec: EventCodec) -> bool:
+    if not recorded.unlisted or not isinstance(codec, TypedEvents):
+        return False
+    return not codec.names_of((object,)).isdisjoint(recorded.unlisted)
 
 
 async def _has_first_event(key: JournalKey, parts: Parts, view: JournalView, found: JournalState) -> bool:
@@ -117,8 +138,10 @@ async def _has_first_event(key: JournalKey, parts: Parts, view: JournalView, fou
     return any(isinstance(action, Append) and action.range.first == first.seq_nr for action in actions)
 
 
-async def _starting_point(key: JournalKey, parts: Parts, found: JournalState, fold: Fold) -> tuple[int, object]:
-    """Return the number and state of the newest snapshot to load from, or 0 and the initial state."""
+async def _starting_point(
+    key: JournalKey, parts: Parts, found: JournalState, fold: Fold
+) -> tuple[int, object, tuple[str, ...]]:
+    """Return the number, state and unlisted classes of the snapshot to load from, or 0 and the initial state."""
     initial = fold.initial()
     snapshots = current_snapshots(parts, key, found, revision=fold.revision, to_seq_nr=found.seq_nr)
     async with closing(snapshots):
@@ -128,15 +151,15 @@ async def _starting_point(key: JournalKey, parts: Parts, found: JournalState, fo
                 continue
             if not isinstance(state, type(initial)):
                 if _is_of_fold(recorded, fold, found):
-                    return snapshot.seq_nr, state
+                    return snapshot.seq_nr, state, recorded.unlisted
                 continue
             # An unchecked state may have changed when it was stored, and a dict may predate a key. The events are
             # always right, so such a snapshot is used only if some of them are deleted.
             is_doubtful = not recorded.is_checked or (isinstance(state, dict) and not state.keys() >= initial.keys())
             if is_doubtful and not found.delete_to:
                 break
-            return snapshot.seq_nr, state
-    return 0, initial
+            return snapshot.seq_nr, state, recorded.unlisted
+    return 0, initial, ()
 
 
 def _is_of_fold(recorded: SnapshotMetadata, fold: Fold, journal: JournalState) -> bool:
