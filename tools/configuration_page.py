@@ -51,8 +51,6 @@ effect immediately and survives a restart.
 
 ## Broker
 
-The defaults of topics, such as `log.retention.ms`, are [listed with their topic keys](#topic), and are all dynamic.
-
 {broker_table}
 
 ## Topic
@@ -63,8 +61,6 @@ broker key, if it has one. Names, types, defaults and ranges follow Apache Kafka
 the lower minimum of Kafka 3.9.
 
 {topic_table}
-
-These keys have no effect, and are only validated, stored and reported to clients: {inert_keys}.
 """
 
 
@@ -73,18 +69,15 @@ def render() -> str:
     topic_keys = (*TOPIC_CONFIG_KEYS, *EXTENSION_KEYS)
     acting_keys = [key for key in topic_keys if key.acts]
     topic_defaults = {key.broker_key for key in acting_keys}
-    broker_keys = [key for key in BROKER_CONFIG_KEYS if key.name not in topic_defaults]
+    broker_rows = [_broker_row(key) for key in BROKER_CONFIG_KEYS if key.name not in topic_defaults]
+    default_names = ", ".join(_names(key) for key in BROKER_CONFIG_KEYS if key.name in topic_defaults)
+    broker_rows.append((default_names, "", "", "", "*Dynamic.* The defaults of [topic keys](#topic)."))
+    topic_rows = [_topic_row(key) for key in acting_keys]
+    inert_names = ", ".join(_names(key) for key in topic_keys if not key.acts)
+    topic_rows.append((inert_names, "", "", "", "", "*No effect.* They are only validated, stored and reported."))
     return TEMPLATE.format(
-        inert_keys=", ".join(_names(key) for key in topic_keys if not key.acts),
-        broker_table="\n".join(
-            _table(("key", "type", "default", "valid", "description"), map(_broker_row, broker_keys))
-        ),
-        topic_table="\n".join(
-            _table(
-                ("key", "type", "default", "broker key", "valid", "description"),
-                map(_topic_row, acting_keys),
-            )
-        ),
+        broker_table="\n".join(_table(("key", "type", "default", "valid", "description"), broker_rows)),
+        topic_table="\n".join(_table(("key", "type", "default", "broker key", "valid", "description"), topic_rows)),
     )
 
 

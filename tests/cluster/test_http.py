@@ -214,7 +214,7 @@ def test_members_report_their_roles_in_the_api_the_metrics_and_the_console(clust
 def test_every_member_reads_past_an_open_transaction_as_of_a_time(cluster):
     transact(cluster, "slow", "orders", "open", end=None)
     transact(cluster, "quick", "orders", "committed", end="commit")
-    as_of = f"as_of={time.time_ns() // 10**6}"
+    as_of = f"as_of={time.time_ns() // 10**6}&skip_open=true"
 
     for node_id in (a_follower(cluster), cluster.leader):
         member = http(cluster, node_id)

@@ -81,6 +81,15 @@ def test_snapshot_metadata_of_format_1_is_read():
     assert decode_snapshot_metadata(stored) == SnapshotMetadata(shape="5d41402abc4b2a76", revision=2, data="[7]")
 
 
+def test_optional_fields_of_snapshot_metadata_are_read():
+    stored = '{"exactlog.snapshot":1,"shape":"5d","revision":2,"fold":["NoneType","evolve"],"unlisted":["Paid"]}'
+
+    metadata = decode_snapshot_metadata(stored)
+
+    assert list(metadata.fold) == ["NoneType", "evolve"]
+    assert list(metadata.unlisted) == ["Paid"]
+
+
 def test_region_snapshot_with_a_topic_id_is_read():
     assert decode_snapshot(bytes.fromhex("00 a806 07 ba06 02 6964")) == RegionSnapshot((), 7, topic_id="id")
 

@@ -50,10 +50,13 @@ def test_topics_balance_around_an_open_transaction_and_the_reader_resumes_at_it(
     http = Http(bank.http_url)
     finish(begin(bank, "1"), "1")
     slow = begin(bank, "4")
-    only_open = f"as_of={moment(bank)}"
+    only_open = f"as_of={moment(bank)}&skip_open=true"
     finish(begin(bank, "8"), "8")
-    as_of = f"as_of={moment(bank)}"
+    by_default = f"as_of={moment(bank)}"
+    as_of = f"{by_default}&skip_open=true"
 
+    assert http.values("debits", by_default) == ["1"]
+    assert http.read("debits", by_default).json["next_offset"] == 2
     assert http.values("debits", as_of) == http.values("credits", as_of) == ["1", "8"]
     finish(slow, "4")
     assert http.values("debits", as_of) == http.values("credits", as_of) == ["1", "8"]

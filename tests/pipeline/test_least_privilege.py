@@ -61,6 +61,10 @@ def name(broker, run, tmp_path):
 
 @pytest.mark.parametrize("job", JOBS, ids=lambda job: job.split()[0])
 def test_job_succeeds_with_exactly_its_rights(spark, broker, run, name, job):
+    if job.startswith("copy"):  # it rejects a topic of event journals
+        name = new_name()
+        for line in ("topic create @", "topic create @-out", "produce @ a"):
+            assert run("admin", line, name)[0] == 0
     grant(broker, JOBS[job], name)
 
     code, output = run("alice", f"pipeline {job}", name)

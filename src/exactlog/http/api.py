@@ -272,6 +272,7 @@ async def _read(exchange: Exchange, log: PartitionLog, query: models.ReadQuery, 
         limit=query.limit,
         version=None if query.version is UNSET else query.version,
         timestamp_ms=None if query.as_of is UNSET else parse_time("as_of", query.as_of, now_ms=now_ms),
+        skips_open=query.skip_open,
     )
 
 

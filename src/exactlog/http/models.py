@@ -173,6 +173,7 @@ class ReadQuery(StreamQuery, frozen=True):
         Annotated[str, Meta(description="Read the partition as it was at this time: RFC 3339, `-1h` or epoch ms.")]
         | UnsetType
     ) = UNSET
+    skip_open: Annotated[bool, Meta(description="With `as_of`, read past the transactions that were open.")] = False
     min_version: Annotated[Count, Meta(description="Fail unless this version exists before `wait` ends.")] = 0
     wait: Annotated[
         str,

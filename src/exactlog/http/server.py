@@ -99,7 +99,7 @@ class HttpServer:
         return host, port
 
     def _make_protocol(self, config: Config) -> asyncio.Protocol:
-        protocol = _Protocol(config, self._state, self._connections_max)
+        protocol = _Protocol(config, self._state, self._connections_max, self._broker)
         if self._certificates is None:
             return protocol
         return TlsLayer(
@@ -134,7 +134,7 @@ class HttpServer:
         self._broker.is_closed = True
         for connection in tuple(self._state.connections):
             assert isinstance(connection, _Protocol)
-            connection.transport.abort()
+            connection.drop()
         for task in self._state.tasks:
             task.cancel()
 
@@ -148,8 +148,9 @@ class HttpServer:
 class _Protocol(HttpToolsProtocol):
     """A connection with limits on the size of a request's head, and on how long a client may stall."""
 
-    def __init__(self, config: Config, server_state: ServerState, connections_max: int) -> None:
+    def __init__(self, config: Config, server_state: ServerState, connections_max: int, broker: LocalBroker) -> None:
         super().__init__(config, server_state, {})
+        self._broker = broker
         self.access_log = False
         self._connections_max = connections_max
         self._head_bytes: int | None = 0  # None while a body is being received
@@ -158,7 +159,9 @@ class _Protocol(HttpToolsProtocol):
 
     def connection_made(self, transport: Any) -> None:  # noqa: ANN401  uvicorn narrows the type
         super().connection_made(transport)
-        if len(self.connections) > self._connections_max:
+        if self._broker.is_closed:  # the connection was accepted just before `abort`, which did not see it
+            transport.abort()
+        elif len(self.connections) > self._connections_max:
             self._reject(unavailable(f"the limit of {self._connections_max} HTTP connections is reached"))
         else:
             self._head_timer = self.loop.call_later(RECEIVE_TIMEOUT_S, transport.abort)
@@ -229,6 +232,12 @@ class _Protocol(HttpToolsProtocol):
         super().resume_writing()
         if self._send_timer is not None:
             self._send_timer.cancel()
+
+    def drop(self) -> None:
+        """Abort the connection, and keep uvicorn from sending 500 for its cancelled request before it is closed."""
+        if self.cycle is not None:
+            self.cycle.disconnected = True
+        self.transport.abort()
 
     def fail_request(self, *, may_have_written: bool) -> None:
         """Respond to the current request, unless there is none or its response has begun."""

@@ -61,6 +61,7 @@ async def read_as_of(
     limit: int,
     version: int | None = None,
     timestamp_ms: int | None = None,
+    skips_open: bool = False,
 ) -> Page:
     """Read the records that were visible at a version, or at a time if no version is given.
 
@@ -80,14 +81,14 @@ async def read_as_of(
             view = reader.view(Path(log.directory), level, version=version)
         else:
             view = reader.view_at(Path(log.directory), level, timestamp_ms, has_tail=has_tail)
-        return _read_page(view, start, limit=limit, high_watermark=high_watermark, newest=newest)
+        end = min(_end_of(view, skips_open=skips_open), high_watermark)
+        return _read_page(view, start, end, limit=limit, newest=newest)
 
     with correcting_advice(log.directory):
         return await asyncio.to_thread(work)
 
 
-def _read_page(view: TableView, start: str, *, limit: int, high_watermark: int, newest: int) -> Page:
-    end = min(_end_of(view), high_watermark)
+def _read_page(view: TableView, start: str, end: int, *, limit: int, newest: int) -> Page:
     first = int({"start": view.start_offset, "end": end}.get(start, start))
     next_offset = max(first, end)
     found: list[Found] = []
@@ -108,13 +109,15 @@ def _read_page(view: TableView, start: str, *, limit: int, high_watermark: int, 
     return Page(found, next_offset, min(version, newest), end, resume_offset)
 
 
-def _end_of(view: TableView) -> int:
-    """Return the end of a view's pages. They pass an open transaction only if committed records follow it."""
+def _end_of(view: TableView, *, skips_open: bool) -> int:
+    """Return the end of a view's pages. With `skips_open`, they pass an open transaction if records follow it."""
     if view.cutoff is None:
         return view.end_offset
     stable_offset = view.cutoff.stable_offset
     if stable_offset < view.table.snapshot().log_start_offset:  # A read that needs the deleted records must fail.
         return view.end_offset
+    if not skips_open:
+        return min(stable_offset, view.end_offset)
     following = view.read(stable_offset, None, include_control=False)
     return stable_offset if next(following, None) is None else view.end_offset
 
