@@ -5,13 +5,10 @@ import logging
 import threading
 
 import pytest
-from msgspec.structs import replace
 
 from exactlog.broker import dispatch
-from exactlog.broker.api_table import API_TABLE
 from exactlog.broker.topics import partition_lookup
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
 from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from exactlog.testing import Broker
@@ -35,8 +32,7 @@ async def fail_later(request, context):
 
 @pytest.mark.parametrize("handler", [fail_at_once, fail_later])
 def test_failing_handler_closes_only_its_connection(monkeypatch, caplog, handler):
-    broken = {**API_TABLE, ApiKey.METADATA: replace(API_TABLE[ApiKey.METADATA], handler=handler)}
-    monkeypatch.setattr(dispatch, "API_TABLE", broken)
+    monkeypatch.setattr("exactlog.broker.apis.metadata.handle", handler)
 
     with (
         Broker(config={"in.memory": True}) as broker,
@@ -55,8 +51,7 @@ def test_stuck_request_does_not_block_shutdown(monkeypatch, caplog):
     async def wait_for_nothing(request, context):
         await asyncio.Event().wait()
 
-    broken = {**API_TABLE, ApiKey.METADATA: replace(API_TABLE[ApiKey.METADATA], handler=wait_for_nothing)}
-    monkeypatch.setattr(dispatch, "API_TABLE", broken)
+    monkeypatch.setattr("exactlog.broker.apis.metadata.handle", wait_for_nothing)
     monkeypatch.setattr(dispatch, "STOP_WAIT_S", 0.01)
     broker = Broker(config={"in.memory": True})
     broker.start()
