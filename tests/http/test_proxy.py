@@ -23,7 +23,8 @@ def prefixed():
 
 
 def links_of(reply):
-    return list(re.findall(r'(?:href|src|action)="([^"#]+)"', reply.body.decode()))
+    """Return the links that have a path. One with only a query or a fragment stays on its page."""
+    return re.findall(r'(?:href|src|action)="([^"#?][^"]*)"', reply.body.decode())
 
 
 @pytest.mark.parametrize("path", ["/tools/kafka", "/tools/kafka/", "/tools/kafka/topics", "/topics"])
@@ -43,10 +44,11 @@ def test_api_and_probes_work_with_and_without_the_prefix(prefixed):
     assert prefixed.get("/openapi.json", TOKEN).json["servers"] == [{"url": "/tools/kafka"}]
 
 
-def test_forwarded_prefix_applies_to_its_own_request_only(http):
+def test_forwarded_prefix_applies_to_its_own_request_only(http, topic):
     reply = http.get("/topics", {"X-Forwarded-Prefix": "/kafka/"})
 
     assert {link.startswith("/kafka/") for link in links_of(reply)} == {True}
+    assert f"/kafka/topics/{topic}" in links_of(reply)
     assert "servers" not in http.get("/openapi.json").json
 
 
