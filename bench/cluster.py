@@ -230,7 +230,7 @@ ROWS: Final = (
         "s",
         lambda session: partial(_failover_with_open_transactions, session),
     ),
-    _throughput_row("many", "200 producers", Transactions(200, 10)),
+    _throughput_row("many", "200 producers on ten partitions", Transactions(200, 10)),
     _throughput_row("one", "one producer", ONE_CLIENT),
     Row(
         "cluster-kafka",
