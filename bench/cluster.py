@@ -231,7 +231,7 @@ ROWS: Final = (
         lambda session: partial(_failover_with_open_transactions, session),
     ),
     _throughput_row("many", "200 producers on ten partitions", Transactions(200, 10)),
-    _throughput_row("one", "one producer", ONE_CLIENT),
+    _throughput_row("one", "one franz-go client", ONE_CLIENT),
     Row(
         "cluster-kafka",
         "Transactions on three members, 50 producers",

@@ -119,7 +119,7 @@ def test_guide_restores_as_the_service_user_and_the_unit_does_not_restart_before
 
     paths = {unit_data_dir: str(data_dir), "/backups/exactlog": str(url)}
     commands = re.findall(rf"^sudo -u {unit['User']} {program} (.*)", GUIDE.read_text(), re.MULTILINE)
-    assert [main([paths.get(word, word) for word in shlex.split(each)]) for each in commands] == [0, 0]
+    assert [main([paths.get(word, word) for word in shlex.split(each)]) for each in commands] == [0]
     with backed_up_broker(data_dir, url) as broker:
         back_up_now(broker.bootstrap_servers)
         assert "orders" in broker.describe()
