@@ -101,7 +101,7 @@ class RackConsumer:
                 self.values.append(message.value())
             return condition()
 
-        wait_until(poll)
+        wait_until(poll, describe=lambda: f"{len(self.values)} values, from broker {self.source}")
 
 
 @pytest.mark.quick

@@ -347,7 +347,7 @@ def rejection(spark, path, **options):
         ({"isolation": "dirty"}, "invalid-option", "isolation.*'dirty'"),
         ({"startingVersion": "5", "endingVersion": "4"}, "invalid-option", "endingVersion 4.*startingVersion 5"),
         ({"versionAsOf": "7"}, "version-unknown", "topic orders, partition 0, version 7"),
-        ({"timestampAsOf": "1970-01-02"}, "version-expired", "topic orders, partition 0 .*timestampAsOf"),
+        ({"timestampAsOf": "1970-01-02"}, "version-expired", "cannot read topic orders, partition 0 as of 1970-01-02T"),
         ({"topics": "oders"}, "not-found", "{root}.*topic oders"),
     ],
 )

@@ -175,9 +175,9 @@ class WireGroupAdmin:
         self, group_id: str, offsets: Mapping[TopicPartition, Offset], *, detect_type: bool = False
     ) -> None:
         """See `GroupAdmin`."""
+        check_flags(detect_type=detect_type)
         check_text("group_id", group_id)
         check_offsets(offsets)
-        check_flags(detect_type=detect_type)
         what = f"set offsets of group {group_id}"
 
         async def attempt() -> None:
