@@ -122,16 +122,6 @@ ROWS: Final = (
         "txn/s",
         transform_exactly_once,
     ),
-    *_rows("share-workers", f"Consume and accept, {WORKERS} share consumers", "records/s", consume_shared),
-    *_PRODUCE,
-    Row(
-        "produce-unsynced",
-        "Produce 1 KiB records, `flush.mode=none`",
-        "records/s",
-        on(exactlog(*UNSYNCED), produce),
-        _PRODUCE[0].peer,
-        _PRODUCE[0].peer_name,
-    ),
     *_rows(
         "produce-latency",
         f"Produce P99 at {PACED_RATE:,} records/s",
@@ -163,5 +153,16 @@ ROWS: Final = (
         _on_kafka("requests", single_produce, is_synced=False),
         f"{KAFKA}, no sync",
         is_default=False,
+    ),
+    # These rows delete large topics. exactlog removes the files a minute later, which would disturb the other rows.
+    *_rows("share-workers", f"Consume and accept, {WORKERS} share consumers", "records/s", consume_shared),
+    *_PRODUCE,
+    Row(
+        "produce-unsynced",
+        "Produce 1 KiB records, `flush.mode=none`",
+        "records/s",
+        on(exactlog(*UNSYNCED), produce),
+        _PRODUCE[0].peer,
+        _PRODUCE[0].peer_name,
     ),
 )

@@ -24,6 +24,7 @@ from tests.peers.java_programs import java_client_cases
 
 TOPIC = "commits"
 CLIENTS = ("franz-go", "librdkafka", "Java", "aiokafka")
+OPEN_CLIENTS = ("franz-go", "librdkafka")
 SINGLE = "A single node"
 RECOVERY_SECONDS_MAX = 100
 COMMITS_TO_RECOVER = 5  # the first commits that are reported after a fault may have been acknowledged before it
@@ -161,17 +162,30 @@ def _lose_machines(session: Session, _seconds: float) -> Figures:
 
 
 def _failover_with_open_transactions(session: Session, _seconds: float) -> Figures:
-    """Kill the leader of a new cluster, and return the time until a client commits again."""
-    with _three_members() as cluster:
+    """Kill the leader of a new cluster, and return the time until each client commits again."""
+    with _three_members() as cluster, ExitStack() as stack:
         address = cluster.bootstrap_servers
         create_topic(address, TOPIC)
         open_transactions(address, session.size(10_000, quick=100), replicas=3)
-        with closing(CommitLoop(_client_command("franz-go", address), new_folder() / "franz-go.log")) as loop:
-            leader = cluster.members[cluster.wait_in_sync()]
+        loops = {}
+        for client in OPEN_CLIENTS:
+            loops[client] = CommitLoop(_client_command(client, address), new_folder() / f"{client}.log")
+            stack.callback(loops[client].close)
+        leader = cluster.members[cluster.wait_in_sync()]
+        for loop in loops.values():
             loop.seconds_to_recover(time.monotonic())
-            fault_at = time.monotonic()
-            leader.kill()
-            return {VALUE: loop.seconds_to_recover(fault_at)}
+        fault_at = time.monotonic()
+        leader.kill()
+        return {client: loop.seconds_to_recover(fault_at) for client, loop in loops.items()}
+
+
+def _open_rows() -> Iterator[Row]:
+    def side(session: Session) -> Run:
+        return partial(_failover_with_open_transactions, session)
+
+    for client in OPEN_CLIENTS:
+        work = f"SIGKILL of the leader to the next commit, with 10,000 open transactions, {client}"
+        yield Row(f"cluster-open-{client}", work, "s", side, figures=(client, client))
 
 
 @contextmanager
@@ -224,12 +238,7 @@ ROWS: Final = (
         SINGLE,
         rounds_max=2,
     ),
-    Row(
-        "cluster-open",
-        "SIGKILL of the leader to the next commit, with 10,000 open transactions",
-        "s",
-        lambda session: partial(_failover_with_open_transactions, session),
-    ),
+    *_open_rows(),
     _throughput_row("many", "200 producers on ten partitions", Transactions(200, 10)),
     _throughput_row("one", "one franz-go client", ONE_CLIENT),
     Row(
