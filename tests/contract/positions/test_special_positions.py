@@ -203,7 +203,7 @@ def test_export_lists_each_kind_of_accepted_loss_in_its_report(log):
 
 
 @pytest.mark.sample(1)
-@pytest.mark.parametrize("name", ["upsert", "iceberg-export", "parquet-export"])
+@pytest.mark.parametrize("name", ["upsert", "delta-export", "iceberg-export", "parquet-export"])
 def test_export_rejects_a_run_that_omits_a_value_option_or_adds_unwrap(log, name, monkeypatch):
     def run(number, **options):
         log.transact({name: [NewRecord(b'{"op": "c", "n": 1, "after": {"n": 1}}', b"%d" % number)]})

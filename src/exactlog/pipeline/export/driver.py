@@ -134,6 +134,7 @@ class Export:
         """Export everything up to the current end of the log. Return False if a stop request interrupted that."""
         is_first, self._has_started = not self._has_started, True
         if is_first:
+            self._check_value_options()
             self._schema.open()
         is_complete = self._run_pass(is_stopping, is_first=is_first)
         if is_complete and self._settings.follow and self._schema.is_open:
@@ -143,6 +144,13 @@ class Export:
         if self._settings.is_newest and not self._settings.follow:
             self._tally.saw(self._source.extents())
         return is_complete
+
+    def _check_value_options(self) -> None:
+        """Reject other options than those of earlier runs, before opening the table adds this run's columns to it."""
+        if self._settings.schema is None or self._target.stored_type() is None:
+            return
+        topics = {name.topic for name in self._source.extents()}
+        self._positions.require_options_of(self._target.state((), topics))
 
     def _maintain(self) -> None:
         try:

@@ -72,17 +72,27 @@ def read_progress(table: Table, names: LogNames, *, shown: str) -> IcebergProgre
         DamageError: it is corrupt, or a newer release wrote it.
     """
     newest = _decoded(table.properties.get(PROGRESS), shown)
-    for snapshot in ancestors_of(table.current_snapshot(), table.metadata):
-        if snapshot.summary is not None and (text := snapshot.summary[PROGRESS]) is not None:
-            found = _decoded(text, shown)
-            if found.rewrites < newest.rewrites:
-                raise _unknown(shown, "it was rolled back to files that lack the current, wider column")
-            return found
+    if (found := _in_snapshots(table, shown)) is not None:
+        if found.rewrites < newest.rewrites:
+            raise _unknown(shown, "it was rolled back to files that lack the current, wider column")
+        return found
     if newest.last_row is not None and not _has_row(table, names, newest.last_row):
         raise _unknown(shown, "the export's snapshots have expired, and its last row is not in the table")
     if newest.is_upsert and _checksum(table, names) != newest.checksum:
         raise _unknown(shown, "the export's snapshots have expired, and another program has changed its rows")
     return newest
+
+
+def recorded_progress(table: Table, *, shown: str) -> IcebergProgress:
+    """Return the same as `read_progress`, without checking it against the table's rows."""
+    return _in_snapshots(table, shown) or _decoded(table.properties.get(PROGRESS), shown)
+
+
+def _in_snapshots(table: Table, shown: str) -> IcebergProgress | None:
+    for snapshot in ancestors_of(table.current_snapshot(), table.metadata):
+        if snapshot.summary is not None and (text := snapshot.summary[PROGRESS]) is not None:
+            return _decoded(text, shown)
+    return None
 
 
 def _checksum(table: Table, names: LogNames) -> int:

@@ -45,7 +45,7 @@ from exactlog.pipeline.export.iceberg_catalog import (
 )
 from exactlog.pipeline.export.iceberg_files import data_files, stored_files
 from exactlog.pipeline.export.iceberg_manifests import Manifests, NewSnapshot
-from exactlog.pipeline.export.iceberg_progress import IcebergProgress, read_progress
+from exactlog.pipeline.export.iceberg_progress import IcebergProgress, read_progress, recorded_progress
 from exactlog.pipeline.export.iceberg_schema import (
     describe_spec,
     iceberg_schema,
@@ -145,7 +145,10 @@ class IcebergTarget:
         self._vacuum_upsert_state()
 
     def state(self, keys: Collection[Key], topics: Collection[str] = ()) -> ExportState:
-        return read_state(self._progress.exported, keys, topics)
+        progress = self._progress
+        if self._opened is None:
+            progress = recorded_progress(self._table, shown=str(self._address))
+        return read_state(progress.exported, keys, topics)
 
     def layout(self) -> FileLayout:
         assert self._opened is not None, "the target is open"

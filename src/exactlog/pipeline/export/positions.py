@@ -78,15 +78,19 @@ class ExportPositions:
         self.pending = ExportState()
         self._planned = {}
         self._topic_ids = {topic: UUID(topic_ids[topic]).int % 2**63 for topic in topics if topic in topic_ids}
-        if self._option_bits is not None:
-            for topic, bits in self.stored.value_options.items():
-                require_earlier_options(topic, stored=bits, bits=self._option_bits)
+        self.require_options_of(self.stored)
         known = set(filter(self._is_known, self._topic_ids))
         parts = [
             self._plan_partition(name, keys[name], extent, histories[name], is_known=name.topic in known)
             for name, extent in extents.items()
         ]
         return [part for part in parts if part is not None]
+
+    def require_options_of(self, stored: ExportState) -> None:
+        """Raise `SchemaDiffersError` unless this run decodes values as the runs that stored this state did."""
+        if self._option_bits is not None:
+            for topic, bits in stored.value_options.items():
+                require_earlier_options(topic, stored=bits, bits=self._option_bits)
 
     def after(self, reached: Mapping[TopicPartition, ExportedUpTo]) -> ExportState:
         """Return the state to commit with a wave that has reached these offsets and versions."""

@@ -115,7 +115,10 @@ class ExportTarget(Protocol):
         """
 
     def state(self, keys: Collection[Key], topics: Collection[str] = ()) -> ExportState:
-        """Return what the open target records about some partitions and topics."""
+        """Return what the target records about some partitions and topics.
+
+        If `open` can change the table, this also works before it, once `stored_type` has found the table.
+        """
 
     def layout(self) -> FileLayout:
         """Return where and how tasks write the files of the next commit."""
