@@ -162,7 +162,7 @@ class BlockingJournals(BlockingWrapper[OpenJournals]):
         if not self.loop.is_inherited:
             self._closing.close()
 
-    def __getitem__(self, key: tuple[str, str | UUID]) -> BlockingJournal:
+    def __getitem__(self, key: tuple[str, str | int | UUID]) -> BlockingJournal:
         """Return the journal with this topic and id."""
         return BlockingJournal(self.original[key], self.loop)
 

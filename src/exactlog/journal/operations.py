@@ -50,7 +50,7 @@ class OpenJournals:
         await self.parts.topics.close()
         await self._transactor.close()
 
-    def __getitem__(self, key: tuple[str, str | UUID]) -> Journal:
+    def __getitem__(self, key: tuple[str, str | int | UUID]) -> Journal:
         """Return the journal with this topic and id."""
         return Journal(check_key(key), self.parts)
 

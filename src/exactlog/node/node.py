@@ -187,9 +187,9 @@ class Node:
         """
         if self._parts is not None or self._stopped.is_set():
             raise InvariantError("a node can be started only once")
+        _check_registry(self.config)
         http_server = _load_http_server() if self.config.has_http else None  # may fail, so before any file is written
         check_certificates(self.config)
-        _check_registry(self.config)
         backup_store = _open_backup_store(self.config)
         self._lock = self.lock_directory()
         try:
@@ -708,7 +708,7 @@ def _check_registry(config: BrokerConfig) -> None:
         if importlib.util.find_spec(package) is None:
             raise ConfigError(
                 f"schema.registry.enable is set, but the package {package} is not installed",
-                hint=install_hint("registry"),
+                hint=install_hint("http", "registry"),
             )
 
 

@@ -316,7 +316,7 @@ def _skip_if_written(df: "DataFrame", options: WriteOptions, batch: BatchId, rec
     if batch.query is not None or batch.is_micro_batch:
         # A stateful operator commits its state only when its output is consumed, and Spark fails the query otherwise.
         df.write.format("noop").mode("append").save()
-    _log.warning("%s", describe_skip(options, batch, skipped or set(records)))
+    _log.warning("%s", describe_skip(options, batch, records, skipped or set(records)))
     return True
 
 

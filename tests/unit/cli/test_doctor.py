@@ -114,7 +114,7 @@ def test_python_check_fails_for_an_old_interpreter(monkeypatch):
     assert check_python().verdict is Verdict.FAIL
 
 
-def test_missing_packages_give_a_warning_with_the_install_command(monkeypatch):
+def test_missing_packages_name_their_install_command_and_only_the_brokers_is_a_warning(monkeypatch):
     def nothing(package):
         raise metadata.PackageNotFoundError(package)
 
@@ -122,8 +122,9 @@ def test_missing_packages_give_a_warning_with_the_install_command(monkeypatch):
 
     found = list(check_packages())
 
-    assert [finding.verdict for finding in found] == [Verdict.WARN] * 2
-    assert "exactlog[kafka]" in found[0].hint
+    assert [finding.verdict for finding in found] == [Verdict.OK, Verdict.WARN]
+    assert "exactlog[kafka]" in found[0].message
+    assert "exactlog[speed]" in found[1].hint
 
 
 def test_missing_data_directory_is_checked_at_its_nearest_existing_parent(tmp_path):

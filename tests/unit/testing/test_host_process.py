@@ -14,7 +14,7 @@ import pytest
 import time_machine
 from confluent_kafka import Producer
 
-from exactlog.errors import DirectoryLockedError, JournalError
+from exactlog.errors import ConfigError, DirectoryLockedError, JournalError
 from exactlog.journal import Journals
 from exactlog.testing import Broker, Cluster
 from exactlog.user_paths import user_path
@@ -128,6 +128,14 @@ def test_existing_directory_named_tilde_stays_in_use(tmp_path, elsewhere):
     Path("~/events").mkdir(parents=True)
 
     assert user_path("~/events") == tmp_path / "~" / "events"
+
+
+def test_registry_without_its_extras_names_both(monkeypatch):
+    monkeypatch.setitem(sys.modules, "exactlog.http.server", None)
+    monkeypatch.setitem(sys.modules, "grpc_tools", None)
+
+    with pytest.raises(ConfigError, match=r"exactlog\[http,registry\]"), Broker(registry=True):
+        pass
 
 
 def test_journals_are_open_until_closed(tmp_path):

@@ -21,12 +21,6 @@ from exactlog.storage.fs.sync import sync_descriptor
 
 PYTHON_MIN: Final = (3, 11)
 
-OPTIONAL_PACKAGES: Final = {
-    "confluent-kafka": ("kafka", "transactional Python clients and many examples need it"),
-    "uvloop": ("speed", "it lets the broker handle more requests per second"),
-}
-"""For each package, the extra that installs it and its purpose."""
-
 FREE_BYTES_MIN: Final = 256 * 1024 * 1024
 FREE_BYTES_SCARCE: Final = 2 * 1024 * 1024 * 1024
 SYNC_SLOW_MS: Final = 20.0
@@ -78,13 +72,18 @@ def check_request_path() -> Finding:
 
 
 def check_packages() -> Iterator[Finding]:
-    """Check that the optional packages are installed."""
-    for package, (extra, use) in OPTIONAL_PACKAGES.items():
-        try:
-            yield ok(package, f"{package} {metadata.version(package)} is installed")
-        except metadata.PackageNotFoundError:
-            hint = install_hint(extra)
-            yield warn(package, f"{package} is not installed", why=use, hint=hint)
+    """Report the optional packages. A missing one is a warning only if the broker would use it."""
+    without_client = f"confluent-kafka is not installed, which only applications need. {install_hint('kafka')}"
+    yield _installed("confluent-kafka") or ok("confluent-kafka", without_client)
+    why = "it lets the broker handle more requests per second"
+    yield _installed("uvloop") or warn("uvloop", "uvloop is not installed", why=why, hint=install_hint("speed"))
+
+
+def _installed(package: str) -> Finding | None:
+    try:
+        return ok(package, f"{package} {metadata.version(package)} is installed")
+    except metadata.PackageNotFoundError:
+        return None
 
 
 def check_disk(data_directory: Path) -> Iterator[Finding]:

@@ -130,10 +130,12 @@ def check_event_id_list(event_ids: object) -> tuple[str, ...]:
 
 
 def check_key(key: object) -> JournalKey:
-    """Return the key for `journals[topic, id]`."""
+    """Return the key for `journals[topic, id]`. A UUID or an integer stands for its text."""
     match key:
         case (topic, UUID() as key_id):
             return JournalKey(check_topic(topic), str(key_id))
+        case (topic, int() as number) if not isinstance(number, bool):
+            return JournalKey(check_topic(topic), str(int(number)))
         case (topic, key_id):
             return JournalKey(check_topic(topic), check_text("a journal id", key_id))
         case _:

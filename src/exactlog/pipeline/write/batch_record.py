@@ -197,9 +197,13 @@ def check_input(options: WriteOptions, batch: BatchId, records: Mapping[str, Rec
         )
 
 
-def describe_skip(options: WriteOptions, batch: BatchId, topics: set[str]) -> str:
-    """Return the log message for a skipped batch."""
+def describe_skip(options: WriteOptions, batch: BatchId, records: Mapping[str, Recorded], topics: set[str]) -> str:
+    """Return the log message for a batch that is skipped in these topics."""
+    skipped = f"skipped batch {batch.version} of txnAppId {options.txn_app_id} for topic {', '.join(sorted(topics))}"
+    newest = max(records[topic].version for topic in topics)
+    if newest == batch.version or batch.is_micro_batch:
+        return f"{skipped}: it was already written"
     return (
-        f"skipped batch {batch.version} of txnAppId {options.txn_app_id} for topic {', '.join(sorted(topics))}: "
-        "it was already written"
+        f"{skipped}: batch {newest} was already written, and all lower numbers count as written. "
+        "To write a missing batch later, give it a txnAppId of its own."
     )

@@ -206,7 +206,7 @@ def commit(
     check_input(options, batch, transaction.recorded, skipped)
     check_no_gap(options, batch, transaction.recorded)
     if skipped:
-        warn(describe_skip(options, batch, skipped))
+        warn(describe_skip(options, batch, transaction.recorded, skipped))
         if not written:
             return
     topics = {each.topic_partition.topic for each in written} if options.topic is None else {options.topic}

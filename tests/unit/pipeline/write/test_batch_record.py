@@ -15,6 +15,7 @@ from exactlog.pipeline.write.batch_record import (
     Recorded,
     TwoQueriesError,
     check_input,
+    describe_skip,
     is_recorded,
     parse_records,
     record_metadata,
@@ -77,6 +78,13 @@ def test_micro_batch_is_not_skipped_unless_its_input_is_known_to_match(query, wr
     with pytest.raises(InputChangedError):
         check_input(OPTIONS, BatchId(0, query, True, replayed), {"t": Recorded(0, query, written)}, {"t"})
     check_input(OPTIONS, BatchId(0, query, True, "a"), {"t": Recorded(0, query, {0: "a"})}, {"t"})
+
+
+def test_skip_of_a_lower_number_names_the_recorded_one():
+    records = {"t": Recorded(3, None)}
+
+    assert describe_skip(OPTIONS, BatchId(3, None), records, {"t"}).endswith("topic t: it was already written")
+    assert "topic t: batch 3 was already written" in describe_skip(OPTIONS, BatchId(1, None), records, {"t"})
 
 
 def test_record_keeps_the_newest_inputs_within_the_metadata_limit():
