@@ -523,7 +523,7 @@ async def test_invalid_arguments_are_rejected_before_anything_is_written(journal
     for call in calls:
         with pytest.raises(JournalInputError):
             await call
-    for key in ("ab", (topic, 7), (topic, "a", "b")):
+    for key in ("ab", (topic, 7.5), (topic, "a", "b")):
         with pytest.raises(JournalInputError):
             journals[key]
     async with journals.transaction() as transaction:
