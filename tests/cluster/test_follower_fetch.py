@@ -3,6 +3,7 @@
 import json
 import random
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
@@ -36,13 +37,19 @@ def cluster():
         yield running
 
 
-def ask(cluster, node_id, request, response, version):
+@contextmanager
+def connected(cluster, node_id):
     host, port = cluster.address(node_id).split(":")
     session = WireSession(lambda: (host, int(port)), transaction_version=2)
     try:
-        return decode(response, version, session.ask(request, version))
+        yield session
     finally:
         session.drop()
+
+
+def ask(cluster, node_id, request, response, version):
+    with connected(cluster, node_id) as session:
+        return decode(response, version, session.ask(request, version))
 
 
 def fetch(cluster, node_id, offset, *, topic="orders", version=12, last_epoch=-1, **fields):
@@ -133,6 +140,28 @@ def test_consumer_reads_committed_records_in_its_rack_through_a_failover(cluster
     finally:
         reader.consumer.close()
     assert reader.values == numbered(0, 60)
+
+
+@pytest.mark.quick
+def test_follower_keeps_serving_its_consumers_after_it_takes_over(cluster):
+    follower = a_follower(cluster)
+    produce(new_producer(cluster.bootstrap_servers), "orders", numbered(0, 5))
+    catch_up(cluster, follower)
+    metadata = ask(cluster, follower, MetadataRequest(topics=None), MetadataResponse, 9)
+    old_epoch = metadata.topics[0].partitions[0].leader_epoch
+
+    def read(session):
+        part = FetchPartition(current_leader_epoch=old_epoch, partition_max_bytes=2**24)
+        request = FetchRequest(topics=(FetchTopic(topic="orders", partitions=(part,)),))
+        return decode(FetchResponse, 12, session.ask(request, 12)).responses[0].partitions[0]
+
+    with connected(cluster, follower) as earlier, connected(cluster, follower) as later:
+        assert values_in(read(earlier)) == numbered(0, 5)
+        cluster.handover(follower)
+        produce(new_producer(cluster.bootstrap_servers), "orders", numbered(5, 10))
+
+        assert values_in(read(earlier)) == numbered(0, 10)
+        assert read(later).error_code == ErrorCode.FENCED_LEADER_EPOCH
 
 
 @pytest.mark.parametrize("failure", ["kill", "isolate"])

@@ -73,6 +73,7 @@ class _OneRequest:
     __slots__ = (
         "client_software",
         "finished",
+        "has_follower_reads",
         "has_token",
         "id",
         "is_closing",
@@ -89,6 +90,7 @@ class _OneRequest:
         self.has_token = False
         self.listener = listener
         self.client_software = ""
+        self.has_follower_reads = False
         self.session: Any = None
         self.is_closing = False
         self.finished = finished

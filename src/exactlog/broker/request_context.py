@@ -124,6 +124,14 @@ class RequestContext(Struct, eq=False):
         self._connection.client_software = name
 
     @property
+    def has_follower_reads(self) -> bool:
+        """Whether this member has served the connection as a follower. It stays true when the member takes over."""
+        return self._connection.has_follower_reads
+
+    def note_follower_read(self) -> None:
+        self._connection.has_follower_reads = True
+
+    @property
     def principal(self) -> str:
         return self._connection.principal
 

@@ -56,6 +56,7 @@ class RequestSource(Protocol):
     has_token: bool
     listener: str
     client_software: str
+    has_follower_reads: bool
     session: Any
     is_closing: bool
 
@@ -142,6 +143,7 @@ class Connection(asyncio.BufferedProtocol):
         has_token: whether the proof was a token, so that the principal need not be a stored user.
         listener: the name of the listener that accepted the connection.
         client_software: the name of the client's library, once the handler knows it.
+        has_follower_reads: whether the client has fetched on it while this cluster member was a follower.
         session: per-connection state that belongs to the handler.
         is_closing: whether closing has begun. No more frames are read and later responses are ignored.
     """
@@ -171,6 +173,7 @@ class Connection(asyncio.BufferedProtocol):
         "_unsent_bytes_max",
         "_unwritten_bytes",
         "client_software",
+        "has_follower_reads",
         "has_token",
         "id",
         "is_closing",
@@ -188,6 +191,7 @@ class Connection(asyncio.BufferedProtocol):
         self.has_token = False
         self.listener = ""
         self.client_software = ""
+        self.has_follower_reads = False
         self._login: Login | None = None
         self._login_deadline_ms: int | None = None
         self._is_revoked: Callable[[], bool] | None = None

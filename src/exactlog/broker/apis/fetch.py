@@ -30,6 +30,9 @@ As in Kafka, an unknown or unauthorized partition does not end the wait for the 
 
 In a cluster, the leader sends a consumer to an in-sync follower of its rack (KIP-392). A follower responds with
 OFFSET_NOT_AVAILABLE beyond its own end, and leaves every other error but TOPIC_AUTHORIZATION_FAILED to the leader.
+
+A follower that takes over does not fence the consumers that it was serving, because they continue in the same log.
+An error sends librdkafka 2.16 back to the previous leader, and it stays there if it learns of the new one meanwhile.
 """
 
 from asyncio.tasks import sleep
@@ -215,7 +218,8 @@ class _Fetch:
             return found
         epoch = part.current_leader_epoch
         rejection = leader_epoch_error(self.context, epoch) if epoch >= 0 else None
-        if rejection is not None:
+        is_exempt = rejection is ErrorCode.FENCED_LEADER_EPOCH and self.context.has_follower_reads
+        if rejection is not None and not is_exempt:
             return rejection
         if self.is_replica:
             return ErrorCode.UNKNOWN_LEADER_EPOCH if epoch >= 0 else ErrorCode.NOT_LEADER_OR_FOLLOWER

@@ -117,6 +117,7 @@ class FollowerFront:
         is_consumer = max(request.replica_id, request.replica_state.replica_id) < 0
         is_serving = self._membership.is_follower and self._membership.is_current  # a request can outlast a takeover
         if is_consumer and context.api_version >= _FOLLOWER_FETCH_SINCE and is_serving:
+            context.note_follower_read()
             return fetch.handle(request, context)
         if request.session_epoch > 0:  # such a request may list no partition that could carry the error
             return _reject(ErrorCode.FETCH_SESSION_ID_NOT_FOUND, request, context)
