@@ -4,7 +4,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
 from msgspec import Struct
@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 CATALOG_FILE: Final = "_catalog.db"
 _CATALOG_NAME: Final = "default"
+_REST_NAME: Final = "exactlog-rest"
 _NAMESPACE: Final = "default"
 _PROPERTIES: Final = {"py-io-impl": "exactlog.pipeline.export.iceberg_io.ExportFileIO"}
 
@@ -84,8 +85,7 @@ def table_name(text: str) -> str:
 
 def open_catalog(address: TableAddress) -> "Catalog":
     """Connect to the catalog. This creates a missing SQLite file. Raises `InvalidOptionError` or `IcebergError`."""
-    from pyiceberg.catalog import load_catalog  # noqa: PLC0415  optional dependency
-    from pyiceberg.utils.config import Config  # noqa: PLC0415
+    from pyiceberg.utils.config import Config  # noqa: PLC0415  optional dependency
 
     name = address.catalog
     with library_errors(f"open the catalog of {address}"):
@@ -96,14 +96,26 @@ def open_catalog(address: TableAddress) -> "Catalog":
         if name.startswith("sqlite:"):
             return _open_sqlite(name)
         if name.startswith(("http://", "https://")):
-            return load_catalog("exactlog-rest", type="rest", uri=name, **_PROPERTIES)
+            return _open_configured(_REST_NAME, {**(Config().get_catalog_config(_REST_NAME) or {}), "uri": name})
         settings = Config().get_catalog_config(name)
         if settings is None:
             raise InvalidOptionError(
                 f"no Iceberg catalog is configured under the name {name}",
                 hint=f"Describe it in ~/.pyiceberg.yaml, set PYICEBERG_CATALOG__{name.upper()}__URI, or give its URL.",
             )
-        return load_catalog(name, **{**settings, **_PROPERTIES})  # type: ignore[arg-type]  # It takes nested settings.
+        return _open_configured(name, settings)
+
+
+def _open_configured(name: str, settings: dict[str, Any]) -> "Catalog":
+    from pyiceberg.catalog import PY_CATALOG_IMPL, load_catalog  # noqa: PLC0415
+
+    properties = settings | _PROPERTIES
+    is_rest = str(settings.get("type", "rest")).lower() == "rest" and str(settings.get("uri")).startswith("http")
+    if not is_rest or PY_CATALOG_IMPL in settings:
+        return load_catalog(name, **properties)
+    from exactlog.pipeline.export.iceberg_rest import TimedRestCatalog  # noqa: PLC0415
+
+    return TimedRestCatalog(name, **properties)
 
 
 def _open_sqlite(uri: str) -> "Catalog":

@@ -2,22 +2,27 @@
 
 import socket
 import time
-from contextlib import closing
+from contextlib import closing, contextmanager
 from http.client import HTTPConnection
+from urllib.parse import urlsplit
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
+from pyiceberg.catalog.rest import RestCatalog
 
 from demo.ports import reserve_ports
 from exactlog.errors import InvalidOptionError, SchemaDiffersError, UnavailableError
 from exactlog.pipeline import export_delta, export_topics
 from exactlog.pipeline.errors import ExecutorLostError, SparkGoneError
-from exactlog.pipeline.export import following, topic_tables
+from exactlog.pipeline.export import following, iceberg_rest, topic_tables
 from exactlog.pipeline.export.delta_target import DeltaTarget
 from exactlog.pipeline.export.target import unknown_outcome
 from exactlog.pipeline.locations import StorageError
 from exactlog.testing import Broker
+from tests.peers.rest_catalog import running_rest_catalog
+from tests.registry.support import Api
 from tests.support.export_targets import Delta, Iceberg, Parquet
+from tests.support.generated_schemas import avro, record
 from tests.support.local_session import LocalSession
 from tests.support.tcp_proxy import TcpProxy
 
@@ -53,6 +58,19 @@ def raising(error):
         raise error
 
     return fail
+
+
+@contextmanager
+def outage(proxy, *, is_silent=False):
+    """Make the server behind a proxy close new connections, or stop responding."""
+    port = proxy.target_port
+    if is_silent:
+        proxy.cut()
+    else:
+        (proxy.target_port,) = reserve_ports(1)
+    yield
+    proxy.target_port = port
+    proxy.heal()
 
 
 def numbers(kind):
@@ -108,17 +126,15 @@ def test_outage_is_logged_once_and_loses_no_row(broker, follow, tmp_path, caplog
 @pytest.mark.slow  # waits for the clients' own retries
 @pytest.mark.parametrize("table_class", [Delta, Iceberg])
 def test_export_outlasts_an_outage_of_the_bucket(broker, follow, s3, tmp_path, *, monkeypatch, caplog, table_class):
-    (closed_port,) = reserve_ports(1)
     s3.export(monkeypatch)
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     monkeypatch.setenv("AWS_MAX_ATTEMPTS", "1")
 
     def steps():
         broker.produce("orders", {"n": 2})
-        proxy.target_port = closed_port
-        yield
-        yield
-        proxy.target_port = s3.port
+        with outage(proxy):
+            yield
+            yield
         yield
 
     with TcpProxy(s3.port) as proxy:
@@ -142,6 +158,58 @@ def test_export_outlasts_a_killed_broker(broker, follow, tmp_path, caplog):
     follow(export_delta, steps(), target=tmp_path)
 
     assert numbers(Delta(tmp_path)) == [1, 2]
+    assert caplog.text.count("has resumed") == 1
+
+
+@pytest.mark.slow  # waits for the client's timeout
+@pytest.mark.parametrize("is_silent", [False, True], ids=["down", "silent"])
+@pytest.mark.parametrize("is_named", [False, True], ids=["url", "name"])
+def test_export_outlasts_an_outage_of_a_rest_catalog(
+    broker, follow, tmp_path, *, monkeypatch, is_silent, is_named, caplog
+):
+    monkeypatch.setattr(iceberg_rest, "_TIMEOUT_S", 3)
+
+    def steps():
+        broker.produce("orders", {"n": 2})
+        with outage(proxy, is_silent=is_silent):
+            yield
+            yield
+        yield
+
+    with running_rest_catalog(tmp_path) as url, TcpProxy(urlsplit(url).port) as proxy:
+        monkeypatch.setenv("PYICEBERG_CATALOG__LAKE__URI", f"http://{proxy.address}")
+        follow(Iceberg.run, steps(), target="shop.orders", catalog="lake" if is_named else f"http://{proxy.address}")
+        with closing(RestCatalog("reader", uri=url)) as catalog:
+            rows = catalog.load_table("shop.orders").scan().to_arrow()
+
+    assert sorted(rows["n"].to_pylist()) == [1, 2]
+    assert caplog.text.count("has resumed") == 1
+
+
+@pytest.mark.slow  # waits for the client's timeout
+@pytest.mark.parametrize("is_silent", [False, True], ids=["down", "silent"])
+def test_export_waits_for_the_registry_to_decode_a_new_schema(
+    broker, follow, tmp_path, *, monkeypatch, caplog, is_silent
+):
+    monkeypatch.setattr("exactlog.client.registry.TIMEOUT_MS_DEFAULT", 3000)
+
+    def send(schema, value):
+        broker.produce("typed", avro(schema, value, Api(registry.registry_url).register("typed-value", schema)))
+
+    def steps():
+        send(record(n="long", unit=("string", {"default": ""})), {"n": 2, "unit": "kg"})
+        with outage(proxy, is_silent=is_silent):
+            yield
+            yield
+        yield
+
+    with Broker(registry=True) as registry, TcpProxy(urlsplit(registry.registry_url).port) as proxy:
+        send(record(n="int"), {"n": 1})
+        report = follow(export_delta, steps(), target=tmp_path, topics=["typed"], registry=f"http://{proxy.address}")
+
+    rows = Delta(tmp_path).rows().sort_by("n")
+    assert rows.select(["n", "unit"]).to_pydict() == {"n": [1, 2], "unit": [None, "kg"]}
+    assert report.corrupt == 0
     assert caplog.text.count("has resumed") == 1
 
 
