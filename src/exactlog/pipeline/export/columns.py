@@ -119,6 +119,13 @@ class ExportColumns(Struct, frozen=True, dict=True):
         schema = pa.schema([field for field in self.arrow_schema if field.name != self.name_of(DATE)])
         return convert_rows(rows, schema, has_binary_floats=self.has_binary_floats)
 
+    def value_fields(self, rows: "pa.Table") -> "dict[str, pa.ChunkedArray]":
+        """Return the fields of the values in written rows, whether the table is flat or not."""
+        assert self.value_type is not None, "the values are decoded"
+        if self.is_flat:
+            return {name: rows[name] for name in self.value_type.names}
+        return dict(zip(rows["value"].type.names, rows["value"].flatten(), strict=True))
+
     def is_corrupt(self, rows: "pa.Table | pa.RecordBatch") -> "pa.Array | pa.ChunkedArray":
         """Mark the written rows whose value did not fit the schema."""
         import pyarrow as pa  # noqa: PLC0415  optional dependency

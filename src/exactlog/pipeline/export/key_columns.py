@@ -1,19 +1,22 @@
-"""Detects that the JSON keys of change events have gained, lost or renamed a column.
+"""Detects that the primary key of change events has other columns than before.
 
-Such an event would neither replace nor delete the row of its old key. `key_versions` checks keys with a schema id.
+Such an event would neither replace nor delete the row of its old key. A key of one column may be renamed. Two names are
+different columns if the events that have one as their key also have the other as a field.
 """
 
 import logging
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import combinations
 from typing import Final, TypeAlias
 
 import pyarrow as pa
 import pyarrow.compute as pc
+from msgspec import Struct
 
-from exactlog.pipeline.export.files import StoredFile
-from exactlog.pipeline.export.key_identity import column_names
+from exactlog.pipeline.export.columns import ExportColumns
+from exactlog.pipeline.export.files import FileLayout, StoredFile
 from exactlog.pipeline.export.key_search import open_parquet
 from exactlog.pipeline.export.losses import how_to_accept
 from exactlog.pipeline.export.rewrite import Rewrite, Rewrites
@@ -21,14 +24,39 @@ from exactlog.pipeline.export.target import SchemaDiffersError
 
 _log = logging.getLogger("exactlog.pipeline")
 
-ColumnsByTopic: TypeAlias = dict[str, set[tuple[str, ...]]]
-"""The distinct `column_names` of each topic's keys."""
-
 _ROWS_PER_BATCH: Final = 1024
 _HINT: Final = (
     "Take a new snapshot into a new topic, and export that into a new table. "
     f"To continue and keep the rows of the old keys, {how_to_accept(SchemaDiffersError.code)}."
 )
+
+
+Names: TypeAlias = tuple[str, ...]
+
+
+class SeenColumns(Struct, frozen=True):
+    """What some events of a topic show about its primary key.
+
+    Attributes:
+        keys: the column names of their keys.
+        pairs: the name of a key's only column, together with that of each field in its events.
+    """
+
+    keys: frozenset[Names] = frozenset()
+    pairs: frozenset[frozenset[str]] = frozenset()
+
+    def __or__(self, other: "SeenColumns") -> "SeenColumns":
+        return SeenColumns(self.keys | other.keys, self.pairs | other.pairs)
+
+    def conflicts(self) -> set[tuple[Names, Names]]:
+        return {
+            (one, other)
+            for one, other in combinations(sorted(self.keys), 2)
+            if len(one) > 1 or len(other) > 1 or frozenset(one + other) in self.pairs
+        }
+
+
+ColumnsByTopic: TypeAlias = dict[str, SeenColumns]
 
 
 class KeyColumns:
@@ -46,53 +74,77 @@ class KeyColumns:
         rewrites: Rewrites,
     ) -> None:
         """Raise `SchemaDiffersError` if the new keys of a topic differ from each other or from the table's."""
-        new: ColumnsByTopic = defaultdict(set)
+        new: ColumnsByTopic = defaultdict(SeenColumns)
         for part in parts:
             for topic, columns in part.items():
                 new[topic] |= columns
-        known = self._known | {topic: set() for topic in truncated}
+        known = self._known | {topic: SeenColumns() for topic in truncated}
         if files and (unknown := new.keys() - known.keys()):
             (stored,) = rewrites.run(partial(_stored_columns, unknown), [files])
             known |= stored
         for topic, columns in new.items():
-            known[topic] = columns | known.get(topic, set())
-            if len(known[topic]) > 1 and known[topic] != self._known.get(topic):
-                self._report(topic, known[topic])
+            reported = self._known.get(topic, SeenColumns()).conflicts()
+            known[topic] = columns | known.get(topic, SeenColumns())
+            if conflicts := known[topic].conflicts() - reported:
+                self._report(topic, min(conflicts))
         self._known = known
 
-    def _report(self, topic: str, columns: Collection[tuple[str, ...]]) -> None:
-        one, other, *_ = (f"the columns {names}" if names else "one column" for names in sorted(columns))
+    def _report(self, topic: str, conflict: tuple[Names, Names]) -> None:
+        one, other = (", ".join(names) or "one without a name" for names in conflict)
         problem = (
-            f"some keys of topic {topic} have {one} and others have {other}, so an event with the new primary key "
-            "cannot replace or delete a row with the old one"
+            f"some keys of topic {topic} have the columns ({one}) and others have ({other}), so an event with the new "
+            "primary key cannot replace or delete a row with the old one"
         )
         if not self._accepts_loss:
             raise SchemaDiffersError(problem, hint=_HINT)
         _log.warning("%s", problem)
 
 
-def columns_by_topic(*, topics: pa.ChunkedArray, keys: pa.ChunkedArray, identities: pa.ChunkedArray) -> ColumnsByTopic:
-    """Summarize the keys that are JSON objects. An unreadable one is its own identity, and is left out."""
-    is_json = pc.and_(pc.starts_with(keys, b"{"), pc.not_equal(keys, identities))
-    found: ColumnsByTopic = {}
-    for topic in pc.unique(topics.filter(is_json)).to_pylist():
-        own = identities.filter(pc.and_(is_json, pc.equal(topics, topic)))
-        found[topic] = set(map(column_names, own.to_pylist()))
+def columns_by_topic(events: pa.Table, identities: pa.ChunkedArray, rewrite: Rewrite) -> ColumnsByTopic:
+    """Summarize the written rows of new events, whose keys have these identities."""
+    found: ColumnsByTopic = defaultdict(SeenColumns)
+    for (topic, names), positions in _positions_by_key_columns(events, identities, rewrite.layout).items():
+        fields = _sent_fields(events, pa.array(positions), rewrite.columns) if len(names) == 1 else ()
+        pairs = frozenset(frozenset({*names, field}) for field in fields if field not in names)
+        found[topic] |= SeenColumns(frozenset({names}), pairs)
     return found
+
+
+def _positions_by_key_columns(
+    rows: pa.Table, identities: pa.ChunkedArray, layout: FileLayout
+) -> dict[tuple[str, Names], list[int]]:
+    """Group rows by their topic and the columns of their key. A key that is its own identity was not decoded."""
+    topics = rows[layout.names.topic].to_pylist()
+    keys = rows[layout.names.key].to_pylist()
+    groups = defaultdict(list)
+    for position, (topic, key, identity) in enumerate(zip(topics, keys, identities.to_pylist(), strict=True)):
+        if key != identity:
+            groups[topic, layout.keys.column_names(key)].append(position)
+    return groups
+
+
+def _sent_fields(events: pa.Table, positions: pa.Array, columns: ExportColumns) -> Iterator[str]:
+    """Yield the fields that some of these events certainly have."""
+    may_have_defaults = columns.open_lookup is not None  # An Avro default fills a missing field with a constant.
+    for name, column in columns.value_fields(events).items():
+        cells = column.take(positions).drop_null()
+        if not len(cells):
+            continue
+        if not may_have_defaults or not cells[1:].equals(cells[:-1]):
+            yield name
 
 
 def _stored_columns(topics: set[str], files: Sequence[StoredFile], rewrite: Rewrite) -> ColumnsByTopic:
     """Read only the first keys of each topic, because the merges that wrote the others have compared them."""
-    names = rewrite.layout.names
-    found: ColumnsByTopic = {}
+    layout = rewrite.layout
+    found: ColumnsByTopic = defaultdict(SeenColumns)
     for file in files:
         for stored in _stored_keys(file, rewrite):
-            rows = pa.table(
-                {"topic": stored[names.topic].cast(pa.string()), "key": stored[names.key].cast(pa.binary())}
-            )
-            rows = rows.filter(pc.field("topic").isin(list(topics - found.keys())))
-            identities = rewrite.layout.keys.of(rows["key"])
-            found |= columns_by_topic(topics=rows["topic"], keys=rows["key"], identities=identities)
+            is_wanted = pc.field(layout.names.topic).cast(pa.string()).isin(list(topics - found.keys()))
+            rows = stored.filter(is_wanted)
+            identities = layout.keys.of(rows[layout.names.key])
+            for topic, names in _positions_by_key_columns(rows, identities, layout):
+                found[topic] |= SeenColumns(frozenset({names}))
             if topics == found.keys():
                 return found
     return found

@@ -55,6 +55,16 @@ class KeyIdentity(msgspec.Struct, frozen=True, dict=True):
             identities.append(key if value is None else _identity(value))
         return pa.array(identities, pa.binary())
 
+    def column_names(self, key: bytes) -> tuple[str, ...]:
+        """Return the sorted column names of a key that can be decoded. A plain value has none."""
+        from exactlog.pipeline.typed.debezium import read_key  # noqa: PLC0415  needs Arrow
+
+        if key.startswith(_SCHEMA_ID):
+            written = self._resolver.locate(key, None).writer.type
+            return tuple(sorted(field.name for field in getattr(written, "fields", ())))
+        value = read_key(key)
+        return tuple(sorted(value)) if isinstance(value, dict) else ()
+
     def sort(self, rows: "pa.Table", column: str) -> "pa.Table":
         import pyarrow.compute as pc  # noqa: PLC0415  optional dependency
 
@@ -96,11 +106,6 @@ class KeyIdentity(msgspec.Struct, frozen=True, dict=True):
 
         assert self.open_lookup is not None, "the export uses a registry"
         return Resolver(self.open_lookup().find)
-
-
-def column_names(identity: bytes) -> tuple[str, ...]:
-    """Return the sorted names in the identity of a decoded key. That of a single column has none."""
-    return tuple(_decode(identity)[0]) if identity.startswith(b"[{") else ()
 
 
 def _identity(value: object) -> bytes:

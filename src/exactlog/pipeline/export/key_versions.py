@@ -2,7 +2,7 @@
 
 An upsert compares the bytes of keys. A prefix with a new id always changes those bytes, and a new schema in a header
 can change them. Such a record would neither replace nor delete the row of its key. The prefixed keys of change events
-are compared by value, so their schemas conflict only if they have other columns.
+are compared by value, so `key_columns` checks their schemas instead.
 """
 
 import logging
@@ -96,8 +96,7 @@ def _conflict(
             # A header is not part of the key, so an id and a GUID of one schema give the same bytes.
             encoding: object = lookup.find(each.key) if each.is_in_header else each.key
             if is_by_value and not each.is_in_header:
-                names = frozenset(field.name for field in getattr(written, "fields", ()))
-                encoding = names if len(names) > 1 else None
+                encoding = None
             families[None if has_subject else getattr(written, "names", None)][encoding] = each
     return next((list(family.values()) for family in families.values() if len(family) > 1), None)
 

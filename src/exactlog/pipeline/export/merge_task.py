@@ -99,8 +99,7 @@ class Merge(Struct, frozen=True):
             result.key_versions = versions_by_topic(new, rewrite.columns)
         ranks = _ranks(new, rewrite, is_deleted=_is_deleted(new, rewrite))
         if rewrite.layout.keys.is_by_value:
-            written = new[rewrite.layout.names.key]
-            result.key_columns = columns_by_topic(topics=ranks["topic"], keys=written, identities=ranks["key"])
+            result.key_columns = columns_by_topic(new, ranks["key"], rewrite)
         keys = pc.unique(ranks["key"]).sort()
         stored = _without_topics(_stored_ranks(part, keys, rewrite), "topic", self.truncated)
         marks = map(as_ranks, part.marks.find(keys, RANKS.names).values())

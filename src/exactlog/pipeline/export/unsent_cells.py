@@ -43,8 +43,8 @@ def with_unsent_cells(
     is_stored = np.arange(len(history)) < len(stored)
     is_delete = np.asarray(history[DELETED].fill_null(fill_value=False))
 
-    earlier = _fields(history, columns)
-    fields = _fields(winners, columns)
+    earlier = columns.value_fields(history)
+    fields = columns.value_fields(winners)
     is_lacking = np.zeros(len(winners), np.bool_)
     for name in columns.value_type.names:
         is_wanted = _is_unsent(winners, name)
@@ -61,7 +61,8 @@ def with_unsent_cells(
     if columns.is_flat:
         cells |= fields
     else:
-        cells["value"] = pa.StructArray.from_arrays(list(fields.values()), fields=list(winners["value"].type))
+        arrays = [field.combine_chunks() for field in fields.values()]
+        cells["value"] = pa.StructArray.from_arrays(arrays, fields=list(winners["value"].type))
     return pa.table([cells.get(name, winners[name]) for name in winners.column_names], schema=winners.schema)
 
 
@@ -76,14 +77,6 @@ def _in_order(ranks: pa.Table, keys: pa.Table) -> pa.Table:
 
 def _numbered(rows: pa.Table, name: str) -> pa.Table:
     return rows.append_column(name, pa.array(np.arange(len(rows))))
-
-
-def _fields(rows: pa.Table, columns: ExportColumns) -> dict[str, pa.Array]:
-    assert columns.value_type is not None, "change events are decoded"
-    if columns.is_flat:
-        return {name: rows[name].combine_chunks() for name in columns.value_type.names}
-    values = rows["value"].combine_chunks()
-    return dict(zip(values.type.names, values.flatten(), strict=True))
 
 
 def _is_unsent(rows: pa.Table, name: str) -> "np.typing.NDArray[np.bool_]":

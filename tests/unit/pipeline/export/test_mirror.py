@@ -3,6 +3,7 @@
 import json
 import random
 from datetime import UTC, datetime
+from functools import partial
 
 import pyarrow as pa
 import pytest
@@ -12,8 +13,11 @@ from exactlog.errors import SchemaDiffersError
 from exactlog.pipeline.export.columns import export_columns
 from exactlog.pipeline.export.key_identity import KeyIdentity
 from exactlog.pipeline.typed.value_conventions import ValueFormat
+from exactlog.testing import Broker
+from tests.registry.support import Api
 from tests.support.export_targets import DAY_MS, TABLES, Record
-from tests.support.generated_schemas import avro
+from tests.support.generated_schemas import avro, record
+from tests.support.local_session import LocalSession
 from tests.unit.pipeline.export.test_key_versions import NEW_KEY, OLD_KEY, WIDER, with_registry
 
 FIELDS = StructType().add("n", "long").add("text", "string")
@@ -212,3 +216,60 @@ def test_json_key_may_change_its_columns_after_a_truncate_or_with_an_accepted_lo
 
     assert cells(kind) == [(3, None, None), (4, None, None)]
     assert "region" in caplog.text
+
+
+@delta
+@pytest.mark.parametrize("is_flat", [True, False])
+def test_primary_key_that_moves_to_another_column_is_rejected_in_any_commit_or_run(kind, run, is_flat):
+    old = change(b'{"n": 1}', n=1)
+    new = change(b'{"text": "a"}', n=1, text="a")
+    start = partial(run, columns_of(is_flat=is_flat), upsert=True)
+    with pytest.raises(SchemaDiffersError, match=r"\(n\) and others have \(text\)"):
+        start().commit(old, new)
+    first = start()
+    first.commit(old)
+
+    for export in (first, start()):
+        with pytest.raises(SchemaDiffersError, match=r"\(n\) and others have \(text\)"):
+            export.commit(new)
+
+    assert cells(kind) == [(1, None, None)]
+
+
+@delta
+def test_key_column_may_be_renamed(kind, run):
+    export = run(columns_of(), upsert=True)
+    export.commit(change(b'{"n": 1}', n=1))
+
+    export.commit(change(b'{"text": "1"}', text="1"))
+
+    assert cells(kind) == [(None, "1", None)]
+
+
+@delta
+def test_avro_key_column_with_a_default_may_be_renamed_but_not_replaced(kind):
+    serial = ("long", {"default": 0})
+
+    def framed(subject, schema, value):
+        return avro(schema, value, Api(broker.registry_url).register(subject, schema))
+
+    def send(key_name, **row):
+        value_schema = record("Envelope", op="string", after=["null", record("Value", **dict.fromkeys(row, serial))])
+        key = framed("t-key", record("Key", **{key_name: serial}), {key_name: row[key_name]})
+        broker.produce("t", framed("t-value", value_schema, {"op": "u", "after": row}), key=key)
+
+    def export():
+        options = {"schema": "registry", "unwrap": "debezium", "flatten": True, "upsert": True}
+        kind.run(LocalSession(), bootstrap=broker.bootstrap_servers, topics=["t"], target=kind.address, **options)
+
+    with Broker(registry=True) as broker:
+        for number in (1, 2):
+            send("id", id=number)
+            send("number", number=number)
+        export()
+        for number in (1, 2):
+            send("code", number=number, code=100 + number)
+        with pytest.raises(SchemaDiffersError, match=r"\(code\) and others have \(number\)"):
+            export()
+
+    assert sorted(kind.rows()["number"].to_pylist()) == [1, 2]
