@@ -363,7 +363,7 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
 
     # --- backup ---
     backup_url: str = setting(
-        "", "Where to back up continuously: file:///DIRECTORY or s3://BUCKET/PREFIX. If empty, nowhere."
+        "", "Where to back up continuously: file:///DIRECTORY or s3://BUCKET/PREFIX. Empty turns it off."
     )
     backup_interval_ms: Long = setting(
         10_000,
@@ -437,10 +437,10 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
         8 * 1024**2, "The rate at which a member reads its files to find damage. 0 turns that check off.", Between(0)
     )
     cluster_hints_bytes: Long = setting(
-        1024**3, "How much replication log to keep for followers that are away. Beyond it, they get a copy.", Between(0)
+        1024**3, "How much replication log to keep for unavailable followers. Beyond it, they get a copy.", Between(0)
     )
     cluster_hints_ms: Long = setting(
-        3 * 3_600_000, "How long to keep the replication log for followers that are away.", Between(0)
+        3 * 3_600_000, "How long to keep the replication log for unavailable followers.", Between(0)
     )
 
     # --- topic defaults, which `TopicConfig` declares with `broker_key` ---
