@@ -143,7 +143,7 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     flush_interval_ms: Long = setting(1_000, "The time between fsyncs in flush mode `interval`.", Between(1))
     commit_engine: CommitEngine = setting(
         "journal",
-        "How a group commit becomes durable in flush mode `commit`. `journal`: one fsync of a shared commit journal; "
+        "The sync method of a group commit in flush mode `commit`. `journal`: one fsync of a shared commit journal; "
         "delta versions follow shortly after. `files`: several fsyncs per partition; the version is published "
         "immediately.",
     )
@@ -193,7 +193,7 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     )
     delta_versions_per_second: int = setting(
         100,
-        "How many versions the broker publishes a second, in all partitions together. If more are due, each waits for "
+        "The maximum number of versions published per second, across all partitions. If more are due, each waits for "
         "up to 10 s instead of 100 ms. A response that has a version is never delayed.",
         Between(1),
     )
@@ -277,7 +277,7 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     )
     group_consumer_migration_policy: str = setting(
         "bidirectional",
-        "How a group with members may change its protocol.",
+        "The protocol changes that a group with members may make.",
         OneOf(("bidirectional", "upgrade", "downgrade", "disabled"), ignores_case=True),
     )
     group_consumer_max_size: int = setting(
@@ -363,7 +363,7 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
 
     # --- backup ---
     backup_url: str = setting(
-        "", "Where to back up continuously: file:///DIRECTORY or s3://BUCKET/PREFIX. Empty turns it off."
+        "", "The backup location: file:///DIRECTORY or s3://BUCKET/PREFIX. If empty, there is no backup."
     )
     backup_interval_ms: Long = setting(
         10_000,
@@ -372,7 +372,7 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     )
     backup_retention_ms: Long = setting(
         7 * DAY_MS,
-        "How far back the backup can restore. -1 keeps all cuts. The newest one is always kept.",
+        "The retention time of the backup's cuts. -1 keeps all cuts. The newest one is always kept.",
         Between(-1),
     )
 
@@ -383,7 +383,7 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     cluster_etcd_user: str = setting("", "The user for an etcd with access control.")
     cluster_etcd_password: Password = setting("", "The password of that user.")
     cluster_etcd_timeout_ms: int = setting(
-        5_000, "How long to wait for etcd. No leader is elected while its writes take longer.", Between(500, 600_000)
+        5_000, "The timeout for etcd. No leader is elected while its writes take longer.", Between(500, 600_000)
     )
     cluster_name: str = setting("default", "The name of the cluster in etcd, as given to `exactlog cluster init`.")
     cluster_listen: str = setting(
@@ -427,7 +427,7 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     )
     cluster_position_ms: int = setting(
         5_000,
-        "How often the leader stores its last committed entry in etcd. A member that lacks that entry cannot lead.",
+        "The interval at which the leader stores its last committed entry in etcd. A member without it cannot lead.",
         Between(100),
     )
     cluster_copy_bytes_per_second: Long = setting(
@@ -437,10 +437,12 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
         8 * 1024**2, "The rate at which a member reads its files to find damage. 0 turns that check off.", Between(0)
     )
     cluster_hints_bytes: Long = setting(
-        1024**3, "How much replication log to keep for unavailable followers. Beyond it, they get a copy.", Between(0)
+        1024**3,
+        "The size of the replication log kept for unavailable followers. Beyond it, they get a copy.",
+        Between(0),
     )
     cluster_hints_ms: Long = setting(
-        3 * 3_600_000, "How long to keep the replication log for unavailable followers.", Between(0)
+        3 * 3_600_000, "The retention time of the replication log for unavailable followers.", Between(0)
     )
 
     # --- topic defaults, which `TopicConfig` declares with `broker_key` ---

@@ -31,7 +31,7 @@ class IcebergError(ExactlogError):
 
 
 class TableAddress(Struct, frozen=True):
-    """Where an Iceberg table is.
+    """The name, location and catalog of an Iceberg table.
 
     Attributes:
         identifier: its namespace and name in the catalog.
