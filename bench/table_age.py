@@ -35,7 +35,7 @@ def _server(session: Session) -> "S3Server":
 
 def _table(session: Session, kind: str, unit: str, age: int) -> Run:
     """Create a table with `age` commits. Requests are counted in a bucket, and time is measured on a disk."""
-    from exactlog.pipeline.export.columns import export_columns  # noqa: PLC0415  these need the lake libraries
+    from exactlog.pipeline.export.columns.export_columns import export_columns  # noqa: PLC0415  these need the lake libraries
     from tests.support.export_targets import KINDS, Exporter, Record  # noqa: PLC0415
 
     meter: Callable[[], float] = _now_ms

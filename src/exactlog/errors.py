@@ -105,13 +105,13 @@ if TYPE_CHECKING:
     from exactlog.pipeline.errors import InvalidOptionError
     from exactlog.pipeline.event_journal.checkpoint import OtherQueryError
     from exactlog.pipeline.event_journal.tasks import OtherReplicatorError
-    from exactlog.pipeline.export.delta_log import DeltaError
-    from exactlog.pipeline.export.files import FilesMissingError
-    from exactlog.pipeline.export.iceberg_catalog import IcebergError
+    from exactlog.pipeline.export.delta.log import DeltaError
+    from exactlog.pipeline.export.iceberg.catalog import IcebergError
     from exactlog.pipeline.export.plan import LogReplacedError, RecordsLostError
-    from exactlog.pipeline.export.table_events import ChangeNotAppliedError
-    from exactlog.pipeline.export.table_rules import TableRuleError
-    from exactlog.pipeline.export.target import (
+    from exactlog.pipeline.export.table.events import ChangeNotAppliedError
+    from exactlog.pipeline.export.table.files import FilesMissingError
+    from exactlog.pipeline.export.table.rules import TableRuleError
+    from exactlog.pipeline.export.table.target import (
         ExportConflictError,
         KeyOrderUnknownError,
         SchemaDiffersError,

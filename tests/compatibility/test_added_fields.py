@@ -13,8 +13,8 @@ from exactlog.core.deltalog.commit_format import decode_commit, encode_commit
 from exactlog.core.journal.snapshot_metadata_format import SnapshotMetadata, decode_snapshot_metadata
 from exactlog.core.wal.region_snapshot_format import RegionSnapshot, decode_snapshot
 from exactlog.http.operations.idempotency_keys import Receipt
-from exactlog.pipeline.export.target import SchemaDiffersError
-from exactlog.pipeline.export.value_options import option_bits, require_earlier_options
+from exactlog.pipeline.export.run.value_options import option_bits, require_earlier_options
+from exactlog.pipeline.export.table.target import SchemaDiffersError
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 from exactlog.storage.catalog.catalog import Catalog
 from exactlog.storage.fs.filesystem import OsFilesystem

@@ -9,7 +9,7 @@ from pyspark.sql.types import StructType
 
 from exactlog.core.log.commit_spans import CommitSpan
 from exactlog.errors import KeyOrderUnknownError
-from exactlog.pipeline.export.transform import Transformation
+from exactlog.pipeline.export.run.transform import Transformation
 from tests.compatibility.write_export_fixture import COLUMNS, HERE, TARGETS
 from tests.support.export_targets import KINDS, Exporter, Record
 from tests.unit.pipeline.export.test_mirror import UNSENT, cells, change, columns_of, key_of

@@ -5,7 +5,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.http.event_ids import parse_event_id
 from exactlog.journal.log.store_positions import StorePositions
 from exactlog.journal.stores.memory_store import MemoryJournalStore
-from exactlog.pipeline.export.delta_progress import progress_transactions
+from exactlog.pipeline.export.delta.progress import progress_transactions
 from exactlog.pipeline.export.plan import ExportedUpTo
 from exactlog.pipeline.read.stream_offsets import parse_offset
 

@@ -11,7 +11,7 @@ from contextlib import chdir, closing
 
 from pyspark.sql.types import StructType
 
-from exactlog.pipeline.export.columns import export_columns
+from exactlog.pipeline.export.columns.export_columns import export_columns
 from tests.support.export_targets import Delta, Exporter, Iceberg, Parquet, Record
 
 COLUMNS = export_columns(StructType().add("n", "long").add("shop", "string"), is_by_date=False, is_flat=True)

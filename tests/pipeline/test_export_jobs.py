@@ -10,8 +10,8 @@ from deltalake import DeltaTable
 from exactlog.cli.main import main
 from exactlog.errors import ChangeNotAppliedError, FilesMissingError, InvalidOptionError, NotFoundError
 from exactlog.pipeline import export_delta, export_topics
-from exactlog.pipeline.export import driver
-from exactlog.pipeline.export.commit_order import CommitOrder
+from exactlog.pipeline.export.run import driver
+from exactlog.pipeline.export.upsert.commit_order import CommitOrder
 from exactlog.testing import Broker
 from tests.support.export_targets import TARGETS, Delta, Iceberg, new_kind
 

@@ -31,8 +31,8 @@ MIGRATIONS = [
 KILLED_EXPORT = """
 import json, os, signal, sys
 from exactlog import pipeline
-from exactlog.pipeline.export.upsert import Upserts
-from tests.support.local_session import LocalSession
+from exactlog.pipeline.export.upsert.merges import Upserts
+from tests.support.spark_in_process import SparkInProcess
 
 merge = Upserts.merge
 def merge_and_die(*arguments):
@@ -40,7 +40,7 @@ def merge_and_die(*arguments):
     os.kill(os.getpid(), signal.SIGKILL)
 
 Upserts.merge = merge_and_die
-getattr(pipeline, sys.argv[1])(LocalSession(), **json.loads(sys.argv[2]))
+getattr(pipeline, sys.argv[1])(SparkInProcess(), **json.loads(sys.argv[2]))
 """
 
 

@@ -11,7 +11,7 @@ from deltalake import DeltaTable
 
 from exactlog.cli.main import main
 from exactlog.pipeline import export_delta, register_tables, write_exactly_once
-from exactlog.pipeline.export import driver
+from exactlog.pipeline.export.run import driver
 from exactlog.pipeline.read import inference
 from exactlog.pipeline.read.lost_records import LostRange
 from exactlog.pipeline.typed.value_schema import ValueSchemaError

@@ -8,7 +8,7 @@ import pytest
 from confluent_kafka import Producer
 from deltalake import DeltaTable
 
-from exactlog.pipeline.export.delta_progress import OFFSET_ID
+from exactlog.pipeline.export.delta.progress import OFFSET_ID
 from exactlog.testing import Broker
 from tests.peers.gate import skip_without_peer
 from tests.peers.toolchain import require_tools

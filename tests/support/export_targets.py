@@ -11,15 +11,15 @@ import pytest
 from deltalake import DeltaTable
 
 from exactlog.pipeline import export_delta, export_iceberg, export_parquet
-from exactlog.pipeline.export.columns import ExportColumns
-from exactlog.pipeline.export.delta_log import commit_file, storage_options
-from exactlog.pipeline.export.files import WrittenFile
+from exactlog.pipeline.export.columns.export_columns import ExportColumns
+from exactlog.pipeline.export.delta.log import commit_file, storage_options
 from exactlog.pipeline.export.formats import new_target
-from exactlog.pipeline.export.iceberg_catalog import open_catalog, table_address
+from exactlog.pipeline.export.iceberg.catalog import open_catalog, table_address
 from exactlog.pipeline.export.plan import ExportedUpTo
+from exactlog.pipeline.export.run.tasks import write_rows
 from exactlog.pipeline.export.state import ExportState, Key
-from exactlog.pipeline.export.target import ExportTarget, TargetOptions
-from exactlog.pipeline.export.tasks import write_rows
+from exactlog.pipeline.export.table.files import WrittenFile
+from exactlog.pipeline.export.table.target import ExportTarget, TargetOptions
 from exactlog.pipeline.locations import parse_location
 from tests.support.local_tasks import LocalTasks
 

@@ -7,8 +7,8 @@ import sys
 from pathlib import Path
 
 from exactlog.pipeline import exactly_once, export_delta, session
-from exactlog.pipeline.export import upsert
-from exactlog.pipeline.export.delta_log import DeltaLog
+from exactlog.pipeline.export.delta.log import DeltaLog
+from exactlog.pipeline.export.upsert import merges as upsert
 from examples import flights_pipeline
 
 

@@ -13,8 +13,8 @@ from tests.support.export_targets import KINDS
 from tests.unit.pipeline.export.test_targets import Targets, commit, upto, write
 
 LAZY_MODULES = (
-    "exactlog.pipeline.export.delta_target",
-    "exactlog.pipeline.export.iceberg_target",
+    "exactlog.pipeline.export.delta.target",
+    "exactlog.pipeline.export.iceberg.target",
     "pandas",
     "pyiceberg.catalog.sql",
     "pyiceberg.io.pyarrow",

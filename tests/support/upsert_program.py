@@ -9,8 +9,8 @@ import threading
 from pathlib import Path
 
 from exactlog.pipeline import export_delta, session
-from exactlog.pipeline.export import delta_log
-from exactlog.pipeline.export.upsert import Upserts
+from exactlog.pipeline.export.delta import log as delta_log
+from exactlog.pipeline.export.upsert.merges import Upserts
 
 
 def kill():

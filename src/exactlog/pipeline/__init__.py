@@ -24,16 +24,16 @@ if TYPE_CHECKING:
     from exactlog.pipeline.event_journal.tasks import OtherReplicatorError
     from exactlog.pipeline.event_journal.verify import verify_store
     from exactlog.pipeline.exactly_once import exactly_once_sink, write_exactly_once
-    from exactlog.pipeline.export.delta import export_delta
-    from exactlog.pipeline.export.delta_log import DeltaError
-    from exactlog.pipeline.export.files import FilesMissingError
-    from exactlog.pipeline.export.iceberg import export_iceberg
-    from exactlog.pipeline.export.iceberg_catalog import IcebergError
-    from exactlog.pipeline.export.parquet import export_parquet
+    from exactlog.pipeline.export.delta.export import export_delta
+    from exactlog.pipeline.export.delta.log import DeltaError
+    from exactlog.pipeline.export.iceberg.catalog import IcebergError
+    from exactlog.pipeline.export.iceberg.export import export_iceberg
+    from exactlog.pipeline.export.parquet.export import export_parquet
     from exactlog.pipeline.export.plan import LogReplacedError, RecordsLostError
-    from exactlog.pipeline.export.table_events import ChangeNotAppliedError
-    from exactlog.pipeline.export.table_rules import TableRuleError
-    from exactlog.pipeline.export.target import (
+    from exactlog.pipeline.export.table.events import ChangeNotAppliedError
+    from exactlog.pipeline.export.table.files import FilesMissingError
+    from exactlog.pipeline.export.table.rules import TableRuleError
+    from exactlog.pipeline.export.table.target import (
         ExportConflictError,
         KeyOrderUnknownError,
         SchemaDiffersError,

@@ -7,9 +7,7 @@ import asyncio
 import json
 from contextlib import suppress
 from functools import partial
-from types import SimpleNamespace
 
-import pyarrow as pa
 import pyarrow.parquet as pq
 from deltalake import DeltaTable
 
@@ -33,6 +31,7 @@ from exactlog.pipeline.write.write_options import parse_write_options
 from exactlog.wal import Wal
 from tests.contract.positions.logs import settled
 from tests.http.support import Http
+from tests.support.spark_in_process import SparkInProcess
 from tests.support.spark_schemas import schema_of
 from tests.support.stream_queries import StreamQuery, through_json
 from tests.unit.journal.projections.views import SqliteView
@@ -106,19 +105,6 @@ class StreamBeforeSpark42(Reader):
         finally:
             reader.stop()
         return list(self.values)
-
-
-class SparkInProcess:
-    """Runs the tasks of an export in this process."""
-
-    sparkContext = SimpleNamespace(defaultParallelism=1)  # noqa: N815  Spark's name
-
-    def range(self, start, end, _step, _tasks):
-        def map_in_arrow(function, _schema):
-            batches = (batch for index in range(start, end) for batch in function([pa.record_batch({"id": [index]})]))
-            return SimpleNamespace(collect=lambda: [row for batch in batches for row in batch.to_pylist()])
-
-        return SimpleNamespace(mapInArrow=map_in_arrow)
 
 
 class Export(Reader):

@@ -19,11 +19,12 @@ from exactlog.errors import (
     StoreMismatch,
 )
 from exactlog.journal import Journals
-from exactlog.pipeline.export import table_schema
+from exactlog.pipeline.export.run import table_schema
 from exactlog.pipeline.jobs import topic_copy
 from exactlog.wal import Wal
 from tests.contract.positions.logs import ChangingLog, settled
-from tests.contract.positions.readers import READERS, SparkInProcess
+from tests.contract.positions.readers import READERS
+from tests.support.spark_in_process import SparkInProcess
 
 
 @pytest.fixture

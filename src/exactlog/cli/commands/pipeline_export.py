@@ -23,7 +23,7 @@ from exactlog.pipeline.export.formats import FORMATS, table_format
 from exactlog.pipeline.export.losses import LOSSES, accepted_losses
 
 if TYPE_CHECKING:
-    from exactlog.pipeline.export.arguments import ExportArguments
+    from exactlog.pipeline.export.run.arguments import ExportArguments
     from exactlog.pipeline.read.kafka_connector import Connector
     from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 
@@ -120,8 +120,8 @@ def export(
     Each record is exported once, even if the job is killed or repeated. The first SIGTERM or Ctrl-C stops the job after
     the current commit, and the second stops it immediately.
     """
-    from exactlog.pipeline.export.arguments import export_settings  # noqa: PLC0415  keeps startup fast
-    from exactlog.pipeline.export.following import run_export  # noqa: PLC0415
+    from exactlog.pipeline.export.run.arguments import export_settings  # noqa: PLC0415  keeps startup fast
+    from exactlog.pipeline.export.run.following import run_export  # noqa: PLC0415
     from exactlog.pipeline.export.topic_tables import export_topics  # noqa: PLC0415
     from exactlog.pipeline.locations import parse_location  # noqa: PLC0415
 

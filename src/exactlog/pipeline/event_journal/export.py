@@ -33,13 +33,13 @@ from exactlog.pipeline.event_journal.store_scan import (
     reachable_url,
     replicated_topics,
 )
-from exactlog.pipeline.export.column_names import DATE
-from exactlog.pipeline.export.columns import ExportColumns
-from exactlog.pipeline.export.files import FileLayout, WrittenFile, discard_files, write_files
+from exactlog.pipeline.export.columns.export_columns import ExportColumns
+from exactlog.pipeline.export.columns.names import DATE
 from exactlog.pipeline.export.formats import new_target
 from exactlog.pipeline.export.plan import ExportedUpTo, LogReplacedError
 from exactlog.pipeline.export.state import ExportState
-from exactlog.pipeline.export.target import ExportTarget, TargetOptions
+from exactlog.pipeline.export.table.files import FileLayout, WrittenFile, discard_files, write_files
+from exactlog.pipeline.export.table.target import ExportTarget, TargetOptions
 from exactlog.pipeline.jobs.runner import Progress, run_in_waves, wait_for
 from exactlog.pipeline.schema import arrow_schema
 from exactlog.pipeline.tasks import SparkTasks

@@ -1,4 +1,4 @@
-"""The table of an export's formats. A new format needs a module with its `ExportTarget`, and one row here."""
+"""The table of an export's formats. A new format needs a folder with its `ExportTarget`, and one row here."""
 
 from importlib import import_module
 from pathlib import Path
@@ -12,7 +12,7 @@ from exactlog.pipeline.spark.spark_requirements import require_arrow, require_ic
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from exactlog.pipeline.export.target import ExportTarget, TargetOptions
+    from exactlog.pipeline.export.table.target import ExportTarget, TargetOptions
 
 INTERVAL_S_DEFAULT: Final = 5.0
 """The pause of a following export. Each pass that finds records makes a commit with at least one new file."""
@@ -34,12 +34,12 @@ class TableFormat(Struct, frozen=True):
 
 
 FORMATS: Final = {
-    "delta": TableFormat("delta_target.DeltaTarget", require_lakehouse, can_upsert=True),
+    "delta": TableFormat("delta.target.DeltaTarget", require_lakehouse, can_upsert=True),
     # The pause is longer, because each commit rewrites the list of all snapshots.
     "iceberg": TableFormat(
-        "iceberg_target.IcebergTarget", require_iceberg, can_upsert=True, has_catalog=True, interval_s=60.0
+        "iceberg.target.IcebergTarget", require_iceberg, can_upsert=True, has_catalog=True, interval_s=60.0
     ),
-    "parquet": TableFormat("parquet_target.ParquetTarget", require_arrow),
+    "parquet": TableFormat("parquet.target.ParquetTarget", require_arrow),
 }
 
 
@@ -66,6 +66,6 @@ def new_target(kind: str, address: str | Path, options: "TargetOptions") -> "Exp
     """
     found = table_format(kind, upsert=options.upsert, catalog=options.catalog)
     found.require_library()
-    module, _, name = found.target.partition(".")
+    module, _, name = found.target.rpartition(".")
     target: ExportTarget = getattr(import_module(f".{module}", __package__), name)(address, options)
     return target

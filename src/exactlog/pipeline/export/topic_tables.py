@@ -16,13 +16,13 @@ from msgspec.structs import replace
 from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.lag import HasOffsetLag
 from exactlog.pipeline.errors import InvalidOptionError, explain
-from exactlog.pipeline.export.arguments import ExportArguments, export_settings
-from exactlog.pipeline.export.driver import Progress, target_of
-from exactlog.pipeline.export.following import TableJob, is_outage, run_passes
-from exactlog.pipeline.export.iceberg_catalog import table_name
+from exactlog.pipeline.export.iceberg.catalog import table_name
+from exactlog.pipeline.export.run.arguments import ExportArguments, export_settings
+from exactlog.pipeline.export.run.driver import Progress, target_of
+from exactlog.pipeline.export.run.following import TableJob, is_outage, run_passes
+from exactlog.pipeline.export.run.topic_names import topic_names
 from exactlog.pipeline.export.settings import ExportSettings
-from exactlog.pipeline.export.target import target_location
-from exactlog.pipeline.export.topic_names import topic_names
+from exactlog.pipeline.export.table.target import target_location
 from exactlog.pipeline.read.lost_records import LostRange
 
 if TYPE_CHECKING:

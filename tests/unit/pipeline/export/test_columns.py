@@ -8,14 +8,14 @@ import pyarrow as pa
 import pytest
 from pyspark.sql.types import ArrayType, DecimalType, MapType, StringType, StructType
 
-from exactlog.pipeline.export.columns import export_columns
-from exactlog.pipeline.export.evolution import (
+from exactlog.pipeline.export.columns.evolution import (
     DigitsLostError,
     differing_columns,
     evolved,
     needs_rewrite,
     value_type_of,
 )
+from exactlog.pipeline.export.columns.export_columns import export_columns
 from exactlog.pipeline.typed.infer import widen
 from exactlog.pipeline.typed.shapes import merge
 from exactlog.pipeline.typed.value_schema import ValueSchemaError

@@ -11,8 +11,8 @@ from deltalake import QueryBuilder
 from pyspark.sql.types import DecimalType, StructType
 
 from exactlog.core.model.errors import ExactlogError
-from exactlog.pipeline.export.columns import export_columns
-from exactlog.pipeline.export.statistics import ColumnStatistics
+from exactlog.pipeline.export.columns.export_columns import export_columns
+from exactlog.pipeline.export.table.statistics import ColumnStatistics
 from tests.support.export_targets import Delta, Exporter, Iceberg, Parquet, Record
 
 MIDNIGHT = "2024-01-01T00:00:00"

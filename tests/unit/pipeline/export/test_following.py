@@ -14,16 +14,18 @@ from demo.ports import reserve_ports
 from exactlog.errors import InvalidOptionError, SchemaDiffersError, UnavailableError
 from exactlog.pipeline import export_delta, export_topics
 from exactlog.pipeline.errors import ExecutorLostError, SparkGoneError
-from exactlog.pipeline.export import following, iceberg_rest, topic_tables
-from exactlog.pipeline.export.delta_target import DeltaTarget
-from exactlog.pipeline.export.target import unknown_outcome
+from exactlog.pipeline.export import topic_tables
+from exactlog.pipeline.export.delta.target import DeltaTarget
+from exactlog.pipeline.export.iceberg import rest as iceberg_rest
+from exactlog.pipeline.export.run import following
+from exactlog.pipeline.export.table.target import unknown_outcome
 from exactlog.pipeline.locations import StorageError
 from exactlog.testing import Broker
 from tests.peers.rest_catalog import running_rest_catalog
 from tests.registry.support import Api
 from tests.support.export_targets import Delta, Iceberg, Parquet
 from tests.support.generated_schemas import avro, record
-from tests.support.local_session import LocalSession
+from tests.support.spark_in_process import SparkInProcess
 from tests.support.tcp_proxy import TcpProxy
 
 
@@ -41,7 +43,7 @@ def follow(broker, monkeypatch):
 
     def run(export, steps, **arguments):
         monkeypatch.setattr(following, "_pause", lambda *_: next(steps, "ended") is None)
-        return export(LocalSession(), bootstrap=broker.bootstrap_servers, flatten=True, follow=True, **arguments)
+        return export(SparkInProcess(), bootstrap=broker.bootstrap_servers, flatten=True, follow=True, **arguments)
 
     return run
 

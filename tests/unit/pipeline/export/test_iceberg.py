@@ -27,7 +27,7 @@ from exactlog.errors import (
     TargetError,
     TargetRestoredError,
 )
-from exactlog.pipeline.export.columns import export_columns
+from exactlog.pipeline.export.columns.export_columns import export_columns
 from exactlog.storage.fs.sync import sync_descriptor
 from tests.peers.gate import skip_without_peer
 from tests.peers.iceberg_reader import rows_read_by_java
@@ -304,7 +304,7 @@ def test_metadata_is_synced_before_the_catalog_points_to_it(table, start, monkey
             synced.add(os.fstat(descriptor).st_ino)
         sync_descriptor(descriptor)
 
-    monkeypatch.setattr("exactlog.pipeline.export.files.sync_descriptor", noted)
+    monkeypatch.setattr("exactlog.pipeline.export.table.files.sync_descriptor", noted)
     export.commit(*records(0))
 
     new = set((table.address / "metadata").glob("[!v]*")) - known  # The catalog does not point to the hint's copy.

@@ -4,7 +4,7 @@ from pyiceberg.catalog.sql import SqlCatalogBaseTable
 from sqlalchemy import event
 from sqlalchemy.schema import CreateTable
 
-from exactlog.pipeline.export.iceberg_catalog import open_catalog, table_address
+from exactlog.pipeline.export.iceberg.catalog import open_catalog, table_address
 
 
 def test_catalog_opens_although_another_export_creates_each_of_its_tables_first(tmp_path):

@@ -10,14 +10,14 @@ import pytest
 from pyspark.sql.types import StructType
 
 from exactlog.errors import SchemaDiffersError
-from exactlog.pipeline.export.columns import export_columns
-from exactlog.pipeline.export.key_identity import KeyIdentity
+from exactlog.pipeline.export.columns.export_columns import export_columns
+from exactlog.pipeline.export.table.key_identity import KeyIdentity
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 from exactlog.testing import Broker
 from tests.registry.support import Api
 from tests.support.export_targets import DAY_MS, TABLES, Record
 from tests.support.generated_schemas import avro, record
-from tests.support.local_session import LocalSession
+from tests.support.spark_in_process import SparkInProcess
 from tests.unit.pipeline.export.test_key_versions import NEW_KEY, OLD_KEY, WIDER, with_registry
 
 FIELDS = StructType().add("n", "long").add("text", "string")
@@ -260,7 +260,7 @@ def test_avro_key_column_with_a_default_may_be_renamed_but_not_replaced(kind):
 
     def export():
         options = {"schema": "registry", "unwrap": "debezium", "flatten": True, "upsert": True}
-        kind.run(LocalSession(), bootstrap=broker.bootstrap_servers, topics=["t"], target=kind.address, **options)
+        kind.run(SparkInProcess(), bootstrap=broker.bootstrap_servers, topics=["t"], target=kind.address, **options)
 
     with Broker(registry=True) as broker:
         for number in (1, 2):

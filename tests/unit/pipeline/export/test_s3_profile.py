@@ -10,9 +10,9 @@ import trustme
 from exactlog.backup import create_backup, list_cuts
 from exactlog.pipeline import export_delta, export_iceberg
 from exactlog.testing import Broker
-from tests.contract.positions.readers import SparkInProcess
 from tests.peers.s3_server import running_s3_server
 from tests.support.raw_client import RawClient, batch_of
+from tests.support.spark_in_process import SparkInProcess
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ from pyiceberg.types import StringType
 from exactlog.errors import SchemaDiffersError, TableRuleError, TargetError
 from exactlog.testing import Broker
 from tests.support.export_targets import TABLES, Delta, Record
-from tests.support.local_session import LocalSession
+from tests.support.spark_in_process import SparkInProcess
 from tests.unit.pipeline.export.test_tables import cells, columns_of, record
 
 tables = pytest.mark.parametrize("kind", TABLES[:2], indirect=True)
@@ -46,7 +46,7 @@ def test_table_that_was_created_beforehand_keeps_its_types_and_not_null(kind, up
         def export(value):
             broker.produce("t", value, key=str(value))
             source = {"bootstrap": broker.bootstrap_servers, "topics": ["t"]}
-            kind.run(LocalSession(), **source, target=kind.address, flatten=True, upsert=upsert)
+            kind.run(SparkInProcess(), **source, target=kind.address, flatten=True, upsert=upsert)
 
         export({"n": 1, "zip": 10115})
         export({"n": 2.5, "more": True})

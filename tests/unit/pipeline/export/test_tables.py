@@ -20,15 +20,15 @@ from exactlog.errors import (
     SchemaDiffersError,
 )
 from exactlog.log import open_partition
-from exactlog.pipeline.export.columns import export_columns
-from exactlog.pipeline.export.delta_log import storage_options
-from exactlog.pipeline.export.evolution import DigitsLostError
-from exactlog.pipeline.export.files import write_files
+from exactlog.pipeline.export.columns.evolution import DigitsLostError
+from exactlog.pipeline.export.columns.export_columns import export_columns
+from exactlog.pipeline.export.delta.log import storage_options
 from exactlog.pipeline.export.plan import ExportedUpTo
+from exactlog.pipeline.export.table.files import write_files
 from tests.peers.gate import skip_without_peer
 from tests.peers.toolchain import PeerMissingError
 from tests.support.export_targets import TABLES, Delta, Exporter, Iceberg, Parquet, Record, commit
-from tests.support.local_session import LocalSession
+from tests.support.spark_in_process import SparkInProcess
 
 SHOPS = ["plain", "a/b c%41=é#?", "a_b_c_41____", "..", None]
 
@@ -329,6 +329,6 @@ def test_later_run_without_partition_by_keeps_the_partitioning(kind, tmp_path):
         with open_partition(log) as table:
             table.append([record(n, day=f"31.01.202{n}").value])
         options = {"flatten": True, "date_format": "dd.MM.yyyy", "partition_by": partition_by}
-        type(kind).run(LocalSession(), path=log, target=kind.address, **options)
+        type(kind).run(SparkInProcess(), path=log, target=kind.address, **options)
 
     assert sorted(path.split("day_month=")[1][:7] for path in kind.data_files()) == ["2020-01", "2021-01"]

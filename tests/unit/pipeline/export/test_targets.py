@@ -22,14 +22,14 @@ from pyspark.sql.types import BinaryType, DateType, IntegerType, LongType, Strin
 
 from exactlog.core.model.errors import DamageError, DirectoryLockedError
 from exactlog.errors import DeltaError
-from exactlog.pipeline.export import parquet_target as parquet_export
-from exactlog.pipeline.export.columns import ExportColumns
-from exactlog.pipeline.export.delta_progress import DeltaProgress
+from exactlog.pipeline.export.columns.export_columns import ExportColumns
+from exactlog.pipeline.export.delta.progress import DeltaProgress
 from exactlog.pipeline.export.driver import ExportConflictError, SchemaDiffersError, TargetError
-from exactlog.pipeline.export.files import write_files
 from exactlog.pipeline.export.formats import FORMATS, new_target
+from exactlog.pipeline.export.parquet import target as parquet_export
 from exactlog.pipeline.export.plan import ExportedUpTo
-from exactlog.pipeline.export.target import TargetOptions, TargetRestoredError, target_location
+from exactlog.pipeline.export.table.files import write_files
+from exactlog.pipeline.export.table.target import TargetOptions, TargetRestoredError, target_location
 from exactlog.pipeline.locations import parse_location
 from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.storage.fs.sync import sync_descriptor
@@ -462,7 +462,7 @@ def test_reported_commit_is_synced(path, monkeypatch):
         synced.append(os.fstat(descriptor).st_ino)
         sync_descriptor(descriptor)
 
-    monkeypatch.setattr("exactlog.pipeline.export.files.sync_descriptor", noted)
+    monkeypatch.setattr("exactlog.pipeline.export.table.files.sync_descriptor", noted)
 
     target = Delta().target(path)
     (file,) = write(target, 0, 1)

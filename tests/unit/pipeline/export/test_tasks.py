@@ -10,10 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pyspark.sql.types import StructType
 
-from exactlog.pipeline.export import files as export_files
-from exactlog.pipeline.export.columns import ExportColumns
-from exactlog.pipeline.export.files import NULL_FOLDER, FileLayout, LogNames
-from exactlog.pipeline.export.tasks import write_rows
+from exactlog.pipeline.export.columns.export_columns import ExportColumns
+from exactlog.pipeline.export.run.tasks import write_rows
+from exactlog.pipeline.export.table import files as export_files
+from exactlog.pipeline.export.table.files import NULL_FOLDER, FileLayout, LogNames
 from exactlog.pipeline.locations import parse_location
 
 UTC = dt.UTC

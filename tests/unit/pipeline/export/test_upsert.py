@@ -11,8 +11,9 @@ from deltalake import DeltaTable
 from pyspark.sql.types import StructType
 
 from exactlog.errors import DamageError, ExportConflictError, SchemaDiffersError, TargetRestoredError
-from exactlog.pipeline.export import delta_log, upsert
-from exactlog.pipeline.export.columns import export_columns
+from exactlog.pipeline.export.columns.export_columns import export_columns
+from exactlog.pipeline.export.delta import log as delta_log
+from exactlog.pipeline.export.upsert import merges as upsert
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 from tests.support.export_targets import DAY_MS, Delta, Exporter, Record
 

@@ -9,8 +9,8 @@ from confluent_kafka import Producer
 from exactlog.core.log.commit_spans import UNKNOWN_SPAN, CommitSpan
 from exactlog.core.model.ids import TopicPartition
 from exactlog.errors import InvalidOptionError, KeyOrderUnknownError
-from exactlog.pipeline.export.arguments import export_settings
-from exactlog.pipeline.export.commit_order import CommitOrder
+from exactlog.pipeline.export.run.arguments import export_settings
+from exactlog.pipeline.export.upsert.commit_order import CommitOrder
 from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.testing import Broker
 from tests.support.export_targets import Delta, Exporter, Record

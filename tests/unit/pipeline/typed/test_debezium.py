@@ -7,7 +7,7 @@ from decimal import Decimal
 import pyarrow as pa
 import pytest
 
-from exactlog.pipeline.export.evolution import evolved
+from exactlog.pipeline.export.columns.evolution import evolved
 from exactlog.pipeline.schema import arrow_schema
 from exactlog.pipeline.typed.records import RecordDecoder, advise_fields, infer_fields
 from exactlog.pipeline.typed.types_header_format import header_column

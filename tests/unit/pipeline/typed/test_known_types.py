@@ -15,7 +15,7 @@ from exactlog.pipeline.typed.shapes import fields_ddl
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
 from exactlog.testing import Broker
 from tests.support.export_targets import Delta, Iceberg, Parquet
-from tests.support.local_session import LocalSession
+from tests.support.spark_in_process import SparkInProcess
 from tests.unit.pipeline.typed.test_decode import CORRUPT, UTC_TIME, decoded
 
 SPARK = {"org.apache.spark.version": "4.0.0", "org.apache.spark.sql.parquet.row.metadata": "{}"}
@@ -51,7 +51,7 @@ def read(broker, *names):
 
 
 def export(broker, tmp_path, run=export_delta):
-    return run(LocalSession(), bootstrap=broker.bootstrap_servers, target=tmp_path / "lake", flatten=True)
+    return run(SparkInProcess(), bootstrap=broker.bootstrap_servers, target=tmp_path / "lake", flatten=True)
 
 
 @pytest.mark.parametrize(("notes", "zone", "repeats"), [(SPARK, UTC, 1), (None, None, 1_100)])

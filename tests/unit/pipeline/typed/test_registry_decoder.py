@@ -12,8 +12,8 @@ from exactlog.client.registry import RegistryUnavailableError
 from exactlog.core.model.errors import EncodeError
 from exactlog.core.schemas.framing import VALUE_ID_HEADER, id_prefix
 from exactlog.core.schemas.schemas_format import Schema
-from exactlog.pipeline.export.evolution import DigitsLostError, convert_rows
-from exactlog.pipeline.export.registry_types import extend_types
+from exactlog.pipeline.export.columns.evolution import DigitsLostError, convert_rows
+from exactlog.pipeline.export.columns.registry_types import extend_types
 from exactlog.pipeline.read.inference import HEADERS
 from exactlog.pipeline.typed.ddl import ddl_type
 from exactlog.pipeline.typed.records import RecordDecoder

@@ -1,0 +1,48 @@
+"""Writes a Delta commit without delta-rs, if it has files of the change feed or a path that delta-rs gets wrong.
+
+A remove action must spell a file's path exactly as its add action did. delta-rs escapes every character outside ASCII,
+and Spark does not. After Spark has optimized the partition `city=Köln`, delta-rs therefore cannot remove the new file.
+It reports success, and the table has both the old and the new rows.
+"""
+
+import json
+import uuid
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote, unquote
+
+from exactlog.pipeline.export.table.files import sync_path
+from exactlog.pipeline.locations import Location
+from exactlog.s3 import S3Settings
+
+
+def is_respelled(logged_path: str) -> bool:
+    """Return whether delta-rs would write this path of the log differently."""
+    return quote(unquote(logged_path), safe="!$&'()+,/:;=@") != logged_path
+
+
+def create_commit_file(file: Location, actions: Iterable[Mapping[str, Any]]) -> None:
+    """Create the file atomically, with a line for each action. Raise `OSError` if it exists or cannot be written."""
+    content = "".join(f"{json.dumps(action)}\n" for action in actions).encode()
+    if file.s3 is not None:
+        _put_if_absent(file, content, file.s3)
+        return
+    path = Path(file.path)
+    temporary = path.with_name(f".{uuid.uuid4().hex}.tmp")
+    try:
+        temporary.write_bytes(content)
+        sync_path(temporary)
+        path.hardlink_to(temporary)
+    finally:
+        temporary.unlink(missing_ok=True)
+
+
+def _put_if_absent(file: Location, content: bytes, s3: S3Settings) -> None:
+    from obstore.exceptions import BaseError  # noqa: PLC0415  Arrow has no conditional write
+
+    bucket, _, key = file.path.partition("/")
+    try:
+        s3.object_store(bucket).put(key, content, mode="create")
+    except BaseError as error:
+        raise OSError(str(error)) from error

@@ -1,0 +1,12 @@
+"""Exports to Apache Iceberg tables."""
+
+from typing import TYPE_CHECKING
+
+from exactlog.lazy_exports import lazy_exports
+
+if TYPE_CHECKING:
+    from exactlog.pipeline.export.iceberg.export import export_iceberg
+
+__all__ = ["export_iceberg"]
+
+__getattr__, __dir__ = lazy_exports()

@@ -1,0 +1,311 @@
+"""The driver's side of an export, for any target: plan, run the writing tasks, and commit.
+
+The driver receives only the names and statistics of files, never records.
+"""
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from exactlog.core.log.positions import ChangeKind
+from exactlog.core.model.errors import ExactlogError, OffsetOutOfRangeError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.pipeline.capabilities import parallelism
+from exactlog.pipeline.errors import explain
+from exactlog.pipeline.export.formats import new_target
+from exactlog.pipeline.export.plan import (
+    ExportedUpTo,
+    LogPart,
+    Wave,
+    cut_into_waves,
+    pack_into_tasks,
+)
+from exactlog.pipeline.export.run.positions import ExportPositions
+from exactlog.pipeline.export.run.report import Tally
+from exactlog.pipeline.export.run.table_schema import TableSchema
+from exactlog.pipeline.export.run.tasks import Reader, RecordCounts, read_slices, write_rows
+from exactlog.pipeline.export.run.value_options import option_bits
+from exactlog.pipeline.export.settings import ExportSettings
+from exactlog.pipeline.export.state import ExportState
+from exactlog.pipeline.export.table.events import rejection_of
+from exactlog.pipeline.export.table.files import FilesMissingError, WrittenFile, discard_files
+from exactlog.pipeline.export.table.target import ExportTarget, TargetOptions, UpsertTarget
+from exactlog.pipeline.export.upsert.commit_order import CommitOrder
+from exactlog.pipeline.locations import StorageError
+from exactlog.pipeline.read.kafka_connector import KAFKA, rows_between
+from exactlog.pipeline.read.lost_records import LostRange
+from exactlog.pipeline.read.path_source import PathSource
+from exactlog.pipeline.read.source import Slice
+from exactlog.pipeline.read.source_factory import open_source
+from exactlog.pipeline.tasks import SparkTasks, collect_results
+from exactlog.pipeline.typed.value_schema import (
+    corrupt_message,
+    corruption_cause,
+)
+
+if TYPE_CHECKING:
+    from pyspark.sql import SparkSession
+
+    from exactlog.pipeline.read.broker_source import BrokerSource
+
+_log = logging.getLogger("exactlog.pipeline")
+
+_UPSERT_BYTES_PER_CORE: Final = 128 * 1024 * 1024
+"""Limits the log in one merge, because one task holds all its records of a key."""
+_REPLANS_MAX: Final = 5
+
+Progress = Callable[[str], None]
+"""A callback that receives one line of progress at a time."""
+
+
+@contextmanager
+def open_export(
+    spark: "SparkSession", address: str | Path, settings: ExportSettings, progress: Progress, tally: Tally
+) -> Iterator["Export"]:
+    """Open the source and the target of a run, and close both afterwards."""
+    target = target_of(spark, address, settings)
+    schema = TableSchema(spark, target, settings, progress)
+    with closing(open_source(settings.options, schema.columns.read_schema.names)) as source, closing(target):
+        tally.saw(source.extents())  # This fails on an unreadable source before the target is created.
+        if tally.version is not None and target.stored_type() is None:  # Its volume may not be mounted.
+            raise StorageError(f"the table {address} has disappeared; restart the export to create it again")
+        yield Export(spark, source, target, settings, schema, progress=progress, tally=tally)
+
+
+def target_of(spark: "SparkSession", address: str | Path, settings: ExportSettings) -> ExportTarget:
+    """Return the target of a run without opening it. It raises as `new_target` does."""
+    options = TargetOptions(
+        SparkTasks(spark),
+        partition_by=settings.partition_by,
+        upsert=settings.is_upsert,
+        catalog=settings.catalog,
+        accepted_losses=settings.accepted_losses,
+        bytes_per_task=settings.options.bytes_per_partition_max,
+    )
+    return new_target(settings.kind, address, options)
+
+
+class Export:
+    """One run. A pass exports everything up to the current end of the log, and a following run repeats it."""
+
+    def __init__(
+        self,
+        spark: "SparkSession",
+        source: "BrokerSource | PathSource",
+        target: ExportTarget,
+        settings: ExportSettings,
+        schema: TableSchema,
+        *,
+        progress: Progress,
+        tally: Tally,
+    ) -> None:
+        self._spark = spark
+        self._source = source
+        self._target = target
+        self._settings = settings
+        self._schema = schema
+        self._progress = progress
+        self._cores = parallelism(spark)
+        self._has_started = False
+        bits = option_bits(settings.options.value_format, has_registry="value" in settings.options.registry_parts)
+        self._positions = ExportPositions(
+            lambda keys, topics: target.state(keys, topics) if schema.is_open else ExportState(),
+            is_newest=settings.is_newest,
+            accepted_losses=settings.accepted_losses,
+            option_bits=None if settings.schema is None else bits,
+        )
+        self._positions.lost = tally.lost
+        self._tally = tally
+        self._partition_counts: Counter[str] = Counter()
+        self._is_maintenance_failing = False
+
+    def run_pass(self, is_stopping: Callable[[], bool]) -> bool:
+        """Export everything up to the current end of the log. Return False if a stop request interrupted that."""
+        is_first, self._has_started = not self._has_started, True
+        if is_first:
+            self._check_value_options()
+            self._schema.open()
+        is_complete = self._run_pass(is_stopping, is_first=is_first)
+        if is_complete and self._settings.follow and self._schema.is_open:
+            self._maintain()
+        if self._schema.is_open:
+            self._tally.version = self._target.version()
+        if self._settings.is_newest and not self._settings.follow:
+            self._tally.saw(self._source.extents())
+        return is_complete
+
+    def _check_value_options(self) -> None:
+        """Reject other options than those of earlier runs, before opening the table adds this run's columns to it."""
+        if self._settings.schema is None or self._target.stored_type() is None:
+            return
+        topics = {name.topic for name in self._source.extents()}
+        self._positions.require_options_of(self._target.state((), topics))
+
+    def _maintain(self) -> None:
+        try:
+            self._target.maintain()
+        except ExactlogError as error:  # No row is at risk, and the next pass tries again.
+            if not self._is_maintenance_failing:
+                _log.warning("the export could not compact or clean up its table: %s", error)
+            self._is_maintenance_failing = True
+        else:
+            self._is_maintenance_failing = False
+
+    def _run_pass(self, is_stopping: Callable[[], bool], *, is_first: bool) -> bool:
+        """Run a pass, and return False if it was stopped. Plan again if records or files vanish under it."""
+        replans = 0
+        while True:
+            try:
+                return self._export_parts(self._plan(), is_stopping, is_first=is_first)
+            except Exception as error:
+                cause = explain(error)
+                replans += 1
+                may_skip = isinstance(cause, OffsetOutOfRangeError) and "records-lost" in self._settings.accepted_losses
+                is_vacuumed = isinstance(cause, FilesMissingError) and cause.retryable
+                if not (may_skip or is_vacuumed) or replans > _REPLANS_MAX:
+                    raise
+
+    def _export_parts(self, parts: Sequence[LogPart], is_stopping: Callable[[], bool], *, is_first: bool) -> bool:
+        slices = {
+            part.topic_partition: self._source.split(
+                part.as_slice(), bytes_max=self._settings.options.bytes_per_partition_max
+            )
+            for part in parts
+        }
+        bytes_max = self._settings.bytes_per_wave_max
+        if self._settings.is_upsert:
+            bytes_max = min(bytes_max, _UPSERT_BYTES_PER_CORE * self._cores)
+        waves = list(cut_into_waves(parts, slices, bytes_max=bytes_max))
+        if is_first:
+            size = sum(part.size_bytes for part in parts)
+            self._progress(f"to export: about {_shown_size(size)} of the log, in {len(parts)} partition(s)")
+        if parts:
+            self._schema.extend(self._tasks(self._schema.not_scanned(parts, slices)))
+        if parts and not self._schema.is_open:
+            self._schema.wait_for_fields(parts)
+            return True
+        for number, work in enumerate(waves, start=1):
+            if is_stopping():
+                self._progress(f"stopped before wave {number} of {len(waves)}; the next run resumes there")
+                return False
+            self._run_wave(work)
+            corrupt = f" ({self._tally.corrupt} corrupt)" if self._tally.corrupt else ""
+            self._progress(
+                f"wave {number} of {len(waves)}: {self._tally.rows} rows{corrupt} in {self._tally.files} files so far, "
+                f"target at version {self._tally.version}"
+            )
+        if self._positions.pending != ExportState() and self._schema.is_open:
+            self._commit([], {})  # No wave has recorded a new topic or an accepted loss.
+        return True
+
+    def _plan(self) -> list[LogPart]:
+        extents = dict(self._source.extents())
+        if not self._settings.is_newest:  # A later run resumes from the end, so it must not skip an open transaction.
+            extents = {name: replace(extent, end_offset=extent.stable_offset) for name, extent in extents.items()}
+        histories = self._source.histories(extents)
+        self._partition_counts = Counter(name.topic for name in extents)
+        if "records-lost" in self._settings.accepted_losses:  # A past version can start at deleted records.
+            for name, extent in extents.items():
+                oldest = max(extent.start_offset, histories[name].start_offset)
+                extents[name] = replace(extent, start_offset=min(oldest, extent.end_offset))
+        parts = self._positions.plan(extents, histories, self._source.topic_ids)
+        self._tally.planned(extents, parts)
+        return parts
+
+    def _commit_order(self) -> CommitOrder:
+        """Leave out the topics whose exported offsets may belong to a replaced log."""
+        kinds = {kind.value for kind in ChangeKind if kind.is_other_log}
+        replaced = {lost.topic for lost in self._positions.lost.values() if lost.kind in kinds}
+        counts = {topic: count for topic, count in self._partition_counts.items() if topic not in replaced}
+        return CommitOrder(self._settings.options, counts)
+
+    def _commit(self, files: Sequence[WrittenFile], reached: Mapping[TopicPartition, ExportedUpTo]) -> None:
+        if self._settings.is_upsert and not self._settings.is_ordered_by_timestamp:
+            assert isinstance(self._target, UpsertTarget), "other formats reject upsert"
+            self._target.order_by_commit(self._commit_order())
+        state = self._positions.after(reached)
+        self._target.commit(files, state, before=self._positions.stored)
+        self._positions.committed(state)
+        self._tally.commits += 1
+        self._tally.version = self._target.version()
+
+    def _run_wave(self, work: Wave) -> None:
+        files, counts = self._write(work.slices)
+        files = self._with_applicable_events(files)
+        self._positions.check_tombstones(work.reached, self._source.histories)
+        self._commit(files, work.reached)
+        self._tally.add_wave(files, counts, work.reached)
+        self._count_incomplete_rows()
+        for example in (each.corrupt_example or "" for each in counts if each.corrupt_count):
+            if self._tally.is_new_warning(corruption_cause(example)):
+                self._warn_of_corrupt(sum(each.corrupt_count for each in counts), example)
+                break
+
+    def _count_incomplete_rows(self) -> None:
+        count = self._target.incomplete_rows() if isinstance(self._target, UpsertTarget) else 0
+        self._tally.corrupt += count
+        if count and self._tally.is_new_warning("incomplete rows"):
+            _log.warning(
+                "%d row(s) are marked in _corrupt_record, because Debezium left out a large value that the table does "
+                "not have; take a new snapshot, or set REPLICA IDENTITY FULL on the source table",
+                count,
+            )
+
+    def _warn_of_corrupt(self, count: int, example: str) -> None:
+        if self._settings.is_upsert and self._settings.options.value_format.unwrap is None:
+            _log.warning("%d value(s) do not fit the schema and replace no good row, such as %s", count, example)
+        elif self._settings.transform is not None:
+            _log.warning(
+                "%d value(s) do not fit the schema and reach the transform as NULL, such as %s", count, example
+            )
+        else:
+            _log.warning("%s", corrupt_message(count, example))
+
+    def _with_applicable_events(self, files: Sequence[WrittenFile]) -> list[WrittenFile]:
+        """Fail at a change event that the upsert cannot apply, or leave it out if the loss is accepted."""
+        errors = {event: rejection_of(event, self._partition_counts) for file in files for event in file.events}
+        for event, error in errors.items():
+            if error is None:
+                continue
+            if error.code not in self._settings.accepted_losses:
+                discard_files(self._target.layout().root, files)
+                raise error
+            lost = LostRange(event.topic, event.partition, event.offset, event.offset + 1, error.code)
+            self._positions.accept(lost, str(error))
+        return [replace(file, events=tuple(each for each in file.events if errors[each] is None)) for file in files]
+
+    def _tasks(self, slices: Sequence[Slice]) -> list[tuple[Slice, ...]]:
+        return pack_into_tasks(slices, bytes_max=self._settings.options.bytes_per_partition_max, tasks_min=self._cores)
+
+    def _write(self, slices: Sequence[Slice]) -> tuple[list[WrittenFile], Sequence[RecordCounts | WrittenFile]]:
+        """Write the slices with Spark tasks. Return their files, and the counts of the records that they read."""
+        options = self._settings.options
+        columns = self._schema.columns
+        layout = self._target.layout()
+        read: Reader = iter
+        if self._settings.connector == KAFKA:
+            inputs = rows_between(self._spark, options, slices).select(*columns.read_type.fieldNames())
+        else:
+            tasks = self._tasks(slices)
+            inputs = self._spark.range(0, len(tasks), 1, len(tasks))
+            read = partial(read_slices, tasks=tasks, options=options, schema=columns.read_schema)
+        if self._schema.transformation is not None:
+            return self._schema.transformation.write(inputs, read, columns, layout)
+        results = collect_results(inputs, lambda rows: write_rows(read(rows), layout=layout, columns=columns))
+        files = [file for written in results for file in written]
+        return files, files
+
+
+def _shown_size(size_bytes: int) -> str:
+    size = float(size_bytes)
+    for unit in ("bytes", "KiB", "MiB", "GiB"):
+        if size < 1024:
+            return f"{size:.0f} {unit}" if unit == "bytes" else f"{size:.1f} {unit}"
+        size /= 1024
+    return f"{size:.1f} TiB"

@@ -1,0 +1,180 @@
+"""The loop of every export: one pass, or passes until a stop request, for one table or several.
+
+A table's progress is stored in the table. So the recovery from any failure is that of a restart: close the source and
+the target, and open them again.
+"""
+
+import logging
+import time
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from exactlog.core.model.errors import ExactlogError
+from exactlog.pipeline.errors import SparkFailedError, SparkGoneError, WorkerFailedError, causes, explain
+from exactlog.pipeline.export.run.driver import Export, Progress, open_export
+from exactlog.pipeline.export.run.metrics import serving_metrics
+from exactlog.pipeline.export.run.report import ExportReport, Tally
+from exactlog.pipeline.export.settings import ExportSettings
+
+if TYPE_CHECKING:
+    from pyspark.sql import SparkSession
+
+_log = logging.getLogger("exactlog.pipeline")
+
+_STOP_POLL_S: Final = 0.1
+_RETRY_S_MIN: Final = 1.0
+_OUTAGE_RETRY_S_MAX: Final = 30.0
+_RETRY_S_MAX: Final = 300.0
+_OUTAGE_CODES: Final = frozenset({"storage-failed", "files-missing", "delta-failed", "iceberg-failed"})
+
+
+def run_export(
+    spark: "SparkSession",
+    target: str | Path,
+    settings: ExportSettings,
+    *,
+    progress: Progress = lambda _: None,
+    is_stopping: Callable[[], bool] = lambda: False,
+) -> ExportReport:
+    """Export the new records to one table, in waves of tasks with one commit for each wave.
+
+    Args:
+        progress: called after each wave.
+        is_stopping: polled between waves.
+
+    Raises:
+        ExactlogError: the source, the target or Spark failed. Earlier waves stay committed, and nothing of the failed
+            wave is visible.
+    """
+    job = TableJob(spark, target, settings, progress, is_alone=True)
+    is_stopped = run_passes(lambda: [job], settings, is_stopping)
+    return job.tally.report(is_stopped=is_stopped)
+
+
+def run_passes(
+    current_jobs: Callable[[], Iterable["TableJob"]], settings: ExportSettings, is_stopping: Callable[[], bool]
+) -> bool:
+    """Give each job a pass, and repeat that if the run follows the log. Return whether a stop request ended it."""
+    tallies: dict[str, Tally] = {}
+    with serving_metrics(settings.metrics_address, tallies), ExitStack() as cleanup:
+        started: set[TableJob] = set()
+        while True:
+            for index, job in enumerate(current_jobs()):
+                if index and is_stopping():
+                    return True
+                if job not in started:
+                    started.add(job)
+                    tallies[str(job.address)] = job.tally
+                    cleanup.enter_context(closing(job))
+                if not job.run_pass(is_stopping):
+                    return True
+            if not settings.follow:
+                return False
+            if not _pause(settings.interval_s, is_stopping):
+                return True
+
+
+class TableJob:
+    """The export to one table. It is closed after a failure, and opened again after a pause that doubles.
+
+    Args:
+        is_alone: whether the run has no other table, so that a failure other than an outage ends it.
+    """
+
+    def __init__(
+        self,
+        spark: "SparkSession",
+        address: str | Path,
+        settings: ExportSettings,
+        progress: Progress,
+        *,
+        is_alone: bool,
+    ) -> None:
+        self.address = address
+        self.tally = Tally(str(address))
+        self._spark = spark
+        self._settings = settings
+        self._progress = progress
+        self._is_alone = is_alone
+        self._resources = ExitStack()
+        self._export: Export | None = None
+        self._retry_s = _RETRY_S_MIN
+        self._retry_at = 0.0
+
+    def run_pass(self, is_stopping: Callable[[], bool]) -> bool:
+        """Export the new records, unless a retry is not due yet. Return False if a stop request interrupted that."""
+        if time.monotonic() < self._retry_at:
+            return True
+        try:
+            if self._export is None:
+                opening = open_export(self._spark, self.address, self._settings, self._progress, self.tally)
+                self._export = self._resources.enter_context(opening)
+            is_complete = self._export.run_pass(is_stopping)
+        except Exception as raised:  # noqa: BLE001  `_fail` raises or reports it
+            self._fail(raised)
+            return True
+        self.tally.succeeded()
+        self._retry_s = _RETRY_S_MIN
+        if not self._settings.follow:
+            self.close()
+        return is_complete
+
+    def retire(self) -> None:
+        """Close the export of a deleted topic. It no longer waits for an outage, and its table may be deleted too."""
+        self.close()
+        self.tally.version = None
+        if self.tally.error is not None and self.tally.error.retryable:
+            self.tally.error = None
+
+    def close(self) -> None:
+        self._export = None
+        self._resources.close()
+
+    def _fail(self, raised: Exception) -> None:
+        """Close the export and schedule the next attempt. Raise an `ExactlogError` instead if the run must end."""
+        self.close()
+        error = explain(raised)
+        # Before the first success, a wrong address or password is more likely than an outage.
+        waits = self._settings.follow and self.tally.succeeded_at is not None and is_outage(raised, self._settings)
+        if isinstance(error, SparkGoneError) or (self._is_alone and not waits):
+            if error is raised:
+                raise error
+            raise error from raised
+        if self.tally.error is None or self.tally.error.code != error.code:
+            self._log_failure(error, waits=waits)
+        self.tally.error = error
+        self._retry_at = time.monotonic() + self._retry_s
+        if waits:
+            self._retry_s = min(2 * self._retry_s, _OUTAGE_RETRY_S_MAX)
+        else:
+            self._retry_s = min(2 * self._retry_s, _RETRY_S_MAX)
+            self.tally.version = None  # The user may cure this failure by deleting the table.
+
+    def _log_failure(self, error: ExactlogError, *, waits: bool) -> None:
+        if waits:
+            _log.warning("the export to %s is interrupted, and keeps trying: %s", self.address, error)
+        elif self._settings.follow:
+            _log.error("the export to %s failed, and keeps trying: %s. %s", self.address, error, error.hint)
+        else:
+            _log.error("the export to %s failed: %s. %s", self.address, error, error.hint)
+
+
+def is_outage(raised: Exception, settings: ExportSettings) -> bool:
+    """Return whether a broker, registry, disk, bucket, catalog or executor failed, rather than a check of ours."""
+    error = explain(raised)
+    if error.retryable or error.code in _OUTAGE_CODES:
+        return True
+    if isinstance(raised, SparkFailedError | WorkerFailedError):
+        return settings.transform is None  # The user's code would fail at the same record again.
+    # delta-rs, which may not be installed, reports some failed requests with its base class.
+    return any(isinstance(each, OSError) or type(each).__name__ == "DeltaError" for each in causes(raised))
+
+
+def _pause(seconds: float, is_stopping: Callable[[], bool]) -> bool:
+    """Wait between two passes, at least for a moment. Return False as soon as a stop is requested."""
+    resume_at = time.monotonic() + max(seconds, _STOP_POLL_S)
+    while not (is_stopped := is_stopping()) and time.monotonic() < resume_at:
+        time.sleep(_STOP_POLL_S)
+    return not is_stopped

@@ -1,0 +1,189 @@
+"""An export's positions in the log: where each partition resumes, and what each commit must record.
+
+A target stores progress by topic id. To notice that a name now belongs to another topic, each commit also stores
+the id under the name. The first such commit also records where the topic's partitions began, so from then on
+a partition without progress is one that began at offset 0.
+"""
+
+import logging
+from collections.abc import Callable, Collection, Mapping
+from typing import Final
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from exactlog.core.log.positions import (
+    ChangeKind,
+    LogChange,
+    PartitionHistory,
+    ReadPosition,
+    check_tombstones,
+)
+from exactlog.core.model.ids import TopicPartition
+from exactlog.pipeline.export.plan import ExportedUpTo, LogPart, find_change, rejection, remaining_part
+from exactlog.pipeline.export.run.value_options import require_earlier_options
+from exactlog.pipeline.export.state import ExportState, Key
+from exactlog.pipeline.read.lost_records import LostRange
+from exactlog.pipeline.read.source import Extent
+
+_log = logging.getLogger("exactlog.pipeline")
+
+_WHOLE_TOPIC: Final = -1
+
+
+class ExportPositions:
+    """The positions of one run.
+
+    Args:
+        read_state: returns the target's state for some partitions and topics.
+        is_newest: whether the current log is read, rather than a past version.
+        accepted_losses: the codes of the errors after which the export continues.
+        option_bits: the value options of the run (see `value_options`), or None if it keeps values as bytes.
+
+    Attributes:
+        stored: the target's state, as this run last saw it.
+        pending: the progress that the next commit must record even if it adds no rows of those partitions.
+        lost: the accepted losses.
+    """
+
+    def __init__(
+        self,
+        read_state: Callable[[Collection[Key], Collection[str]], ExportState],
+        *,
+        is_newest: bool,
+        accepted_losses: Collection[str],
+        option_bits: int | None = None,
+    ) -> None:
+        self.stored = ExportState()
+        self.pending = ExportState()
+        self.lost: dict[tuple[str, int, int, str], LostRange] = {}
+        self._read_state = read_state
+        self._is_newest = is_newest
+        self._accepted_losses = accepted_losses
+        self._option_bits = option_bits
+        self._began: dict[Key, ExportedUpTo] = {}  # Where this run began the partitions that have no progress.
+        self._topic_ids: dict[str, int] = {}
+        self._planned: dict[TopicPartition, tuple[Key, ReadPosition, PartitionHistory, int]] = {}
+
+    def plan(
+        self,
+        extents: Mapping[TopicPartition, Extent],
+        histories: Mapping[TopicPartition, PartitionHistory],
+        topic_ids: Mapping[str, str],
+    ) -> list[LogPart]:
+        """Return the ranges that remain to be exported. Raises `SchemaDiffersError`, or as `remaining_part`."""
+        keys = {name: (topic_ids.get(name.topic, name.topic), name.partition) for name in extents}
+        topics = sorted({name.topic for name in extents})
+        self.stored = self._read_state(keys.values(), topics)
+        self.pending = ExportState()
+        self._planned = {}
+        self._topic_ids = {topic: UUID(topic_ids[topic]).int % 2**63 for topic in topics if topic in topic_ids}
+        self.require_options_of(self.stored)
+        known = set(filter(self._is_known, self._topic_ids))
+        parts = [
+            self._plan_partition(name, keys[name], extent, histories[name], is_known=name.topic in known)
+            for name, extent in extents.items()
+        ]
+        return [part for part in parts if part is not None]
+
+    def require_options_of(self, stored: ExportState) -> None:
+        """Raise `SchemaDiffersError` unless this run decodes values as the runs that stored this state did."""
+        if self._option_bits is not None:
+            for topic, bits in stored.value_options.items():
+                require_earlier_options(topic, stored=bits, bits=self._option_bits)
+
+    def after(self, reached: Mapping[TopicPartition, ExportedUpTo]) -> ExportState:
+        """Return the state to commit with a wave that has reached these offsets and versions."""
+        state = ExportState()
+        for name, upto in reached.items():
+            key, position, history, stable_end = self._planned[name]
+            position = history.advance(position, upto.offset, stable_end=stable_end)
+            state.positions[key] = ExportedUpTo.of(position, upto.version)
+            if name.topic in self._topic_ids:  # Repeated, so that it never depends on an expired version.
+                state.topic_ids[name.topic] = self._topic_ids[name.topic]
+            if self._option_bits is not None:
+                state.value_options[name.topic] = self._option_bits
+        return self.pending | state
+
+    def committed(self, state: ExportState) -> None:
+        """Note that a result of `after` was committed."""
+        self.stored |= state
+        self.pending = ExportState()
+
+    def check_tombstones(
+        self,
+        topic_partitions: Collection[TopicPartition],
+        histories: Callable[[Collection[TopicPartition]], Mapping[TopicPartition, PartitionHistory]],
+    ) -> None:
+        """Raise `RecordsLostError` if compaction removed tombstones while a wave was reading them."""
+        if "records-lost" in self._accepted_losses:
+            return
+        for topic_partition, history in histories(topic_partitions).items():
+            key, position, _, _ = self._planned[topic_partition]
+            committed = self.stored.positions.get(key, position)
+            change = check_tombstones(replace(position, offset=committed.offset or position.offset), history)
+            if change is not None:
+                raise rejection(f"{_named(topic_partition)} was being exported", change)
+
+    def accept(self, lost: LostRange, description: str) -> None:
+        """Log and list an accepted loss. A pass that is planned again can find the same one, or a longer one."""
+        key = (lost.topic, lost.partition, lost.from_offset, lost.kind)
+        if self.lost.get(key) != lost:
+            self.lost[key] = lost
+            _log.warning("data loss: %s", description)
+
+    def _is_known(self, topic: str) -> bool:
+        """Return whether the target has recorded this topic, and otherwise have the next commit record it."""
+        recorded = self.stored.topic_ids.get(topic)
+        if recorded == self._topic_ids[topic]:
+            return True
+        if recorded is not None:
+            reason = "it has been deleted and recreated, or belongs to another log"
+            if "log-replaced" not in self._accepted_losses:
+                raise rejection(
+                    f"topic {topic} was exported before", LogChange(ChangeKind.RECREATED, reason, ReadPosition(0))
+                )
+            self.accept(LostRange(topic, _WHOLE_TOPIC, 0, 0, ChangeKind.RECREATED.value), f"topic {topic}: {reason}")
+        self.pending.topic_ids[topic] = self._topic_ids[topic]
+        return False
+
+    def _plan_partition(
+        self, topic_partition: TopicPartition, key: Key, extent: Extent, history: PartitionHistory, *, is_known: bool
+    ) -> LogPart | None:
+        done = self.stored.positions.get(key)
+        if done is None:
+            first = history.begin(0 if is_known else extent.start_offset)
+            done = self._began.setdefault(key, ExportedUpTo.of(first))
+            if done.offset > 0:
+                self.pending.positions[key] = done
+        part = remaining_part(
+            topic_partition,
+            key[0],
+            extent,
+            done,
+            is_newest=self._is_newest,
+            accepted_losses=self._accepted_losses,
+            history=history,
+        )
+        position = done.position
+        if (change := find_change(extent, done, history, is_newest=self._is_newest)) is not None:
+            self._report(topic_partition, done, change, history)
+            position = change.resume
+            self.pending.positions[key] = ExportedUpTo.of(change.resume, extent.version)
+        self._planned[topic_partition] = key, position, history, extent.end_offset
+        return part
+
+    def _report(
+        self, topic_partition: TopicPartition, done: ExportedUpTo, change: LogChange, history: PartitionHistory
+    ) -> None:
+        start, end = done.offset, change.resume.offset
+        if change.kind is ChangeKind.TOMBSTONES_REMOVED:
+            end = history.removed_tombstones_end
+        elif change.kind.is_other_log:
+            start, end = end, done.position.end
+        lost = LostRange(*topic_partition, start, end, change.kind.value)
+        self.accept(lost, f"{_named(topic_partition)}: {change.reason}")
+
+
+def _named(topic_partition: TopicPartition) -> str:
+    return f"topic {topic_partition.topic}, partition {topic_partition.partition}"

@@ -1,0 +1,77 @@
+"""The tasks' side of an export: reads slices of the log, builds the table's rows, and reports the files written."""
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing
+from typing import TYPE_CHECKING, TypeAlias
+
+import msgspec
+
+from exactlog.pipeline.errors import preserve_hints
+from exactlog.pipeline.export.columns.export_columns import ExportColumns
+from exactlog.pipeline.export.table.events import TableEvents
+from exactlog.pipeline.export.table.files import FileLayout, WrittenFile, write_files
+from exactlog.pipeline.export.table.partitioning import mark_unfit_values
+from exactlog.pipeline.read.arrow_rows import read_rows
+from exactlog.pipeline.read.read_options import ReadOptions
+from exactlog.pipeline.read.source import Slice
+from exactlog.pipeline.worker_warnings import warn_from_worker
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+Reader: TypeAlias = Callable[["Iterable[pa.RecordBatch]"], "Iterator[pa.RecordBatch]"]
+"""Turns the input of a task into rows of the log."""
+
+
+class RecordCounts(msgspec.Struct):
+    """What a task read. `WrittenFile` describes the attributes."""
+
+    row_counts: Counter[str] = msgspec.field(default_factory=Counter)
+    corrupt_count: int = 0
+    corrupt_example: str | None = None
+
+
+def read_slices(
+    indexes: "Iterable[pa.RecordBatch]", *, tasks: Sequence[Sequence[Slice]], options: ReadOptions, schema: "pa.Schema"
+) -> "Iterator[pa.RecordBatch]":
+    """Yield the rows of the tasks with the given numbers."""
+    from exactlog.pipeline.read.source_factory import open_source  # noqa: PLC0415  imported only in workers that read
+
+    with preserve_hints():
+        for index in (number.as_py() for batch in indexes for number in batch.column(0)):
+            with closing(open_source(options, schema.names)) as source:
+                yield from read_rows(source, tasks[index], schema)
+
+
+def write_rows(rows: "Iterable[pa.RecordBatch]", *, layout: FileLayout, columns: ExportColumns) -> list[WrittenFile]:
+    """Write rows of the log to files."""
+    example: str | None = None
+    events = TableEvents(columns)
+    is_mirror = layout.style == "staging" and columns.value_format.unwrap is not None
+    build = events.take if is_mirror else columns.build
+
+    def built(batch: "pa.RecordBatch") -> "pa.RecordBatch":
+        nonlocal example
+        typed = build(in_utc(batch))
+        example = example or columns.corrupt_example(typed)
+        marked = typed if columns.value_type is None else mark_unfit_values(typed, batch["value"], columns, layout)
+        if example is None and (unfit := columns.corrupt_example(marked)):
+            example = f"{unfit} (its partition value is empty or too long)"
+        return marked
+
+    files = write_files(map(built, rows), layout)
+    if warning := columns.key_warning():
+        warn_from_worker(warning)
+    return [msgspec.structs.replace(file, corrupt_example=example, events=events.found()) for file in files]
+
+
+def in_utc(rows: "pa.RecordBatch") -> "pa.RecordBatch":
+    """Convert timestamps to UTC. Spark passes them in the session's time zone."""
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
+
+    index = rows.schema.get_field_index("timestamp")
+    utc = pa.timestamp("us", "UTC")
+    if rows.schema.field(index).type == utc:
+        return rows
+    return rows.set_column(index, pa.field("timestamp", utc), rows.column(index).cast(utc))

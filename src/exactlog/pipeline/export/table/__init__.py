@@ -1,0 +1,1 @@
+"""The data files of a table in any format, and the interface that each format implements."""

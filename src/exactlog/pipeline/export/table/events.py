@@ -1,0 +1,96 @@
+"""Stages Debezium events for an upsert, and finds those that it cannot apply by key.
+
+Those are truncates, and changes of rows that have no key.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
+
+from exactlog.core.model.errors import ExactlogError
+from exactlog.pipeline.export.columns.export_columns import ExportColumns
+from exactlog.pipeline.export.losses import how_to_accept
+from exactlog.pipeline.typed.value_schema import CORRUPT, DELETED
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+UNSENT: Final = "_exactlog_unsent"
+"""A staged column: the fields whose cells come from the key's previous row. NULL stands for all fields."""
+RAW: Final = "_exactlog_raw"
+"""A staged column: the value that marks the row if there is no such cell."""
+
+_ACCEPT: Final = f"To continue with a table that differs from its source, {how_to_accept('change-not-applied')}."
+
+
+class ChangeNotAppliedError(ExactlogError):
+    """A change event does not say which rows of an upsert table it changes."""
+
+    code = "change-not-applied"
+
+
+class TableEvent(Struct, frozen=True):
+    """A truncate, or else an update or a delete without a key."""
+
+    topic: str
+    partition: int
+    offset: int
+    is_truncate: bool
+
+
+class TableEvents:
+    """Collects the last event of each kind in each partition that a task reads."""
+
+    def __init__(self, columns: ExportColumns) -> None:
+        self._columns = columns
+        self._last: dict[tuple[str, int, bool], TableEvent] = {}
+
+    def found(self) -> tuple[TableEvent, ...]:
+        return tuple(self._last.values())
+
+    def take(self, records: "pa.RecordBatch") -> "pa.RecordBatch":
+        """Note the events among records. Return their staged rows, in which a truncate is a delete of no key."""
+        import numpy as np  # noqa: PLC0415  optional dependency
+        import pyarrow as pa  # noqa: PLC0415
+        import pyarrow.compute as pc  # noqa: PLC0415
+
+        typed = self._columns.decode(records)
+        assert typed.events is not None, "the values are change events"
+        rows = self._columns.build(records, typed._replace(corrupt=pc.if_else(typed.is_unfit, typed.corrupt, None)))
+        numbers = pc.indices_nonzero(pc.or_(records["key"].is_null(), typed.is_unfit))
+        operations = typed.events.field("op").take(numbers).to_pylist()
+        positions = records.take(numbers).select(["topic", "partition", "offset", "key"]).to_pylist()
+        is_truncate = np.zeros(len(rows), np.bool_)
+        for number, record, operation in zip(numbers.to_pylist(), positions, operations, strict=True):
+            if operation == "t" or (operation in {"u", "d"} and record["key"] is None):
+                is_truncate[number] = operation == "t"
+                event = TableEvent(record["topic"], record["partition"], record["offset"], operation == "t")
+                self._last[event.topic, event.partition, event.is_truncate] = event
+        for name, cell in {self._columns.name_of("key"): None, CORRUPT: None, DELETED: True}.items():
+            field = rows.schema.field(name)
+            cells = pc.if_else(pa.array(is_truncate), pa.scalar(cell, field.type), rows[name])
+            rows = rows.set_column(rows.schema.get_field_index(name), field, cells)
+        return rows.append_column(UNSENT, typed.events.field("unsent")).append_column(RAW, typed.corrupt)
+
+
+def rejection_of(event: TableEvent, partition_counts: Mapping[str, int]) -> ChangeNotAppliedError | None:
+    """Return why an upsert cannot apply an event, or None if it can."""
+    where = f"offset {event.offset} of topic {event.topic}, partition {event.partition}"
+    if not event.is_truncate:
+        return ChangeNotAppliedError(
+            f"{where} updates or deletes a row but has no key, so the upsert cannot find that row",
+            hint=f"Give the source table a primary key, or set Debezium's message.key.columns. {_ACCEPT}",
+        )
+    if event.partition or partition_counts[event.topic] > 1:
+        return ChangeNotAppliedError(
+            f"{where} truncates the source table, but the log does not say which records of the topic's other "
+            "partitions came before it",
+            hint=f"Take a new snapshot into a topic with one partition, and export that into a new table. {_ACCEPT}",
+        )
+    return None
+
+
+def truncated_offsets(events: Sequence[TableEvent]) -> dict[str, int]:
+    """Return the offset of the last truncate in each topic."""
+    return {event.topic: event.offset for event in sorted(events, key=lambda each: each.offset) if event.is_truncate}

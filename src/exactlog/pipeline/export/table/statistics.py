@@ -1,0 +1,91 @@
+"""The column statistics by which readers of a Delta table skip files.
+
+Every measured column that has a value gets both bounds, in plain notation. The `deltalake` package reads a missing
+bound or an exponent in a decimal as NULL, and then leaves the file out of every query that filters by the column.
+"""
+
+import math
+from collections import Counter
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from exactlog.pipeline.export.columns.names import flat_name
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+COLUMNS_MAX: Final = 32
+"""How many leading scalar columns are measured, as in Delta Lake. The position in the log is always measured."""
+TEXT_LENGTH_MAX: Final = 64
+
+_POSITION: Final = ("topic", "partition", "offset", "timestamp", "delta_version")
+_ALWAYS_MEASURED: Final = frozenset({*_POSITION, *map(flat_name, _POSITION)})
+_LAST_CHARACTER: Final = "\U0010ffff"
+
+
+class ColumnStatistics:
+    """The row count, and the bounds and NULL counts of the top-level scalar columns of one file."""
+
+    def __init__(self) -> None:
+        self.row_count = 0
+        self._least: dict[str, Any] = {}
+        self._largest: dict[str, Any] = {}
+        self._nulls: Counter[str] = Counter()
+
+    def add(self, rows: "pa.Table | pa.RecordBatch") -> None:
+        import pyarrow as pa  # noqa: PLC0415  optional dependency
+        import pyarrow.compute as pc  # noqa: PLC0415
+
+        types = pa.types
+        kinds = (types.is_integer, types.is_floating, types.is_decimal, types.is_string, types.is_temporal)
+        self.row_count += rows.num_rows
+        scalars = [field for field in rows.schema if types.is_boolean(field.type) or any(k(field.type) for k in kinds)]
+        for index, field in enumerate(scalars):
+            name, column = field.name, rows.column(field.name)
+            if index >= COLUMNS_MAX and name not in _ALWAYS_MEASURED:
+                continue
+            self._nulls[name] += column.null_count
+            least, largest = pc.min_max(column).as_py().values()
+            if types.is_floating(field.type) and pc.any(pc.is_nan(column)).as_py():
+                least, largest = -math.inf, math.inf  # With NaN as a bound, Arrow's filters give wrong rows.
+            if least is not None:
+                self._least[name] = min(least, self._least.get(name, least))
+                self._largest[name] = max(largest, self._largest.get(name, largest))
+
+    def as_delta_stats(self) -> str:
+        """Return the JSON for the field `stats` of an add action."""
+        stats = {
+            "numRecords": self.row_count,
+            "minValues": {name: _bound(value, is_upper=False) for name, value in self._least.items()},
+            "maxValues": {name: _bound(value, is_upper=True) for name, value in self._largest.items()},
+            "nullCount": self._nulls,
+        }
+        return msgspec.json.encode(stats).decode()
+
+
+def _bound(value: object, *, is_upper: bool) -> object:
+    """Return a JSON value that is at least as far out as the given one."""
+    match value:
+        case str() if len(value) > TEXT_LENGTH_MAX and value[TEXT_LENGTH_MAX] != _LAST_CHARACTER:
+            return value[:TEXT_LENGTH_MAX] + _LAST_CHARACTER * is_upper
+        case float() if math.isinf(value):
+            return "Infinity" if value > 0 else "-Infinity"
+        case Decimal():
+            return msgspec.Raw(f"{value:f}")
+        case datetime():
+            return _time_bound(value, is_upper=is_upper)
+        case _:
+            return value
+
+
+def _time_bound(value: datetime, *, is_upper: bool) -> str:
+    """Round outwards to milliseconds, which is the precision of Delta's statistics."""
+    value = value if value.tzinfo is None else value.astimezone(UTC)
+    try:
+        text = (value + timedelta(microseconds=999 if is_upper else 0)).isoformat(timespec="milliseconds")
+    except OverflowError:  # the last millisecond of the year 9999
+        text = value.isoformat()
+    return text.replace("+00:00", "Z")

@@ -1,0 +1,22 @@
+"""The part of a Spark session that an export without DDL or a transform uses. Its tasks run in this process."""
+
+from types import SimpleNamespace
+
+import pyarrow as pa
+
+from tests.support.local_tasks import LocalTasks
+
+
+class SparkInProcess:
+    def __init__(self):
+        self.sparkContext = SimpleNamespace(defaultParallelism=1)
+
+    def range(self, start, end, step, _partitions):
+        def map_in_arrow(work, _schema):
+            def task(number):
+                return [row for batch in work([pa.record_batch({"id": [number]})]) for row in batch.to_pylist()]
+
+            rows = [row for result in LocalTasks().run(task, range(start, end, step)) for row in result]
+            return SimpleNamespace(collect=lambda: rows)
+
+        return SimpleNamespace(mapInArrow=map_in_arrow)
