@@ -11,7 +11,8 @@ import click
 
 from exactlog.cli.main import cli
 from exactlog.core.config.broker_keys import BROKER_CONFIG_KEYS
-from exactlog.core.config.topic_configs import EXTENSION_KEYS, TOPIC_CONFIG_KEYS
+from exactlog.core.config.group_configs import GroupConfig
+from exactlog.core.config.topic_configs import TopicConfig
 
 MODULES = """
     exactlog exactlog.client exactlog.core.model.errors exactlog.eos exactlog.journal exactlog.journal.eventsourcing
@@ -19,6 +20,11 @@ MODULES = """
     exactlog.testing.history exactlog.testing.journal_store_contract exactlog.testing.pytest_plugin
     exactlog.testing.workload exactlog.testing.workload_wire exactlog.wal exactlog.backup exactlog.errors
 """
+STORED_SETTINGS = {
+    "dynamic": [key for key in BROKER_CONFIG_KEYS if key.is_dynamic],
+    "group": GroupConfig.declared_keys,
+    "topic": TopicConfig.declared_keys,
+}
 
 
 def signature_of(value):
@@ -62,7 +68,7 @@ def command_entries(command=cli, path="command exactlog"):
 
 
 def setting_entries():
-    for kind, keys in (("broker", BROKER_CONFIG_KEYS), ("topic", (*TOPIC_CONFIG_KEYS, *EXTENSION_KEYS))):
+    for kind, keys in (("broker", BROKER_CONFIG_KEYS), *STORED_SETTINGS.items()):
         yield from (f"setting {kind} {name}" for key in keys for name in (key.name, *key.aliases))
 
 

@@ -17,7 +17,7 @@ from tests.unit.pipeline.export.test_mirror import UNSENT, cells, change, column
 
 @pytest.mark.skipif(not Path(HERE).exists(), reason="the Iceberg table's paths need /proc")
 @pytest.mark.parametrize(("name", "numbers"), [("upsert", [1]), ("iceberg", [1, 2]), ("parquet", [1, 2])])
-@pytest.mark.parametrize("writer", ["1", "691448e3"])
+@pytest.mark.parametrize("writer", ["1", "691448e3", "1e03e828"])
 def test_stored_export_resumes(tmp_path, monkeypatch, name, numbers, writer):
     shutil.unpack_archive(Path(__file__).with_name(f"export_{writer}.tar.gz"), tmp_path, filter="data")
     monkeypatch.chdir(tmp_path)
@@ -56,8 +56,9 @@ def test_stored_input_of_a_transform_is_read():
 
 @pytest.mark.skipif(not Path(HERE).exists(), reason="the targets' paths need /proc")
 @pytest.mark.parametrize("name", ["delta", "iceberg"])
-def test_stored_mirror_finds_its_rows_and_deleted_keys(tmp_path, monkeypatch, name):
-    shutil.unpack_archive(Path(__file__).with_name("mirror_1.tar.gz"), tmp_path, filter="data")
+@pytest.mark.parametrize("writer", ["1", "1e03e828"])
+def test_stored_mirror_finds_its_rows_and_deleted_keys(tmp_path, monkeypatch, name, writer):
+    shutil.unpack_archive(Path(__file__).with_name(f"mirror_{writer}.tar.gz"), tmp_path, filter="data")
     monkeypatch.chdir(tmp_path)
     kind = KINDS[name](f"{HERE}/{name}")
 

@@ -15,9 +15,9 @@ from tests.support.export_targets import Delta, Exporter
 from tests.support.written_topics import committed_in, committed_values
 
 
-@pytest.fixture
-def folder(tmp_path, monkeypatch):
-    shutil.unpack_archive(Path(__file__).with_name("pipeline_1.tar.gz"), tmp_path, filter="data")
+@pytest.fixture(params=["pipeline_1.tar.gz", "pipeline_1e03e828.tar.gz"])
+def folder(request, tmp_path, monkeypatch):
+    shutil.unpack_archive(Path(__file__).with_name(request.param), tmp_path, filter="data")
     monkeypatch.chdir(tmp_path)
     return tmp_path
 

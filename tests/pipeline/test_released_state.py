@@ -16,7 +16,7 @@ pytestmark = pytest.mark.peer
 FIXTURES = PROJECT / "tests" / "compatibility"
 
 
-@pytest.mark.parametrize("archive", ["spark_1.tar.gz", "spark_2.tar.gz"])
+@pytest.mark.parametrize("archive", ["spark_1.tar.gz", "spark_2.tar.gz", "spark_1e03e828.tar.gz"])
 def test_released_checkpoint_and_exports_resume(spark, tmp_path, archive):
     shutil.unpack_archive(FIXTURES / archive, tmp_path, filter="data")
     streamed = []
@@ -39,8 +39,9 @@ def test_released_checkpoint_and_exports_resume(spark, tmp_path, archive):
         assert table.sort_by("offset")["value"].to_pylist() == expected
 
 
-def test_released_upsert_and_sink_resume(spark, tmp_path):
-    shutil.unpack_archive(FIXTURES / "spark_2.tar.gz", tmp_path, filter="data")
+@pytest.mark.parametrize("archive", ["spark_2.tar.gz", "spark_1e03e828.tar.gz"])
+def test_released_upsert_and_sink_resume(spark, tmp_path, archive):
+    shutil.unpack_archive(FIXTURES / archive, tmp_path, filter="data")
     with Broker(data_dir=tmp_path / "data") as broker:
         producer = Producer({"bootstrap.servers": broker.bootstrap_servers})
         producer.produce("orders", b'{"id": 2}', key="a")

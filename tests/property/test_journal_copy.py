@@ -54,7 +54,7 @@ async def test_copy_reads_and_continues_like_its_source(seed, is_trimmed):
             assert continued[0] == continued[1]
 
 
-@pytest.mark.parametrize("name", ["journal_1.tar.gz", "journal_2.tar.gz"])
+@pytest.mark.parametrize("name", ["journal_1.tar.gz", "journal_2.tar.gz", "journal_1e03e828.tar.gz"])
 async def test_stored_topic_is_read_and_copied_to_another_log(tmp_path, name):
     with tarfile.open(Path(__file__).parents[1] / "compatibility" / name) as archive:
         archive.extractall(tmp_path, filter="data")
