@@ -97,10 +97,10 @@ def test_upgrade_raises_the_format_only_when_every_member_knows_it():
     with pytest.raises(ConfigError, match=r"\[1\]"):
         upgrade_cluster(store)
     assert read_state(store).cluster.format == 1
-    update_state(store, lambda record: record.with_member(replace(old.members[0], format_max=3)))
-    assert upgrade_cluster(store).format == 3
-    with pytest.raises(DecodeError, match="format 4"):
-        decode_state(json.dumps({**STATE_OF_FORMAT_1, "format": 4}).encode())
+    update_state(store, lambda record: record.with_member(replace(old.members[0], format_max=4)))
+    assert upgrade_cluster(store).format == 4
+    with pytest.raises(DecodeError, match="format 5"):
+        decode_state(json.dumps({**STATE_OF_FORMAT_1, "format": 5}).encode())
 
 
 def test_group_with_both_protocols_waits_for_the_upgrade():
@@ -144,7 +144,7 @@ def test_member_restores_the_fields_that_an_older_release_dropped_from_the_clust
     with Cluster(size=1) as cluster:
         store = cluster._store
         update_state(store, lambda record: record.with_member(replace(record.members[0], format_max=1)))
-        wait_until(lambda: read_state(store).cluster.members[0].format_max == 3)
+        wait_until(lambda: read_state(store).cluster.members[0].format_max == 4)
 
 
 def test_follower_forwards_to_the_client_listener_of_a_leader_of_format_1(monkeypatch):

@@ -71,9 +71,10 @@ def test_state_and_messages_keep_their_bytes():
     assert b"".join(map(link.encode_message, MESSAGES)) == (HERE / "cluster_link_2.bin").read_bytes()
 
 
-def test_state_of_format_3_keeps_its_bytes():
-    stored = (HERE / "cluster_state_3.json").read_bytes()
-    state = replace(STATE, format=3)
+@pytest.mark.parametrize("version", [3, 4])
+def test_state_of_a_later_format_keeps_its_bytes(version):
+    stored = (HERE / f"cluster_state_{version}.json").read_bytes()
+    state = replace(STATE, format=version)
     assert (decode_state(stored), encode_state(state)) == (state, stored)
 
 

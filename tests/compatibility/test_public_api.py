@@ -5,9 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.public_api import command_entries, setting_entries, signature_of
+from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION
+from tests.compatibility.public_api import STORED_SETTINGS, command_entries, setting_entries, signature_of
 
 RELEASED = Path(__file__).with_name("released_api.txt").read_text().splitlines()
+RELEASED_CLUSTER_FORMAT = 3
 
 
 def parse_signature(parameters):
@@ -37,6 +39,13 @@ def test_released_commands_flags_and_settings_exist():
     current = {*command_entries(), *setting_entries()}
 
     assert [line for line in RELEASED if not line.startswith("python ") and line not in current] == []
+
+
+@pytest.mark.parametrize("kind", STORED_SETTINGS)
+def test_new_stored_setting_declares_a_cluster_format_that_keeps_the_last_release_out(kind):
+    new = [key for key in STORED_SETTINGS[kind] if f"setting {kind} {key.name}" not in RELEASED]
+
+    assert [key.name for key in new if not RELEASED_CLUSTER_FORMAT < key.cluster_format <= FORMAT_VERSION] == []
 
 
 def test_released_python_names_exist_and_accept_the_released_calls():

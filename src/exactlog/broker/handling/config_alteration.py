@@ -8,10 +8,12 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
+from exactlog.broker.handling.setting_formats import check_cluster_format
 from exactlog.broker.handling.topic_creation import check_can_apply
 from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.topic_registry import Topic
+from exactlog.core.config.broker_configs import find_broker_config_key
 from exactlog.core.config.config_changes import ConfigChange, change_broker_config, change_topic_config, check_changes
 from exactlog.core.config.definition import ConfigResourceType, InvalidConfig
 from exactlog.core.config.topic_configs import TopicConfig, validate_topic_config
@@ -138,7 +140,9 @@ async def _alter_broker(alteration: Alteration, context: RequestContext, *, vali
         )
 
     def change(before: Mapping[str, str]) -> Mapping[str, str]:
-        return change_broker_config(before, alteration.changes, is_replacing=alteration.is_replacing)
+        overrides = change_broker_config(before, alteration.changes, is_replacing=alteration.is_replacing)
+        check_cluster_format(context.broker, overrides, find_broker_config_key)
+        return overrides
 
     if validate_only:
         context.broker.running.check(scope, change)

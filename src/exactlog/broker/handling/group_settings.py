@@ -3,11 +3,12 @@
 from collections.abc import Sequence
 from functools import partial
 
+from exactlog.broker.handling.setting_formats import check_cluster_format
 from exactlog.broker.handling.share_shard import ShareShard, require_on_group
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.config.config_changes import ConfigChange
 from exactlog.core.config.definition import ConfigEntry
-from exactlog.core.config.group_configs import change_group_config, describe_group_config
+from exactlog.core.config.group_configs import change_group_config, describe_group_config, find_group_config_key
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
@@ -26,6 +27,7 @@ async def alter_group(
     shard = await _load(Operation.ALTER_CONFIGS, group_id, context)
     before = {} if is_replacing else shard.overrides
     overrides = change_group_config(before, changes, context.broker.config)
+    check_cluster_format(context.broker, overrides, find_group_config_key)
     if not validate_only:
         await shard.commit(partial(shard.machine.configure, group_id, overrides))
 

@@ -2,10 +2,11 @@
 
 from collections.abc import Mapping, Sequence
 
-from exactlog.broker.services import BrokerServices, allows_format
+from exactlog.broker.handling.setting_formats import check_cluster_format
+from exactlog.broker.services import BrokerServices
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.config.definition import InvalidConfig
-from exactlog.core.config.topic_configs import EXTENSION_KEYS, TopicConfig, validate_topic_config
+from exactlog.core.config.topic_configs import TopicConfig, find_topic_config_key, validate_topic_config
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.topic_name import (
@@ -83,11 +84,7 @@ def check_can_apply(broker: BrokerServices, config: TopicConfig) -> None:
     """
     if broker.schemas is None and (config.confluent_key_schema_validation or config.confluent_value_schema_validation):
         raise KafkaError(ErrorCode.INVALID_CONFIG, "Schema validation needs a broker with schema.registry.enable=true.")
-    for key in EXTENSION_KEYS:
-        cluster_format = 2 if key.name.startswith("confluent.") else 3
-        if key.name in config.overrides and not allows_format(broker.cluster, cluster_format):
-            message = f"{key.name} needs this release on all members. Then run `exactlog cluster upgrade`."
-            raise KafkaError(ErrorCode.INVALID_CONFIG, message)
+    check_cluster_format(broker, config.overrides, find_topic_config_key)
 
 
 async def create_topic(

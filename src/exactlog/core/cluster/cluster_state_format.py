@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from exactlog.core.model.errors import DecodeError
 
-FORMAT_VERSION: Final = 3
+FORMAT_VERSION: Final = 4
 """The newest format. Releases that know only an older one cannot be members of a cluster that has this one."""
 
 

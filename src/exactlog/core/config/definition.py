@@ -96,6 +96,8 @@ class ConfigKey(Struct, frozen=True, kw_only=True):
         broker_key: for a topic key, the broker key that supplies its default, if any.
         broker_aliases: other accepted names of that broker key.
         is_dynamic: for a broker key, whether clients may change it at runtime (KIP-226).
+        is_extension: for a topic key, whether Apache Kafka lacks it.
+        cluster_format: the format that a cluster needs before it stores the key, because older releases reject it.
     """
 
     name: str
@@ -108,6 +110,8 @@ class ConfigKey(Struct, frozen=True, kw_only=True):
     broker_key: str | None = None
     broker_aliases: tuple[str, ...] = ()
     is_dynamic: bool = False
+    is_extension: bool = False
+    cluster_format: int = 1
 
     @property
     def attribute(self) -> str:

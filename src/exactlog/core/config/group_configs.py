@@ -90,6 +90,10 @@ def change_group_config(
     return changed
 
 
+def find_group_config_key(name: str) -> ConfigKey | None:
+    return _KEYS.get(name)
+
+
 def describe_group_config(overrides: Mapping[str, str], broker: Iterable[ConfigEntry]) -> list[ConfigEntry]:
     """Return a group's DescribeConfigs entries, sorted by name. `broker` holds the broker's entries."""
     inherited = {entry.name: entry.synonyms for entry in broker}

@@ -207,28 +207,50 @@ class TopicConfig(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     )
     unclean_leader_election_enable: bool = setting(False, "Allow an out-of-sync replica to become leader.", acts=False)
     delta_publish_before_ack: bool = setting(
-        False, "Acknowledge a produce only after its version file exists. Each group commit then writes one."
+        False,
+        "Acknowledge a produce only after its version file exists. Each group commit then writes one.",
+        is_extension=True,
+        cluster_format=3,
     )
-    partitions_fixed: bool = setting(False, "Reject added partitions. The event journal sets it on its new topics.")
+    partitions_fixed: bool = setting(
+        False,
+        "Reject added partitions. The event journal sets it on its new topics.",
+        is_extension=True,
+        cluster_format=3,
+    )
     confluent_key_schema_validation: bool = setting(
-        False, "Reject records whose key lacks the id of a schema that its subject has registered."
+        False,
+        "Reject records whose key lacks the id of a schema that its subject has registered.",
+        is_extension=True,
+        cluster_format=2,
     )
     confluent_key_subject_name_strategy: str = setting(
-        _STRATEGIES[0], "How that validation derives the subject of a key.", OneOf(_STRATEGIES)
+        _STRATEGIES[0],
+        "How that validation derives the subject of a key.",
+        OneOf(_STRATEGIES),
+        is_extension=True,
+        cluster_format=2,
     )
     confluent_value_schema_validation: bool = setting(
-        False, "Reject records whose value lacks the id of a schema that its subject has registered."
+        False,
+        "Reject records whose value lacks the id of a schema that its subject has registered.",
+        is_extension=True,
+        cluster_format=2,
     )
     confluent_value_subject_name_strategy: str = setting(
-        _STRATEGIES[0], "How that validation derives the subject of a value.", OneOf(_STRATEGIES)
+        _STRATEGIES[0],
+        "How that validation derives the subject of a value.",
+        OneOf(_STRATEGIES),
+        is_extension=True,
+        cluster_format=2,
     )
 
 
 _KEYS: Final = TopicConfig.declared_keys
 _KEYS_BY_NAME: Final = index_config_keys(_KEYS)
-EXTENSION_KEYS: Final = tuple(key for key in _KEYS if key.name.startswith(("confluent.", "delta.", "partitions.")))
+EXTENSION_KEYS: Final = tuple(key for key in _KEYS if key.is_extension)
 """Confluent's and exactlog's keys. Apache Kafka lacks them, so a topic describes only those that are set on it."""
-TOPIC_CONFIG_KEYS: Final = tuple(key for key in _KEYS if key not in EXTENSION_KEYS)
+TOPIC_CONFIG_KEYS: Final = tuple(key for key in _KEYS if not key.is_extension)
 KAFKA_TOPIC_DEFAULTS: Final = TopicConfig()
 
 
