@@ -5,7 +5,8 @@
     python examples/table_store.py DIR flush TABLE              write a table to its file and trim the log
     python examples/table_store.py DIR show                     recover and print all tables
 
-The log uses an embedded broker, so the store needs only DIR.
+The log uses an embedded broker, so the store needs only DIR. If TABLE_STORE_LOG is a URL such as
+kafka://127.0.0.1:9092, a second process with the same DIR can take over while the first one is still writing.
 """
 # ruff: noqa: INP001, T201  a standalone script that prints
 
@@ -15,8 +16,10 @@ import os
 import signal
 import sys
 from collections import defaultdict
+from contextlib import suppress
 from pathlib import Path
 from typing import Self
+from uuid import uuid4
 
 from exactlog.wal import Region, Wal
 
@@ -26,9 +29,9 @@ REGION = 1
 class TableStore:
     """Tables of text keys and values. Each has a memtable, and a file with its last flushed state."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, log: str | None = None) -> None:
         self._directory = directory
-        self._wal = Wal.open(f"embedded:{directory / 'wal'}", namespace="tables")
+        self._wal = Wal.open(log or f"embedded:{directory / 'wal'}", namespace="tables")
         self._region: Region[bytes] | None = None
         self.memtables: dict[int, dict[str, str]] = {}
         self.replayed = 0
@@ -36,13 +39,12 @@ class TableStore:
         self._locks: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def __aenter__(self) -> Self:
+        self._directory.mkdir(parents=True, exist_ok=True)
         await self._wal.__aenter__()
-        flushed = self._load_files()
-        self._applied = dict(flushed)
         try:
-            # With `flushed`, a log that was restored from an older backup fails instead of reusing sequences.
-            self._region = await self._wal.open_region(REGION, create=True, flushed=flushed)
-            await self._replay(self._region, flushed)
+            # The files are loaded after the previous owner is fenced, because it can flush and mark until then.
+            self._region = await self._wal.open_region(REGION, create=True, flushed=self._load_files)
+            await self._replay(self._region)
         except BaseException:
             await self._wal.close()
             raise
@@ -62,52 +64,55 @@ class TableStore:
     async def flush(self, table: int) -> None:
         """Write a table to its file, mark its entries, and trim the log.
 
-        The file records the last sequence that it includes, so a crash before the mark is harmless.
+        The file records the last sequence that it includes, so a crash before the mark is harmless. Its name has
+        that sequence too, because an owner that has not yet noticed its successor must not overwrite a newer file.
         """
         assert self._region is not None
         up_to = self._applied.get(table)  # `sequence_num` would also count entries that the memtable still lacks
         if up_to is None:
             return
         content = {"up_to": up_to, "rows": dict(sorted(self.memtables.get(table, {}).items()))}
-        file = self._file(table)
-        aside = file.with_suffix(".new")
-        with aside.open("w") as output:
+        temporary = self._directory / f"{uuid4()}.new"
+        with temporary.open("w") as output:
             json.dump(content, output)
             output.flush()
             os.fsync(output.fileno())
-        aside.replace(file)
+        temporary.replace(self._directory / f"table-{table}-{up_to:020}.json")
         directory = os.open(self._directory, os.O_RDONLY)
         try:
             os.fsync(directory)  # the new name must be durable before the mark is
         finally:
             os.close(directory)
+        for older in sorted(self._directory.glob(f"table-{table}-*.json"))[:-1]:
+            older.unlink(missing_ok=True)
         await self._region.mark_deleted(table, up_to, durable=True)
         await self._region.clean()
 
     def _load_files(self) -> dict[int, int]:
-        """Load the flushed files, and return the last sequence that each includes."""
-        up_to = {}
-        for file in self._directory.glob("table-*.json"):
-            table, content = int(file.stem.removeprefix("table-")), json.loads(file.read_text())
-            up_to[table], self.memtables[table] = content["up_to"], content["rows"]
-        return up_to
+        """Load each table's newest file, and return the last sequence that each includes."""
+        while True:
+            with suppress(FileNotFoundError):  # the previous owner has just replaced a file with a newer one
+                for file in self._directory.glob("table-*.json"):
+                    table = int(file.stem.split("-")[1])
+                    content = json.loads(file.read_text())
+                    if content["up_to"] > self._applied.get(table, 0):
+                        self._applied[table] = content["up_to"]
+                        self.memtables[table] = content["rows"]
+                return self._applied
 
-    async def _replay(self, region: Region[bytes], up_to: dict[int, int]) -> None:
+    async def _replay(self, region: Region[bytes]) -> None:
         """Apply the log entries that the files do not include."""
         async for entry in region.scan():
-            if entry.sequence > up_to.get(entry.table, 0):
+            if entry.sequence > self._applied.get(entry.table, 0):
                 key, value = json.loads(entry.payload)
                 self.memtables.setdefault(entry.table, {})[key] = value
                 self._applied[entry.table] = entry.sequence
                 self.replayed += 1
 
-    def _file(self, table: int) -> Path:
-        return self._directory / f"table-{table}.json"
-
 
 async def main(directory: Path, command: str, *arguments: str) -> None:
     """Run one command."""
-    async with TableStore(directory) as store:
+    async with TableStore(directory, os.environ.get("TABLE_STORE_LOG")) as store:
         match command, *arguments:
             case "put", table, key, value:
                 await store.put(int(table), key, value)

@@ -1,6 +1,10 @@
 """A blocking API for the WAL. The async implementation runs on an event loop in a background thread."""
 
-from collections.abc import Collection, Iterator, Mapping
+import asyncio
+from collections.abc import Callable, Collection, Coroutine, Generator, Iterator, Mapping
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from contextlib import closing
+from functools import partial
 from typing import Any, Protocol, Self
 
 from exactlog.client.blocking_loop import BlockingLoop, BlockingWrapper, blocking_method
@@ -10,6 +14,8 @@ from exactlog.core.wal.limits import SCAN_BATCH_ENTRIES
 from exactlog.node.event_loop import new_event_loop
 from exactlog.wal.entries import OnProgress, RegionStats, WalEntry
 from exactlog.wal.region import Region
+from exactlog.wal.region_opening import Flushed, read_flushed
+from exactlog.wal.region_reader import check_batch_size
 
 _READ_AHEAD = SCAN_BATCH_ENTRIES  # entries passed between the threads at a time
 
@@ -58,7 +64,14 @@ class SyncRegion(BlockingWrapper[Region[Any]]):
         batch_size: int = SCAN_BATCH_ENTRIES,
         on_progress: OnProgress | None = None,
     ) -> Iterator[WalEntry[Any]]:
-        """See `Region`. `on_progress` is called in the background thread."""
+        """See `Region`. `on_progress` is called in the background thread.
+
+        The scan reads one fetch ahead, so it can return entries that were marked after it began.
+        """
+        if on_progress is None:
+            check_batch_size(batch_size)
+            fetches = self.original._scan_fetches(tables)  # noqa: SLF001  it exists for this wrapper
+            return _flattened(self.loop.iterate(fetches, items_at_a_time=1))
         entries = self.original.scan(tables, batch_size=batch_size, on_progress=on_progress)
         return self.loop.iterate(entries, items_at_a_time=_READ_AHEAD)
 
@@ -92,7 +105,7 @@ class AsyncWal(Protocol):
         read_only: bool,
         skip_offsets: Collection[int],
         accept_loss: bool,
-        flushed: Mapping[int, int] | None,
+        flushed: Flushed | None,
     ) -> Region[Any]:
         """See `Wal`."""
 
@@ -151,19 +164,21 @@ class SyncWal:
         read_only: bool = False,
         skip_offsets: Collection[int] = (),
         accept_loss: bool = False,
-        flushed: Mapping[int, int] | None = None,
+        flushed: Flushed | None = None,
     ) -> SyncRegion:
-        """See `Wal`."""
+        """See `Wal`. A plain function in `flushed` runs in the caller's thread, so it may block."""
         loop = self._running()
-        opening = self._wal.open_region(
+        open_region = partial(
+            self._wal.open_region,
             region,
             create=create,
             read_only=read_only,
             skip_offsets=skip_offsets,
             accept_loss=accept_loss,
-            flushed=flushed,
         )
-        return SyncRegion(loop, loop.wait(opening))
+        if callable(flushed):
+            return SyncRegion(loop, _open_with_callback(loop, open_region, flushed))
+        return SyncRegion(loop, loop.wait(open_region(flushed=flushed)))
 
     def close_region(self, region: int) -> None:
         """See `Wal`."""
@@ -177,6 +192,34 @@ class SyncWal:
         if self._loop is None:
             raise RegionClosedError("the write-ahead log is not open", hint="open it again with Wal.open_sync")
         return self._loop
+
+
+def _flattened(lists: Generator[list[WalEntry[Any]], None, None]) -> Iterator[WalEntry[Any]]:
+    with closing(lists):
+        for entries in lists:
+            yield from entries
+
+
+def _open_with_callback(
+    loop: BlockingLoop, open_region: Callable[..., Coroutine[Any, Any, Region[Any]]], flushed: Callable[[], Any]
+) -> Region[Any]:
+    """Open a region on the loop, and call `flushed` in this thread when the opening needs its result."""
+    requested: Future[Any] = Future()
+    result: Future[Any] = Future()
+
+    async def request() -> Mapping[int, int]:
+        requested.set_result(None)
+        await asyncio.wrap_future(result)
+        return await read_flushed(result.result)
+
+    opening = loop.submit(open_region(flushed=request))
+    try:
+        wait([requested, opening], return_when=FIRST_COMPLETED)
+        if requested.done():
+            result.set_result(flushed())
+        return opening.result()
+    finally:
+        opening.cancel()  # if `flushed` has raised, or the caller was interrupted
 
 
 def _closed() -> RegionClosedError:

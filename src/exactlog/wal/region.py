@@ -193,6 +193,11 @@ class Region(Generic[Payload]):
         tables, size = _check_scan(tables, on_progress), check_batch_size(batch_size)
         return self._reader.scan_batches(tables, batch_size=size, on_progress=on_progress)
 
+    def _scan_fetches(self, tables: Collection[int] | None) -> AsyncGenerator[list[WalEntry[Payload]], None]:
+        """Serve the blocking `scan`, which then changes threads only once for each fetch."""
+        self._check_open()
+        return self._reader.scan_fetches(_check_scan(tables, None))
+
     # --- deleting --------------------------------------------------------------------------------------------
 
     async def mark_deleted(self, table: int, up_to: int, *, durable: bool = False) -> None:

@@ -1,10 +1,11 @@
 """Opens a region: finds or creates its topics, takes its writer, and recovers its metadata."""
 
 import asyncio
+import inspect
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
-from typing import Final, cast
+from typing import Final, TypeAlias, cast
 
 from msgspec import Struct
 
@@ -20,7 +21,7 @@ from exactlog.core.wal.errors import (
     UnreadableRecordError,
 )
 from exactlog.core.wal.limits import SEQUENCE_MAX, TABLE_MAX
-from exactlog.core.wal.recovery import Recovery, newest_snapshot_error, plan_recovery
+from exactlog.core.wal.recovery import Recovery, check_marks_are_flushed, newest_snapshot_error, plan_recovery
 from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.core.wal.region_snapshot_format import RegionSnapshot, decode_meta_key, decode_snapshot
 from exactlog.core.wal.region_topics import (
@@ -38,6 +39,10 @@ _log = logging.getLogger(__name__)
 _STABLE_PAUSE_S: Final = 0.1
 _STABLE_TRIES: Final = 50  # completing a transaction normally takes milliseconds
 _READ_ONLY_TRIES: Final = 10  # a read-only opening can ignore an open transaction
+_OVERTAKEN_TRIES: Final = 100
+
+Flushed: TypeAlias = Mapping[int, int] | Callable[[], Mapping[int, int] | Awaitable[Mapping[int, int]]]
+"""Each table's last sequence that the caller has stored elsewhere, or a function that reads them."""
 
 
 class OpenOptions(Struct, frozen=True):
@@ -48,7 +53,7 @@ class OpenOptions(Struct, frozen=True):
         is_read_only: read the region without fencing its owner.
         skip_offsets: offsets of the data topic to skip, now and in later openings.
         is_loss_accepted: open the region even if records or snapshots are missing.
-        flushed: each table's last sequence that the caller has stored elsewhere, or None if the caller has not said.
+        flushed: None if the caller has not stated its flushed sequences.
         acknowledged: each table's last sequence when this process noticed that the region's log had changed.
     """
 
@@ -56,7 +61,7 @@ class OpenOptions(Struct, frozen=True):
     is_read_only: bool = False
     skip_offsets: frozenset[int] = frozenset()
     is_loss_accepted: bool = False
-    flushed: Mapping[int, int] | None = None
+    flushed: Flushed | None = None
     acknowledged: Mapping[int, int] = {}
 
 
@@ -91,6 +96,7 @@ class RegionOpening:
         self._options = options
         self._findings: list[str] = []
         self._snapshot_end = 0  # the offset after the snapshot that recovery uses
+        self._is_changed = False
 
     async def open(self) -> OpenedRegion:
         """Open the region.
@@ -99,7 +105,7 @@ class RegionOpening:
             RegionNotFoundError: it does not exist, and creation was not requested.
             RegionTopicsError: one of its topics has several partitions.
             RegionMetaLostError: its snapshots were deleted.
-            RegionDataLostError: unmarked entries were deleted.
+            RegionDataLostError: unmarked entries were deleted, or `flushed` lacks marked ones.
             RegionLogChangedError: it could assign a sequence again.
             UnreadableRecordError: a snapshot or an entry cannot be read.
         """
@@ -108,9 +114,10 @@ class RegionOpening:
         # Fence the previous owner before reading, so that it cannot append during recovery.
         writer = None if self._options.is_read_only else await self._backend.writer(self._topics.transactional_id)
         try:
-            meta_bounds = await self._bounds(self._topics.meta)
-            snapshot = await self._newest_snapshot(meta_bounds, is_meta_new=is_meta_new)
-            recovery, is_changed, epoch = await self._recover(snapshot)
+            recovery, history, meta_end = await self._read_topics(is_meta_new=is_meta_new)
+            self._is_changed |= await self._check_restore(history)
+            # An engine flushes before it marks, so files that are read after the snapshot cover all of its marks.
+            self._check_losses(recovery, await read_flushed(self._options.flushed))
         except BaseException:
             if writer is not None:
                 await writer.close()
@@ -122,10 +129,32 @@ class RegionOpening:
             writer,
             recovery.replayed_count,
             tuple(self._findings),
-            is_changed,
-            meta_bounds.stable_end,
-            epoch,
+            self._is_changed,
+            meta_end,
+            history.epoch_before(recovery.meta.high_watermark),
         )
+
+    async def _read_topics(self, *, is_meta_new: bool) -> tuple[Recovery, PartitionHistory, int]:
+        """Return the replayed metadata, the data topic's history, and the stable end of the meta topic.
+
+        An owner deletes old snapshots and entries meanwhile, and even a fenced one completes its deletions. It writes
+        a snapshot first. So the data topic's range is fixed before any snapshot is read: every later snapshot explains
+        its start, and one that overtakes the replay covers the deleted entries in the next attempt.
+        """
+        data_bounds = await self._bounds(self._topics.data)
+        finding_count = len(self._findings)
+        tries_left = _OVERTAKEN_TRIES
+        while True:
+            meta_bounds = await self._bounds(self._topics.meta)
+            try:
+                snapshot = await self._newest_snapshot(meta_bounds, is_meta_new=is_meta_new)
+                history = await history_of(self._backend, self._topics.data)
+                return await self._replay(snapshot, data_bounds, history), history, meta_bounds.stable_end
+            except OffsetOutOfRangeError as error:
+                tries_left -= 1
+                if not tries_left or await self._backend.bounds(self._topics.meta) == meta_bounds:
+                    raise trimmed(self._topics.region, error) from error
+                del self._findings[finding_count:]
 
     # --- topics ----------------------------------------------------------------------------------------------
 
@@ -188,6 +217,9 @@ class RegionOpening:
 
     async def _check_no_snapshot_was_lost(self, bounds: TopicBounds, *, is_meta_new: bool) -> None:
         """Reject an empty meta topic that was trimmed, or that is newer than the data."""
+        if bounds.start > 0 and await self._backend.bounds(self._topics.meta) != bounds:
+            # The owner has replaced the snapshot between the requests for the topic's end and its start.
+            raise OffsetOutOfRangeError(self._topics.meta, oldest=bounds.start)
         data = await self._bounds(self._topics.data)
         if bounds.start > 0 or (is_meta_new and data.end > 0):
             self._accept(
@@ -217,13 +249,13 @@ class RegionOpening:
 
     # --- entries ---------------------------------------------------------------------------------------------
 
-    async def _recover(self, snapshot: RegionSnapshot | None) -> tuple[Recovery, bool, int | None]:
+    async def _replay(
+        self, snapshot: RegionSnapshot | None, bounds: TopicBounds, history: PartitionHistory
+    ) -> Recovery:
         topic, options = self._topics.data, self._options
-        bounds = await self._bounds(topic)
-        history = await history_of(self._backend, topic)
         plan = plan_recovery(snapshot, log_start=bounds.start, log_end=bounds.end, history=history)
         recovery = Recovery(self._topics.region, snapshot, plan=plan, log_start=bounds.start)
-        is_changed = bool(options.skip_offsets - recovery.meta.skipped_offsets)
+        self._is_changed = bool(options.skip_offsets - recovery.meta.skipped_offsets) or plan.missing_from is not None
         recovery.meta.skipped_offsets |= {offset for offset in options.skip_offsets if offset < bounds.end}
         reject = reject_unless_skipped(self._topics.region, recovery.meta.skipped_offsets)
 
@@ -232,31 +264,47 @@ class RegionOpening:
             recovery.replay_damage(found.offset, min(found.next_offset, bounds.stable_end))
 
         lists = readable_records(self._backend, topic, plan.start, bounds.stable_end, on_damage=on_damage)
-        try:
-            async for records in lists:
-                for record in records:
-                    recovery.replay(record.offset, record.key, record.value)
-        except OffsetOutOfRangeError as error:
-            raise trimmed(self._topics.region, error) from error
-        is_changed |= await self._check_restore(history)
-        flushed = options.flushed or {}
-        used = dict(sorted((*flushed.items(), *options.acknowledged.items())))  # the higher one of each table
-        if options.is_loss_accepted:
-            lacking = recovery.meta.lacking(used)
-            is_changed |= bool(recovery.lost or lacking) or plan.missing_from is not None
-            self._findings += (
-                f"accepted: region {self._topics.region}, table {table}: entries {first} to {last} are lost"
-                for table, (first, last) in sorted((*recovery.lost.items(), *lacking.items()))
-            )
-            recovery.accept_losses()
-            for table in recovery.meta.lacking(flushed):
-                recovery.meta.replay_flushed(table, flushed[table])
-        else:
-            recovery.check_nothing_is_lost()
-            recovery.check_has_reached(used)
+        async for records in lists:
+            for record in records:
+                recovery.replay(record.offset, record.key, record.value)
         recovery.meta.replay_trim(bounds.start)
         recovery.meta.topic_id = history.topic_id
-        return recovery, is_changed, history.epoch_before(recovery.meta.high_watermark)
+        return recovery
+
+    def _check_losses(self, recovery: Recovery, flushed: Mapping[int, int]) -> None:
+        """Reject or accept the entries that the log lacks, and the marked ones that the flushed data lacks."""
+        options, meta = self._options, recovery.meta
+        if options.is_read_only and callable(options.flushed):
+            flushed = {}  # the owner may have written and flushed more since the replay
+        owned = {} if options.is_read_only else flushed
+        used = dict(sorted((*flushed.items(), *options.acknowledged.items())))  # the higher one of each table
+        if options.flushed is not None and not options.is_read_only:
+            self._warn_of_omitted_tables(meta, flushed)
+        if not options.is_loss_accepted:
+            recovery.check_nothing_is_lost()
+            recovery.check_has_reached(used)
+            check_marks_are_flushed(meta, owned)
+            return
+        unflushed = meta.marked_beyond(owned)
+        losses = sorted((*recovery.lost.items(), *meta.lacking(used).items(), *unflushed.items()))
+        self._is_changed |= bool(losses)
+        self._findings += (
+            f"accepted: region {self._topics.region}, table {table}: entries {first} to {last} are lost"
+            for table, (first, last) in losses
+        )
+        meta.replay_loss(unflushed)
+        recovery.accept_losses()
+        for table in meta.lacking(flushed):
+            meta.replay_flushed(table, flushed[table])
+
+    def _warn_of_omitted_tables(self, meta: RegionMeta, flushed: Mapping[int, int]) -> None:
+        """Add a finding. It is not an error, because programs that keep no sequences pass `flushed={}`."""
+        omitted = meta.marked_beyond(dict.fromkeys(meta.tables.keys() - flushed.keys(), 0))
+        if omitted:
+            self._findings.append(
+                f"region {self._topics.region}: `flushed` omits the tables {sorted(omitted)}, whose marked entries are "
+                "not replayed; pass a function that reads each table's flushed sequence, or drop unused tables"
+            )
 
     async def _check_restore(self, history: PartitionHistory) -> bool:
         """Require `flushed` from the first owner after a restore, and return whether this is that owner.
@@ -315,12 +363,22 @@ def trimmed(region: int, error: OffsetOutOfRangeError) -> RegionTrimmedError:
     )
 
 
-def flushed_sequences(flushed: Mapping[int, int] | None) -> dict[int, int] | None:
+def check_flushed(flushed: Flushed | None) -> Flushed | None:
     """Validate the `flushed` argument of `Wal.open_region`."""
-    if flushed is None:
-        return None
+    return flushed if flushed is None or callable(flushed) else _sequences(flushed)
+
+
+async def read_flushed(flushed: Flushed | None) -> Mapping[int, int]:
+    """Return the sequences of a validated `flushed` argument."""
+    if not callable(flushed):
+        return flushed or {}
+    result = flushed()
+    return _sequences(await result if inspect.isawaitable(result) else result)
+
+
+def _sequences(flushed: Mapping[int, int]) -> dict[int, int]:
     if not isinstance(cast("object", flushed), Mapping):
-        raise TypeError(f"flushed must be a mapping from table id to sequence, not {type(flushed).__name__}")
+        raise TypeError(f"flushed must be or return a mapping from table id to sequence, not {type(flushed).__name__}")
     return {
         check_integer("table", table, lowest=0, highest=TABLE_MAX): check_integer(
             "a flushed sequence", sequence, lowest=0, highest=SEQUENCE_MAX - 1

@@ -122,6 +122,18 @@ class RegionReader(Generic[Payload]):
         if batch:
             yield batch
 
+    async def scan_fetches(self, tables: Collection[int] | None) -> AsyncGenerator[list[WalEntry[Payload]], None]:
+        """Yield the entries of `scan` in one list for each fetch. An error follows the entries before it."""
+        async with aclosing(self._scanned(self._new_scan(tables, None))) as parts:
+            async for entries in parts:
+                found: list[WalEntry[Payload]] = []
+                try:
+                    found.extend(entries)
+                except Exception:
+                    yield found
+                    raise
+                yield found
+
     # ---------------------------------------------------------------------------------------------------------
 
     def _new_scan(self, tables: Collection[int] | None, on_progress: OnProgress | None) -> _Scan:

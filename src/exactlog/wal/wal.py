@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import logging
 from collections import defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from numbers import Real
 from typing import Any, Generic, Self, TypeVar, overload
 
@@ -17,13 +17,15 @@ from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.wal.errors import RegionClosedError, RegionFenced
 from exactlog.core.wal.limits import CLEAN_INTERVAL_S
+from exactlog.core.wal.recovery import check_marks_are_flushed
+from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.core.wal.region_topics import REGION_MAX, RegionTopics, check_namespace, region_of_topic
 from exactlog.wal.backends import open_backend
 from exactlog.wal.blocking import SyncWal
 from exactlog.wal.entries import RegionStats
 from exactlog.wal.ports import BytesCodec, PayloadCodec, WalBackend
 from exactlog.wal.region import Region
-from exactlog.wal.region_opening import OpenOptions, RegionOpening, flushed_sequences, skip_set
+from exactlog.wal.region_opening import Flushed, OpenOptions, RegionOpening, check_flushed, read_flushed, skip_set
 
 _log = logging.getLogger(__name__)
 
@@ -55,6 +57,7 @@ class Wal(Generic[Payload]):
         self._replication_factor = check_replication_factor(replication_factor)
         self._backend: WalBackend | None = None
         self._regions: dict[int, Region[Payload]] = {}
+        self._metas: dict[int, RegionMeta] = {}  # of those regions
         self._skip_offsets: dict[int, frozenset[int]] = {}  # with which each region was last opened
         self._acknowledged: dict[int, dict[int, int]] = {}  # see `OpenOptions`; kept until the region opens again
         self._locks: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -163,7 +166,7 @@ class Wal(Generic[Payload]):
         read_only: bool = False,
         skip_offsets: Collection[int] = (),
         accept_loss: bool = False,
-        flushed: Mapping[int, int] | None = None,
+        flushed: Flushed | None = None,
     ) -> Region[Payload]:
         """Take ownership of a region and recover it. If this WAL already owns it, return the same object.
 
@@ -173,13 +176,16 @@ class Wal(Generic[Payload]):
             read_only: read the entries acknowledged so far, without fencing the owner.
             skip_offsets: offsets of unreadable records to skip from now on.
             accept_loss: open the region even if entries or snapshots are missing. Its `findings` list them.
-            flushed: each table's last sequence that the caller has stored elsewhere. The region never assigns these
-                sequences again. The first owner after a restore must pass it, as `{}` if nothing was flushed.
+            flushed: a function, plain or async, that returns each table's last sequence that the caller has stored
+                elsewhere. It is called once, after the previous owner is fenced. If no other owner can be running, the
+                mapping itself will do. The region never assigns these sequences again. The first owner after a restore
+                must pass it, as `{}` if nothing was flushed.
 
         Raises:
             RegionNotFoundError: the region does not exist.
             UnreadableRecordError: a record cannot be read. The error has its offset.
-            RegionDataLostError, RegionMetaLostError: entries or snapshots are missing.
+            RegionDataLostError, RegionMetaLostError: entries or snapshots are missing, or a sequence in `flushed`
+                is below its table's mark.
             RegionLogChangedError: the log was recreated, ends before a sequence in `flushed`, or was restored and
                 `flushed` is None.
             RegionTopicsError: a topic has several partitions.
@@ -187,15 +193,11 @@ class Wal(Generic[Payload]):
         region = check_integer("region", region, lowest=0, highest=REGION_MAX)
         check_flags(create=create, read_only=read_only, accept_loss=accept_loss)
         topics = RegionTopics(self.namespace, region)
-        options = OpenOptions(create, read_only, skip_set(skip_offsets), accept_loss, flushed_sequences(flushed))
+        options = OpenOptions(create, read_only, skip_set(skip_offsets), accept_loss, check_flushed(flushed))
         async with self._locks[region]:
             known = self._regions.get(region)
             if known is not None and known.is_usable and not read_only:
-                if not options.skip_offsets <= self._skip_offsets[region]:
-                    raise ValueError(f"region {region} must be closed before skip_offsets can apply; call close_region")
-                for table, sequence in (options.flushed or {}).items():
-                    if await known.sequence_num(table) < sequence:
-                        raise ValueError(f"region {region} must be closed before flushed can apply; call close_region")
+                await self._check_repeated_opening(known, options)
                 return known
             backend = self._open_backend()
             if known is not None and not read_only:
@@ -207,6 +209,7 @@ class Wal(Generic[Payload]):
                 if opened.is_changed:
                     await found.write_snapshot()
                 self._regions[region], self._skip_offsets[region] = found, options.skip_offsets
+                self._metas[region] = opened.meta
                 self._acknowledged.pop(region, None)
                 self._start_cleaner(found)
             return found
@@ -229,8 +232,20 @@ class Wal(Generic[Payload]):
             raise RegionClosedError("the write-ahead log is not open", hint="open it in an `async with` block")
         return self._backend
 
+    async def _check_repeated_opening(self, known: Region[Payload], options: OpenOptions) -> None:
+        region = known.region
+        if not options.skip_offsets <= self._skip_offsets[region]:
+            raise ValueError(f"region {region} must be closed before skip_offsets can apply; call close_region")
+        flushed = await read_flushed(options.flushed)
+        for table, sequence in flushed.items():
+            if await known.sequence_num(table) < sequence:
+                raise ValueError(f"region {region} must be closed before flushed can apply; call close_region")
+        if not options.is_loss_accepted:
+            check_marks_are_flushed(self._metas[region], flushed)
+
     async def _release(self, region: int) -> None:
         found = self._regions.pop(region, None)
+        self._metas.pop(region, None)
         cleaner = self._cleaners.pop(region, None)
         if cleaner is not None:
             cleaner.cancel()

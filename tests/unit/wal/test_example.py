@@ -1,14 +1,18 @@
 """The example table store keeps every acknowledged value after a kill."""
 
 import asyncio
+import itertools
 import json
 import runpy
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
+
+from exactlog.wal import RegionFenced, WriteOutcomeUnknownError
 
 PROGRAM = Path(__file__).parents[3] / "examples" / "table_store.py"
 
@@ -62,3 +66,44 @@ async def test_flushes_among_concurrent_puts_lose_nothing(tmp_path):
     async with open_store(tmp_path) as reopened:
         assert reopened.memtables == {1: {key: key.upper() for key in "abcdefgh"}}
         assert reopened.replayed == 5
+
+
+@pytest.fixture
+def log_url(request):
+    return f"kafka://{request.getfixturevalue(request.param).bootstrap_servers}"
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    "log_url",
+    [pytest.param("exactlog_broker", marks=pytest.mark.quick), pytest.param("apache_kafka", marks=pytest.mark.peer)],
+    indirect=True,
+)
+async def test_fifty_handovers_under_load_keep_every_acknowledged_entry(tmp_path, log_url):
+    async def write(store, table, has_flushed):
+        with suppress(RegionFenced, WriteOutcomeUnknownError):
+            while not is_done:
+                for key in map(str, itertools.islice(numbers, table)):
+                    await store.put(table, key, "value")
+                    acknowledged.add((table, key))
+                await store.flush(table)
+                has_flushed.set()
+
+    async def own(has_flushed):
+        async with open_store(tmp_path, log_url) as store:
+            assert acknowledged <= {(table, key) for table, rows in store.memtables.items() for key in rows}
+            await asyncio.gather(*(write(store, table, has_flushed) for table in (1, 2, 3)))
+
+    open_store = runpy.run_path(PROGRAM)["TableStore"]
+    numbers = itertools.count()
+    acknowledged = set()
+    is_done = False
+    async with asyncio.TaskGroup() as owners:
+        for _ in range(51):
+            has_flushed = asyncio.Event()
+            owners.create_task(own(has_flushed))
+            await has_flushed.wait()
+        is_done = True
+    await own(asyncio.Event())
+    assert len(acknowledged) >= 51 * 3

@@ -93,7 +93,7 @@ class RegionMetaLostError(WalError, DataLossError):
 
 
 class RegionDataLostError(WalError, DataLossError):
-    """Something other than the region's clean-up deleted records from the data topic.
+    """Unmarked entries were deleted from the data topic, or the flushed data lacks marked ones.
 
     Attributes:
         lost: each table's inclusive range of sequences that are known to be lost.

@@ -133,6 +133,21 @@ class Recovery:
                 self._gap_end = offset
 
 
+def check_marks_are_flushed(meta: RegionMeta, flushed: Mapping[int, int]) -> None:
+    """Raise `RegionDataLostError` if a scan would skip marked entries that the storage engine does not have."""
+    if lost := meta.marked_beyond(flushed):
+        raise RegionDataLostError(
+            f"region {meta.region} has marked entries that `flushed` does not include, so a replay would omit them; "
+            f"missing sequences: {_ranges(lost)}",
+            region=meta.region,
+            lost=lost,
+            first_offset=meta.safe_delete_offset,
+            log_start=meta.safe_delete_offset,
+            hint="if the previous owner was still flushing, pass `flushed` a function that reads the files, which is "
+            "called after fencing; if the files are from an older backup, accept_loss=True gives up these entries",
+        )
+
+
 def _ranges(lost: Mapping[int, tuple[int, int]]) -> str:
     return "; ".join(f"table {table}: {low}..{high}" for table, (low, high) in sorted(lost.items()))
 

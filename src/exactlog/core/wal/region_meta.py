@@ -91,6 +91,14 @@ class RegionMeta:
         firsts = {table: self.tables.get(table, TableMeta(table)).next_seq_num for table in last_sequences}
         return {table: (firsts[table], last) for table, last in last_sequences.items() if firsts[table] <= last}
 
+    def marked_beyond(self, flushed: Mapping[int, int]) -> dict[int, tuple[int, int]]:
+        """Return the inclusive range of marked sequences after each stated one. Dropped tables are left out."""
+        return {
+            table: (flushed[table] + 1, meta.latest_mark_deleted - 1)
+            for table, meta in self.tables.items()
+            if table in flushed and flushed[table] < meta.last_flushed and not meta.is_dropped
+        }
+
     def check_log(self, history: PartitionHistory, offset: int, *, log_start: int) -> LogChange | None:
         """Check an offset of this region against its data topic.
 
@@ -156,8 +164,8 @@ class RegionMeta:
     def replay_loss(self, lost: Mapping[int, tuple[int, int]]) -> None:
         """Move the marks past lost entries, after an operator has accepted the loss."""
         for table, (first, last) in lost.items():
-            if first == self.table(table).latest_mark_deleted:
-                self.replay_mark(table, last + 1)
+            if first <= self.table(table).latest_mark_deleted:
+                self.table(table).replay_loss(first, last)
 
 
 def recovery_start(snapshot: RegionSnapshot | None) -> int | None:
@@ -198,6 +206,7 @@ def _table_of(snapshot: TableSnapshot) -> TableMeta:
         current_high_watermark=snapshot.current_high_watermark,
         seq_offset_mapping=SequenceOffsets.of_runs(runs),
         is_dropped=snapshot.is_dropped,
+        lost_from=snapshot.lost_from,
     )
 
 
@@ -210,4 +219,5 @@ def _snapshot_of(table: TableMeta, *, is_whole: bool) -> TableSnapshot:
         safe_delete_offset=table.safe_delete_offset,
         runs=table.seq_offset_mapping.runs() if is_whole else None,
         is_dropped=table.is_dropped,
+        lost_from=table.lost_from,
     )

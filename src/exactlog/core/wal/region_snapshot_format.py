@@ -24,6 +24,7 @@
         repeated uint64 runs = 101 [packed];            // sequence, offset, length of each run: deltas from the
                                                         // end of the previous run, and length minus one
         bool is_dropped = 102;
+        uint64 lost_from = 103;                         // the start of an accepted loss that ends at the mark
       }
 
 Unknown fields are ignored, as usual in protobuf. The added fields start at 101, to leave room for HoraeDB's own.
@@ -58,6 +59,7 @@ _SKIPPED_OFFSETS: Final = 102
 _TOPIC_ID: Final = 103
 _RUNS: Final = 101
 _IS_DROPPED: Final = 102
+_LOST_FROM: Final = 103
 
 
 class TableSnapshot(Struct, frozen=True):
@@ -70,6 +72,7 @@ class TableSnapshot(Struct, frozen=True):
     safe_delete_offset: int | None
     runs: tuple[Run, ...] | None = None
     is_dropped: bool = False
+    lost_from: int = 0
 
 
 class RegionSnapshot(Struct, frozen=True):
@@ -121,6 +124,8 @@ def _encode_table(table: TableSnapshot) -> bytes:
         parts.append(_bytes_field(_RUNS, b"".join(map(_varint, _steps(table.runs)))))
     if table.is_dropped:
         parts.append(_key(_IS_DROPPED, _VARINT) + _varint(1))
+    if table.lost_from:
+        parts.append(_key(_LOST_FROM, _VARINT) + _varint(table.lost_from))
     return b"".join(parts)
 
 
@@ -191,6 +196,7 @@ def _decode_table(data: bytes) -> TableSnapshot:
         safe_delete_offset=None if safe is None else _signed(safe),
         runs=runs,
         is_dropped=bool(numbers.get(_IS_DROPPED)),
+        lost_from=numbers.get(_LOST_FROM, 0),
     )
 
 

@@ -15,12 +15,14 @@ class TableMeta:
         current_high_watermark: the offset after the table's last entry.
         seq_offset_mapping: the offset of every unmarked entry.
         is_dropped: the table rejects writes. Its metadata is kept, so that late writes are recognized.
+        lost_from: the first sequence of an accepted loss that ends at the mark, or 0.
     """
 
     __slots__ = (
         "current_high_watermark",
         "is_dropped",
         "latest_mark_deleted",
+        "lost_from",
         "next_seq_num",
         "seq_offset_mapping",
         "table",
@@ -35,6 +37,7 @@ class TableMeta:
         current_high_watermark: int = 0,
         seq_offset_mapping: SequenceOffsets | None = None,
         is_dropped: bool = False,
+        lost_from: int = 0,
     ) -> None:
         self.table = table
         self.next_seq_num = next_seq_num
@@ -42,6 +45,12 @@ class TableMeta:
         self.current_high_watermark = current_high_watermark
         self.seq_offset_mapping = SequenceOffsets() if seq_offset_mapping is None else seq_offset_mapping
         self.is_dropped = is_dropped
+        self.lost_from = lost_from
+
+    @property
+    def last_flushed(self) -> int:
+        """The last sequence that the storage engine must have elsewhere, or 0."""
+        return (self.lost_from or self.latest_mark_deleted) - 1
 
     @property
     def last_sequence(self) -> int:
@@ -67,8 +76,16 @@ class TableMeta:
 
     def replay_mark(self, mark: int) -> None:
         """Allow entries below `mark` to be deleted. A mark below the current one is ignored."""
-        self.latest_mark_deleted = max(self.latest_mark_deleted, mark)
+        if mark > self.latest_mark_deleted:
+            self.latest_mark_deleted = mark
+            self.lost_from = 0
         self.seq_offset_mapping.forget_below(self.latest_mark_deleted)
+
+    def replay_loss(self, first: int, last: int) -> None:
+        """Give up a range of sequences that reaches the mark. The next sequence stays."""
+        lost_from = min(first, self.last_flushed + 1)
+        self.replay_mark(last + 1)
+        self.lost_from = lost_from
 
     def decide_mark(self, up_to: int, *, region: int) -> int:
         """Return the mark that covers all sequences up to and including `up_to`.
