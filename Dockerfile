@@ -11,8 +11,8 @@ RUN apt-get update \
 FROM python AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends python3-venv python3-dev gcc libc6-dev
 WORKDIR /source
-COPY requirements/run.txt requirements/
-RUN python3 -m venv /venv && /venv/bin/pip install --require-hashes --no-deps -r requirements/run.txt
+COPY requirements/image.txt requirements/
+RUN python3 -m venv /venv && /venv/bin/pip install --require-hashes --no-deps -r requirements/image.txt
 COPY pyproject.toml hatch_build.py README.md LICENSE NOTICE ./
 COPY tools tools
 COPY src src

@@ -30,7 +30,7 @@ SPARK_CLASSES_FOR_PART := $(if $(findstring spark,$(or $(PART),spark)),$(SPARK_C
 
 ##@ Use
 .PHONY: setup
-setup: compile-broker-if-possible ## create .venv with exactlog, its HTTP server and a Kafka client
+setup: compile-broker-if-possible ## create .venv with exactlog, its HTTP server, uvloop and a Kafka client
 	@echo "Ready: $(BIN)/exactlog"
 
 .PHONY: demo
@@ -61,7 +61,7 @@ spark-jars: $(VENV)/.spark ## download Spark's Kafka and Delta connectors into .
 .PHONY: test
 test: ## static checks and the quick tier; under 15 minutes on two cores (Spark cases need JDK 17+)
 	@$(MAKE) --silent -j3 $(VENV)/.dev
-	@$(MAKE) -j2 static $(VENV)/.collected
+	@$(MAKE) -j2 static $(VENV)/.collected check-compiled
 	$(PYTEST) -q -n $(JOBS) $(ARGS)
 
 .PHONY: test-fast
@@ -136,9 +136,16 @@ compile-broker: compile ## also compile the request path of `exactlog serve`; ab
 compile-broker-if-possible: compile
 	@$(BIN)/python tools/compile.py --broker
 
+# auditwheel checks which system libraries the extensions need, and gives the wheel the widest manylinux tag that fits.
 .PHONY: dist
-dist: $(VENV)/.run ## build a wheel with the compiled request path, in dist/ (needs a C compiler)
+dist: $(VENV)/.dist ## build a portable compiled wheel, a pure one and a source archive, in dist/ (needs a C compiler)
+	@rm -f dist/exactlog-*
 	@EXACTLOG_COMPILE_BROKER=1 $(BIN)/python -m hatchling build --target wheel
+ifeq ($(shell uname),Linux)
+	@PATH="$(abspath $(BIN)):$$PATH" auditwheel repair --wheel-dir dist dist/*-linux_*.whl
+	@rm dist/*-linux_*.whl
+endif
+	@$(BIN)/python -m hatchling build --no-hooks --target wheel --target sdist
 
 .PHONY: docs
 docs: $(VENV)/.dev ## regenerate the generated parts of the manual
@@ -154,12 +161,15 @@ site: $(VENV)/.full ## build the manual and the Python API reference as a site, 
 .PHONY: lock
 lock: $(VENV)/.run ## pin the newest allowed versions in requirements/
 	@$(PIP) install uv
-	@$(BIN)/uv pip compile $(UV_FLAGS) --extra kafka --extra http --extra backup pyproject.toml requirements/build.in -o requirements/run.txt
-	@$(BIN)/uv pip compile $(UV_FLAGS) --extra kafka --extra http --extra backup --extra spark --extra lakehouse -c requirements/run.txt \
+	@$(BIN)/uv pip compile $(UV_FLAGS) --extra kafka --extra http --extra backup --extra speed pyproject.toml requirements/build.in -o requirements/run.txt
+	@$(BIN)/uv pip compile $(UV_FLAGS) --extra kafka --extra http --extra backup --extra speed --extra spark --extra lakehouse -c requirements/run.txt \
 		-c requirements/spark.in pyproject.toml requirements/build.in -o requirements/spark.txt
 	@$(BIN)/uv pip compile $(UV_FLAGS) --all-extras --group dev -c requirements/spark.txt \
 		pyproject.toml requirements/build.in -o requirements/dev.txt
 	@$(BIN)/uv pip compile $(UV_FLAGS) --group full -c requirements/dev.txt -o requirements/full.txt
+	@$(BIN)/uv pip compile $(UV_FLAGS) --extra kafka --extra http --extra backup --extra speed --extra registry --extra oauth \
+		-c requirements/dev.txt pyproject.toml requirements/build.in -o requirements/image.txt
+	@$(BIN)/uv pip compile $(UV_FLAGS) --group dist -c requirements/dev.txt -o requirements/dist.txt
 	@$(BIN)/uv pip compile $(UV_FLAGS) --group fuzz -o requirements/fuzz.txt
 
 .PHONY: clean
@@ -230,6 +240,10 @@ $(VENV)/.collected: $(VENV)/.dev | compile
 $(VENV)/.full: requirements/full.txt $(VENV)/.dev
 	@echo "Installing the tools of the full tier into $(VENV)"
 	@$(INSTALL_LOCKED) requirements/full.txt
+	@touch $@
+
+$(VENV)/.dist: requirements/dist.txt $(VENV)/.run
+	@$(INSTALL_LOCKED) requirements/dist.txt
 	@touch $@
 
 $(VENV)/.fuzz: requirements/fuzz.txt $(VENV)/.dev

@@ -1,5 +1,6 @@
 """`make` installs exactly the versions in the lock files, regardless of newer releases."""
 
+import re
 import subprocess
 import sys
 
@@ -8,7 +9,7 @@ import pytest
 from tests.architecture.tree import PROJECT
 
 
-@pytest.mark.parametrize("target", ["setup", "demo", "demo-spark", "test"])
+@pytest.mark.parametrize("target", ["setup", "demo", "demo-spark", "dist", "test"])
 def test_no_installation_resolves_dependencies(target: str) -> None:
     command = ["make", "--dry-run", "--always-make", target]
     planned = subprocess.run(command, cwd=PROJECT, check=True, capture_output=True, text=True).stdout
@@ -16,6 +17,15 @@ def test_no_installation_resolves_dependencies(target: str) -> None:
 
     assert installations
     assert [line for line in installations if "--no-deps" not in line.split()] == []
+
+
+@pytest.mark.parametrize("lock", ["run", "spark", "image"])
+def test_shipped_installation_has_uvloop_and_only_the_tested_versions(lock: str) -> None:
+    def pins(name):
+        return set(re.findall(r"^(\S+)==(\S+)", (PROJECT / "requirements" / f"{name}.txt").read_text(), re.MULTILINE))
+
+    assert "uvloop" in dict(pins(lock))
+    assert pins(lock) <= pins("dev")
 
 
 def test_installed_packages_have_all_their_dependencies() -> None:

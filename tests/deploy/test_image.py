@@ -58,6 +58,12 @@ def test_image_runs_the_compiled_modules_as_an_ordinary_user(in_container):
     assert run_tool([*in_container, "id", "-u"]).split()[-1] == "10001"
 
 
+def test_image_has_uvloop_and_the_libraries_of_the_registry_and_of_token_logins(in_container):
+    program = "import fastavro, grpc_tools.protoc, joserfc, jsonschema, uvloop; print('imported')"
+
+    assert run_tool([*in_container, "python3", "-c", program]).split()[-1] == "imported"
+
+
 def test_image_serves_a_kafka_client_and_stops_on_sigterm(in_container):
     (port,) = reserve_ports(1)
     address = f"127.0.0.1:{port}"
