@@ -168,13 +168,6 @@ class BrokerSource:
                 break
         return size_bytes / offset_count if offset_count else _BYTES_PER_OFFSET_GUESS
 
-    def end_within(self, piece: Slice, bytes_max: int) -> int:
-        fitting = bytes_max * (piece.end_offset - piece.start_offset) // max(1, self.size(piece))
-        return min(piece.end_offset, piece.start_offset + fitting)
-
-    def first_end(self, piece: Slice) -> int:
-        return piece.start_offset + 1
-
     def close(self) -> None:
         if self._runner is not None:
             self._run(self._cluster.close())

@@ -41,6 +41,7 @@ class StreamReader(BaseStreamReader, SupportsTriggerAvailableNow):
     def __init__(self, schema: "StructType", options: Mapping[str, str], *, plan: ColumnPlan | None = None) -> None:
         super().__init__(schema, options, plan=plan)
         self._turn = 0
+        self._lags: list[int] = []  # of each partition, after the batch that was planned last
         self._triggered_at: float | None = None
 
     def latestOffset(self, start: dict[str, Any], limit: ReadLimit) -> dict[str, Any]:  # noqa: N802  Spark's name
@@ -61,10 +62,19 @@ class StreamReader(BaseStreamReader, SupportsTriggerAvailableNow):
                 if topic_partition in positions
             ]
             if self._waits_for_more(pieces):
+                self._lags = [piece.end_offset - piece.start_offset for piece in pieces]
                 return start
             rows_max, bytes_max = self._limits(limit)
-            ends = admit(pieces, source, rows_max=rows_max, bytes_max=bytes_max, turn=self._turn)
+            ends = admit(
+                pieces,
+                source.size,
+                rows_max=rows_max,
+                bytes_max=bytes_max,
+                turn=self._turn,
+                rounds_like_connector=self._options.rounds_like_connector,
+            )
             self._turn += 1
+            self._lags = [piece.end_offset - end for piece, end in zip(pieces, ends, strict=True)]
             for piece, end in zip(pieces, ends, strict=True):
                 topic_partition = TopicPartition(piece.topic, piece.partition)
                 if positions[topic_partition].offset < end:
@@ -94,14 +104,23 @@ class StreamReader(BaseStreamReader, SupportsTriggerAvailableNow):
             self._is_frozen = True
 
     def reportLatestOffset(self) -> dict[str, Any] | None:  # noqa: N802  Spark's name
-        """Return the end of the log at the last poll, for progress reports."""
+        """Return the end of the log at the last poll, and the lag, for progress reports.
+
+        Spark takes no `metrics` from a Python source, so the lag is a part of this offset, which Spark never stores.
+        """
         if self._extents is None:
             return None
         ends = {
             topic_partition: Position(extent.end_offset, extent.version)
             for topic_partition, extent in self._extents.items()
         }
-        return self._offset(ends).document()
+        lags = self._lags or [0]
+        return self._offset(ends).document() | {
+            "offset_lag": sum(lags),
+            "minOffsetsBehindLatest": min(lags),
+            "avgOffsetsBehindLatest": sum(lags) / len(lags),
+            "maxOffsetsBehindLatest": max(lags),
+        }
 
     def _resume(self, offset: StreamOffset, extents: Mapping[TopicPartition, Extent]) -> dict[TopicPartition, Position]:
         """Return the positions from which the stream continues. Raise if records are lost and that is not accepted."""

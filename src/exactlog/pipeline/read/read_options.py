@@ -138,6 +138,7 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         offsets_per_trigger_min: the backlog that a micro-batch waits for, or None.
         trigger_delay_ms_max: how long a micro-batch waits for that backlog.
         rows_per_trigger_max: the row limit of a micro-batch, or None.
+        rounds_like_connector: whether that limit is `maxOffsetsPerTrigger`; see `admission.connector_quotas`.
         bytes_per_trigger_max: the byte limit of a micro-batch, or None.
     """
 
@@ -171,6 +172,7 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
     offsets_per_trigger_min: int | None = None
     trigger_delay_ms_max: int = _TRIGGER_DELAY_MS_DEFAULT
     rows_per_trigger_max: int | None = None
+    rounds_like_connector: bool = False
     bytes_per_trigger_max: int | None = None
 
     @property
@@ -297,6 +299,7 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = F
         offsets_per_trigger_min=_parse(given, "minOffsetsPerTrigger", _parse_positive),
         trigger_delay_ms_max=_parse_or(given, "maxTriggerDelay", _parse_duration, _TRIGGER_DELAY_MS_DEFAULT),
         rows_per_trigger_max=min(filter(None, row_limits), default=None),
+        rounds_like_connector="maxOffsetsPerTrigger" in given and "maxRowsPerTrigger" not in given,
         bytes_per_trigger_max=_parse(given, "maxBytesPerTrigger", _parse_size),
     )
     _check_source(given)

@@ -10,7 +10,6 @@ from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, print_commit_na
 from exactlog.core.deltalog.table_segments import last_rewritten
 from exactlog.core.model.errors import VersionExpiredError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.read.admission import Sizes
 from exactlog.pipeline.read.backup_source import BackupSource
 from exactlog.pipeline.read.bounds import starting_offsets
 from exactlog.pipeline.read.broker_source import BrokerSource
@@ -21,7 +20,7 @@ from exactlog.pipeline.read.stream_offsets import START_AGAIN, Position, StreamV
 from exactlog.storage.deltalog.table_reader import TableReader
 
 
-class StreamSource(Source, Sizes, Protocol):
+class StreamSource(Source, Protocol):
     """A source for a stream. `topic_ids` has the known ids of the topics that `extents` found."""
 
     topic_ids: dict[str, str]
@@ -29,6 +28,9 @@ class StreamSource(Source, Sizes, Protocol):
     @property
     def cluster_id(self) -> str | None:
         """Return the cluster id, or None for a directory or a broker that reports none."""
+
+    def size(self, piece: Slice, /) -> int:
+        """Return the size of a slice in bytes, as exactly as the source can."""
 
     def begin(self, topic_partition: TopicPartition, extent: Extent, start: int | str | None, /) -> Position:
         """Return the starting position for `earliest`, `latest` or a version number."""
@@ -144,27 +146,15 @@ class StreamedDirectory(PathSource):
             return None
         return _FileIdentity(found.st_ino, found.st_mtime_ns, found.st_size)
 
-    def _table(self, piece: Slice) -> TableReader:
-        return self._newest(TopicPartition(piece.topic, piece.partition))
-
     def size(self, piece: Slice) -> int:
-        """Return a slice's size, including the whole of any batch that its ends cut."""
-        return _size_of(self._table(piece), piece.start_offset, piece.end_offset)
-
-    def end_within(self, piece: Slice, bytes_max: int) -> int:
-        table = self._table(piece)
-        low, high = piece.start_offset, piece.end_offset  # Offsets below `low` fit. Offsets from `high` do not.
-        while low < high:
-            middle = (low + high) // 2
-            first, batch_end = table.batch_bounds(middle)
-            if table.size_between(piece.start_offset, batch_end) <= bytes_max:
-                low = batch_end
-            else:
-                high = max(low, min(first, middle))
-        return min(low, piece.end_offset)
-
-    def first_end(self, piece: Slice) -> int:
-        return min(piece.end_offset, self._table(piece).batch_bounds(piece.start_offset)[1])
+        """Return a slice's size. A batch that one of its ends cuts counts in proportion to its offsets."""
+        table = self._newest(TopicPartition(piece.topic, piece.partition))
+        if piece.start_offset >= piece.end_offset:
+            return 0
+        whole = table.size_between(piece.start_offset, piece.end_offset)
+        return (
+            whole - _bytes_in_batch_before(table, piece.start_offset) + _bytes_in_batch_before(table, piece.end_offset)
+        )
 
 
 class StreamedBackup(BackupSource, StreamedDirectory):
@@ -174,10 +164,11 @@ class StreamedBackup(BackupSource, StreamedDirectory):
         """Identify no file, because each cut is opened afresh."""
 
 
-def _size_of(table: TableReader, start_offset: int, end_offset: int) -> int:
-    if start_offset >= end_offset:
+def _bytes_in_batch_before(table: TableReader, offset: int) -> int:
+    first, end = table.batch_bounds(offset)
+    if offset <= first or offset >= end:
         return 0
-    return table.size_between(start_offset, max(end_offset, table.batch_bounds(end_offset - 1)[1]))
+    return table.size_between(offset, end) * (offset - first) // (end - first)
 
 
 def open_stream_source(options: ReadOptions, columns: tuple[str, ...]) -> StreamSource:

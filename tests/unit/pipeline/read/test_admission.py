@@ -3,54 +3,62 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.pipeline.read.admission import admit, fair_shares
+from exactlog.pipeline.read.admission import admit, connector_quotas, quotas
 from exactlog.pipeline.read.source import Slice
 
 AMOUNTS = st.lists(st.integers(0, 50), max_size=8)
 
 
 def test_everything_is_admitted_below_the_limit():
-    assert fair_shares([3, 0, 4], 7) == [3, 0, 4]
-    assert fair_shares([], 7) == []
+    assert quotas([3, 0, 4], 7) == [3, 0, 4]
+    assert quotas([], 7) == []
 
 
-def test_unused_share_goes_to_other_partitions():
-    assert fair_shares([2, 100, 100], 20) == [2, 9, 9]
+def test_limit_is_divided_by_backlog():
+    assert quotas([3600, 1200, 0], 800) == [600, 200, 0]
+
+
+def test_connector_quotas_round_down_but_not_to_zero():
+    assert connector_quotas([1000, 500, 1, 0], 10) == [6, 3, 1, 0]
+    assert connector_quotas([3, 0], 10) == [3, 0]
+    assert connector_quotas([0], 10) == [0]
 
 
 def test_zero_limit_admits_nothing():
-    assert fair_shares([2, 3], 0) == [0, 0]
+    assert quotas([2, 3], 0) == [0, 0]
 
 
 @given(AMOUNTS, st.integers(0, 300), st.integers(0, 20))
 def test_shares_sum_to_the_limit_or_the_backlog(waiting, limit, turn):
-    shares = fair_shares(waiting, limit, turn=turn)
+    shares = quotas(waiting, limit, turn=turn)
     assert sum(shares) == min(limit, sum(waiting))
     assert all(0 <= share <= amount for share, amount in zip(shares, waiting, strict=True))
 
 
 @given(AMOUNTS, st.integers(0, 300), st.integers(0, 20))
-def test_shares_of_backlogged_partitions_differ_by_at_most_one(waiting, limit, turn):
-    shares = fair_shares(waiting, limit, turn=turn)
-    unmet = [share for share, amount in zip(shares, waiting, strict=True) if share < amount]
-    assert not unmet or max(shares) <= min(unmet) + 1
+def test_quota_is_within_one_of_its_exact_share(waiting, limit, turn):
+    fraction = min(1, limit / max(1, sum(waiting)))
+    shares = quotas(waiting, limit, turn=turn)
+    assert all(abs(share - amount * fraction) < 1 for share, amount in zip(shares, waiting, strict=True))
 
 
-@given(st.integers(1, 8), st.integers(1, 20))
-def test_small_limit_rotates_among_partitions(count, limit):
-    taken = [0] * count
-    for turn in range(count):
-        for place, share in enumerate(fair_shares([100] * count, limit, turn=turn)):
-            taken[place] += share
-    assert len(set(taken)) == 1
-    assert sum(taken) == count * min(limit, 100 * count)
+def test_quota_below_one_is_granted_in_its_share_of_the_batches():
+    granted = [quotas([500, 10, 490], 10, turn=turn)[1] for turn in range(100)]
+    assert sum(granted) == 10
+
+
+def test_byte_limit_advances_all_partitions_by_one_fraction_whatever_their_record_sizes():
+    def size(piece):
+        return (piece.end_offset - piece.start_offset) * (10, 70)[piece.partition]
+
+    assert admit([Slice("t", 0, 0, 3000), Slice("t", 1, 0, 1000)], size, bytes_max=10_000) == [300, 100]
 
 
 @given(st.lists(st.integers(0, 40), min_size=1, max_size=6), st.integers(1, 30))
 def test_successive_batches_admit_everything_once(waiting, limit):
     left, batches = list(waiting), []
     while any(left):
-        shares = fair_shares(left, limit, turn=len(batches))
+        shares = quotas(left, limit, turn=len(batches))
         batches.append(sum(shares))
         left = [amount - share for amount, share in zip(left, shares, strict=True)]
     assert sum(batches) == sum(waiting)
@@ -81,19 +89,6 @@ class Batches:
             size for start, end, size in self._spans(piece) if start < piece.end_offset and piece.start_offset < end
         )
 
-    def end_within(self, piece, bytes_max):
-        reached, left = piece.start_offset, bytes_max
-        for start, end, size in self._spans(piece):
-            if piece.start_offset < end and start < piece.end_offset:
-                left -= size
-                if left < 0:
-                    return reached
-                reached = min(end, piece.end_offset)
-        return reached
-
-    def first_end(self, piece):
-        return next(min(end, piece.end_offset) for _, end, _ in self._spans(piece) if piece.start_offset < end)
-
     @property
     def largest(self):
         return max((size for batches in self.partitions for _, size in batches), default=0)
@@ -111,7 +106,7 @@ def test_successive_batches_respect_both_limits_and_reach_the_end(log, rows_max,
     whole = [piece.end_offset for piece in log.pieces(ends)]
     while ends != whole:
         pieces = log.pieces(ends)
-        admitted = admit(pieces, log, rows_max=rows_max, bytes_max=bytes_max, turn=turn)
+        admitted = admit(pieces, log.size, rows_max=rows_max, bytes_max=bytes_max, turn=turn)
         taken = [
             Slice("t", piece.partition, piece.start_offset, end) for piece, end in zip(pieces, admitted, strict=True)
         ]
@@ -126,14 +121,13 @@ def test_successive_batches_respect_both_limits_and_reach_the_end(log, rows_max,
 @given(LOGS)
 def test_no_limit_admits_everything_without_size_lookups(log):
     pieces = log.pieces([0] * len(log.partitions))
-    assert admit(pieces, log) == [piece.end_offset for piece in pieces]
+    assert admit(pieces, log.size) == [piece.end_offset for piece in pieces]
     assert log.asked == 0
 
 
-@given(st.integers(1, 100), st.integers(2, 5))
-def test_partition_with_oversized_batches_is_not_starved(limit, count):
-    log = Batches([[(1, 1_000)] * 3] + [[(1, 1)] * 1_000] * (count - 1))
-    ends = [0] * count
-    for turn in range(3 * count):
-        ends = admit(log.pieces(ends), log, bytes_max=limit, turn=turn)
-    assert ends[0] == 3
+def test_partition_with_oversized_records_is_not_starved():
+    log = Batches([[(1, 1_000)] * 10, [(1, 1)] * 100])
+    ends, turn = [0, 0], 0
+    while ends != [10, 100]:
+        ends, turn = admit(log.pieces(ends), log.size, bytes_max=50, turn=turn), turn + 1
+        assert ends[0] >= ends[1] // 10 - 1

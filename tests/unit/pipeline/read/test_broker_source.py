@@ -269,17 +269,9 @@ async def test_byte_limit_uses_the_average_size_per_offset():
 
     def measure(source):
         source.extents()
-        whole = piece(0, 10)
-        return (
-            source.size(whole),
-            source.size(piece(4, 4)),
-            source.end_within(whole, 3 * average),
-            source.end_within(whole, average - 1),
-            source.end_within(whole, 10**9),
-            source.first_end(whole),
-        )
+        return [source.size(piece(start, end)) for start, end in ((0, 10), (4, 4), (4, 7))]
 
-    assert await asked(cluster, measure) == (10 * average, 0, 3, 0, 10, 1)
+    assert await asked(cluster, measure) == [10 * average, 0, 3 * average]
 
 
 async def test_size_of_a_previously_empty_partition_is_refreshed():
@@ -301,10 +293,10 @@ async def test_byte_limit_without_the_right_to_ask_for_sizes_uses_a_sample():
 
     def measure(source):
         source.extents()
-        return source.size(piece(0, 10)), source.end_within(piece(0, 10), 2 * size)
+        return source.size(piece(0, 10)), source.size(piece(0, 4))
 
     size = len(batch(b"0", b"1"))
-    assert await asked(cluster, measure) == (5 * size, 4)
+    assert await asked(cluster, measure) == (5 * size, 2 * size)
 
 
 def test_unreachable_broker_fails_at_the_contact_timeout(monkeypatch):

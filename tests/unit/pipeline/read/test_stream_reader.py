@@ -320,13 +320,29 @@ def test_available_now_respects_the_limit_and_excludes_later_records(log):
     assert query.run_available() == 0
 
 
-def test_small_row_limit_rotates_among_partitions(log):
+def test_row_limit_below_the_partition_count_advances_all_partitions(log):
     for number in range(3):
         log.write(log.add_partition(number), 4)
     query = StreamQuery(path=log.root, maxRowsPerTrigger=1)
-    for _ in range(3):
+    for _ in range(6):
         query.run_batch()
-    assert sorted(row[1] for row in query.rows) == [0, 1, 2]
+    assert [len(batch) for batch in query.batches] == [1] * 6
+    assert {row[1] for row in query.rows} == {0, 1, 2}
+
+
+@pytest.mark.parametrize(
+    "limit", [{"maxOffsetsPerTrigger": 40}, {"maxRowsPerTrigger": 40}, {"maxBytesPerTrigger": 900}]
+)
+def test_quiet_partition_does_not_run_ahead_of_a_busy_one(log, limit):
+    busy, quiet = map(log.add_partition, range(2))
+    for place in (busy, busy, busy, quiet):
+        log.write(place, 50)
+    query = StreamQuery(path=log.root, **limit)
+    while query.run_batch():
+        partitions = [row[1] for row in query.rows]
+        assert partitions.count(0) / 150 == pytest.approx(partitions.count(1) / 50, abs=0.05)
+        assert query.reader.reportLatestOffset()["offset_lag"] == 200 - len(partitions)
+    assert len(query.batches) > 2
 
 
 def test_byte_limit_is_respected(log):
@@ -340,18 +356,14 @@ def test_byte_limit_is_respected(log):
     size = table.size_between(0, 60)
     assert count >= 2 * size / 1_000
     for batch in query.batches:
-        offsets = [[row[2] for row in batch if row[1] == number] for number in range(2)]
-        assert all(len(each) % 2 == 0 for each in offsets)  # record batches are not split
-        assert sum(table.size_between(each[0], each[-1] + 1) for each in offsets if each) <= 1_000
+        assert len(batch) * size / 60 <= 1_000
 
 
-def test_record_batch_above_the_byte_limit_is_still_read(log):
-    place = log.add_partition(0)
-    log.write(place, 50)
-    log.write(place, 50)
-    query = StreamQuery(path=log.root, maxBytesPerTrigger=10)
-    assert query.run_available() == 2
-    assert [len(batch) for batch in query.batches] == [50, 50]
+def test_record_above_the_byte_limit_is_still_read(log):
+    log.write(log.add_partition(0), 3)
+    query = StreamQuery(path=log.root, maxBytesPerTrigger=1)
+    assert query.run_available() == 3
+    assert [len(batch) for batch in query.batches] == [1, 1, 1]
 
 
 def test_row_and_byte_limits_apply_together(log):

@@ -43,35 +43,11 @@ RANGES = st.tuples(st.integers(0, END), st.integers(0, END)).map(sorted)
 
 
 @given(RANGES)
-def test_slice_size_includes_every_overlapping_batch(directory, bounds):
+def test_slice_size_counts_a_cut_batch_in_proportion(directory, bounds):
     source, spans = directory
     start, end = bounds
-    expected = sum(size for first, behind, size in spans if first < end and start < behind) if start < end else 0
-    assert source.size(piece(start, end)) == expected
-
-
-@given(RANGES, st.integers(0, 1_500), st.none() | st.integers(0, len(COUNTS)))
-def test_end_within_returns_the_end_of_the_last_batch_that_fits(directory, bounds, bytes_max, just):
-    source, spans = directory
-    start, end = bounds
-    if just is not None:  # a limit that this many batches meet exactly
-        bytes_max = sum(size for _, _, size in [span for span in spans if start < span[1]][:just])
-    reached, left = start, bytes_max
-    for first, behind, size in spans:
-        if first < end and start < behind:
-            left -= size
-            if left < 0:
-                break
-            reached = min(behind, end)
-    assert source.end_within(piece(start, end), bytes_max) == reached
-
-
-@given(st.integers(0, END - 1), st.integers(1, END))
-def test_first_end_returns_the_end_of_the_first_batch(directory, start, length):
-    source, spans = directory
-    end = min(END, start + length)
-    expected = next(min(behind, end) for first, behind, _ in spans if first <= start < behind)
-    assert source.first_end(piece(start, end)) == expected
+    of_offsets = [size / (after - first) for first, after, size in spans for _ in range(first, after)]
+    assert source.size(piece(start, end)) == pytest.approx(sum(of_offsets[start:end]), abs=1)
 
 
 @given(st.integers(1, END))
