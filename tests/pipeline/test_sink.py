@@ -210,14 +210,15 @@ def test_order_by_sorts_each_partition(spark, broker, name):
 @pytest.mark.parametrize(
     "bootstrap", [pytest.param("exactlog", marks=pytest.mark.quick), "apache kafka"], indirect=True
 )
-def test_repeated_version_is_skipped(spark, bootstrap, name):
+def test_only_a_version_that_wrote_rows_is_skipped(spark, bootstrap, name):
     write = {"bootstrap": bootstrap, "topic": name, "txn_app_id": name}
     assert write_exactly_once(numbered(spark, 50), **write, txn_version=3)
     assert not write_exactly_once(numbered(spark, 50), **write, txn_version=3)
-    assert not write_exactly_once(numbered(spark, 50), **write, txn_version=2)
-    assert write_exactly_once(numbered(spark, 50, start=50), **write, txn_version=4)
+    assert write_exactly_once(numbered(spark, 0), **write, txn_version=2)
+    assert write_exactly_once(numbered(spark, 50, start=50), **write, txn_version=2)
+    assert not write_exactly_once(numbered(spark, 50, start=50), **write, txn_version=2)
     assert committed_values(bootstrap, name) == numbers(100)
-    assert recorded_offsets(bootstrap, name) == {(name, 0): (5, '{"query":null}')}
+    assert recorded_offsets(bootstrap, name) == {(name, 0): (4, '{"query":null,"v":4,"runs":[2,2]}')}
 
 
 def test_plain_format_skips_a_repeated_version(spark, bootstrap, name):

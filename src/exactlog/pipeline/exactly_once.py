@@ -13,7 +13,7 @@ import logging
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -23,7 +23,7 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.capabilities import is_connect, parallelism
 from exactlog.pipeline.connection import Connection, connection_to
-from exactlog.pipeline.errors import InvalidOptionError, explain
+from exactlog.pipeline.errors import ExecutorLostError, InvalidOptionError, explain
 from exactlog.pipeline.tasks import collect_results
 from exactlog.pipeline.typed.value_conventions import REGISTRY_OPTION
 from exactlog.pipeline.write.batch_input import fingerprint, input_in_checkpoint, input_of_rows
@@ -37,20 +37,23 @@ from exactlog.pipeline.write.batch_record import (
 )
 from exactlog.pipeline.write.checkpoint_files import CheckpointFiles, checkpoint_of_query
 from exactlog.pipeline.write.client_thread import ClientThread
+from exactlog.pipeline.write.micro_batch_frames import claim_topics
 from exactlog.pipeline.write.record_input import check_input_schema, with_registered_schema
 from exactlog.pipeline.write.sink_transaction import (
     BATCH_PROPERTY,
     CONTACT_SETTINGS,
     QUERY_PROPERTY,
+    SharedPartitionError,
     SinkTransaction,
     TaskFailure,
     TaskOutcome,
+    UnlikeReportError,
     abort,
     begin,
     commit,
 )
 from exactlog.pipeline.write.target_positions import TargetPositions
-from exactlog.pipeline.write.task_writer import check_attempt, run_task
+from exactlog.pipeline.write.task_writer import RetriedTaskError, check_attempt, run_task
 from exactlog.pipeline.write.write_options import (
     TRANSACTION_TIMEOUT_MS_DEFAULT,
     WriteOptions,
@@ -62,6 +65,11 @@ if TYPE_CHECKING:
     from pyspark.sql import DataFrame
 
 _log = logging.getLogger(__name__)
+
+_REPEATS_MAX: Final = 3
+"""How often a batch is repeated after a lost task. Spark retries a task as often."""
+_LOST_TASK: Final = (ExecutorLostError, RetriedTaskError, SharedPartitionError, UnlikeReportError)
+"""Each partition has one task here, so a second writer can only be that task in a stage that Spark has rerun."""
 
 
 def write_exactly_once(
@@ -84,12 +92,15 @@ def write_exactly_once(
 ) -> bool:
     """Write a DataFrame in one transaction, at most once for each version and target topic.
 
+    If an executor is lost, the transaction is aborted and the batch is repeated, up to three times.
+
     Args:
         df: the rows, with columns from `write_options.COLUMN_TYPES`.
         bootstrap: comma-separated `host:port` addresses of exactlog or Apache Kafka.
         topic: the target topic. None uses the `topic` column.
         txn_app_id: the name under which batches are recorded.
-        txn_version: the batch number. It must increase from batch to batch.
+        txn_version: the batch number, such as 20260105. Numbers may come in any order. Outside a streaming query, a
+            DataFrame without rows does not use up its number.
         transaction_timeout_ms: the time limit of the write, at most the broker's `transaction.max.timeout.ms`.
         compression: none, gzip, snappy, lz4 or zstd.
         order_by: columns that sort the rows of each partition. Without them, rows from one input task keep their order
@@ -107,7 +118,8 @@ def write_exactly_once(
         True if the batch was written now. False if it was skipped because it had already been written.
 
     Raises:
-        InputChangedError: a streaming query replanned a written micro-batch over other, or unknown, input.
+        InputChangedError: a streaming query replanned a written micro-batch over other, or unknown, input, or
+            wrote a second DataFrame to the topic in one micro-batch.
         TargetChangedError: the target of a streaming query, or of consecutive versions, has lost earlier batches.
         ExactlogError: any other failure, as `explain` reports it.
     """
@@ -228,7 +240,7 @@ class _Writer(Struct, frozen=True):
                 return False
             options = with_registered_schema(df.schema, options)
             routing = Routing(options, counts, tasks_max=tasks_max or parallelism(spark), order_by=order_by)
-            _write_in_transaction(routing.shuffled(df), options, batch)
+            claim_topics(df, options, batch, _write_with_repeats(routing.shuffled(df), options, batch))
             if target is not None:
                 target.record()
         except ExactlogError as error:
@@ -273,14 +285,28 @@ def _identify(df: "DataFrame", version: int, *, is_micro_batch: bool) -> tuple[B
     return BatchId(version, query, is_micro_batch, fingerprint(description)), checkpoint
 
 
-def _write_in_transaction(shuffled: "DataFrame", options: WriteOptions, batch: BatchId) -> None:
+def _write_with_repeats(shuffled: "DataFrame", options: WriteOptions, batch: BatchId) -> set[str]:
+    """Write a batch, and return the topics that record it.
+
+    A lost task may have written a part of its rows, so only a new transaction can repeat it. Beginning that one also
+    fences the old tasks that still run.
+    """
+    for _ in range(_REPEATS_MAX):
+        try:
+            return _write_in_transaction(shuffled, options, batch)
+        except _LOST_TASK as error:
+            _log.warning("writing batch %s of txnAppId %s again: %s", batch.version, options.txn_app_id, error)
+    return _write_in_transaction(shuffled, options, batch)
+
+
+def _write_in_transaction(shuffled: "DataFrame", options: WriteOptions, batch: BatchId) -> set[str]:
     assert options.group_id is not None, "txnVersion requires txnAppId"
     transaction = begin(options, options.group_id)
     try:
         ends = collect_results(shuffled, partial(_write_task, options=options, transaction=transaction, batch=batch))
         if not ends:  # Spark may run no task for an empty DataFrame, but the batch must be recorded.
             ends = [run_task(options, transaction, batch, [], spread_from=0)]
-        commit(options, ends, batch.input, warn=_log.warning)
+        return commit(options, ends, batch.input, warn=_log.warning)
     except BaseException:
         abort(options, transaction)
         raise
@@ -311,7 +337,8 @@ def _skip_if_written(df: "DataFrame", options: WriteOptions, batch: BatchId, rec
     topics = {options.topic} if options.topic else {row[0] for row in df.select("topic").distinct().collect()}
     skipped = {topic for topic in topics if is_recorded(options, batch, records.get(topic))}
     check_input(options, batch, records, skipped)
-    if skipped != topics:
+    claim_topics(df, options, batch, skipped)
+    if skipped != topics or not (topics or batch.is_micro_batch):
         return False
     if batch.query is not None or batch.is_micro_batch:
         # A stateful operator commits its state only when its output is consumed, and Spark fails the query otherwise.

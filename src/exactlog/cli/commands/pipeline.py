@@ -121,7 +121,9 @@ def job_options(command: Callable[..., object], *, reads_path: bool = True) -> C
             "--topic", "topics", multiple=True, help="Topic to use; repeatable. Default: all but internal topics."
         ),
         click.option(
-            "--master", metavar="URL", help="Spark master: local[N], spark://HOST:PORT or yarn. Default: local."
+            "--master",
+            metavar="URL",
+            help="Spark master: local[N], spark://HOST:PORT or yarn. Default: that of spark-submit, or local.",
         ),
         click.option("--conf", "assignments", metavar="KEY=VALUE", multiple=True, help="Spark property; repeatable."),
         click.option(

@@ -1,5 +1,6 @@
 """`exactlog pipeline load`: write CSV, JSON or Parquet files to a topic exactly once."""
 
+import logging
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
     from exactlog.pipeline.load.plan import FileLoad, FileOutcome
     from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 
+_log = logging.getLogger("exactlog.pipeline")
+
 
 @click.command(cls=Command)
 @click.argument("sources", metavar="SOURCE...", nargs=-1, required=True)
@@ -40,7 +43,12 @@ if TYPE_CHECKING:
 @click.option(
     "--skip-lines", type=click.IntRange(0), metavar="N", help="Lines above the CSV header. Default: detected."
 )
-@click.option("--new", "is_new", is_flag=True, help="Load a file although another with its name was loaded before.")
+@click.option("--new", "is_new", is_flag=True, help="Load a file although it has changed since it was loaded.")
+@click.option(
+    "--by-path",
+    is_flag=True,
+    help="Know files by their full addresses alone, so that an equal file in another directory is loaded too.",
+)
 @click.option(
     "-z",
     "--compression",
@@ -75,6 +83,7 @@ def load(
     separator: str | None,
     skip_lines: int | None,
     is_new: bool,
+    by_path: bool,
     compression: str,
     transaction_timeout_ms: int | None,
     registry: str | None,
@@ -86,7 +95,7 @@ def load(
 
     A SOURCE is a file, a directory or a pattern such as 'logs/**/*.csv.gz', on this machine or at s3://BUCKET/KEY. Each
     file is one transaction. Repeat the command after a failure or a kill: it skips the files that are already loaded.
-    Only --master starts Spark, and then records keep their order only within a file.
+    Only --master or spark-submit starts Spark, and then records keep their order only within a file.
     """
     from exactlog.pipeline.spark.spark_requirements import require_arrow  # noqa: PLC0415  keeps startup fast
 
@@ -94,12 +103,15 @@ def load(
     from exactlog.pipeline.load.file_reader import avro_target  # noqa: PLC0415  these need Arrow
     from exactlog.pipeline.load.job import load_in_tasks  # noqa: PLC0415
     from exactlog.pipeline.load.plan import SUFFIXES, LoadOptions, plan_load, summarize  # noqa: PLC0415
+    from exactlog.pipeline.spark.spark_session import is_submitted  # noqa: PLC0415
     from exactlog.pipeline.tasks import SparkTasks  # noqa: PLC0415
     from exactlog.pipeline.typed.value_conventions import ValueFormat  # noqa: PLC0415
 
     if Path(topic.lower().removesuffix(".gz")).suffix in SUFFIXES and Path(topic).is_file():
         raise InvalidUsageError(f"the last argument, {topic}, is a file", hint="Name the topic after the files.")
-    if assignments and master is None:
+    config = spark_config(settings, assignments)
+    uses_spark = master is not None or "spark.master" in config or is_submitted()
+    if assignments and not uses_spark:
         raise InvalidUsageError("--conf requires --master")
     options = LoadOptions(
         connection=connection_of(settings),
@@ -114,15 +126,15 @@ def load(
         skip_lines=skip_lines,
         avro=avro_target(registry, topic, value_schema, timeout_ms=settings.timeout_ms),
         is_new=is_new,
+        by_path=by_path,
         compression=Compression[compression.upper()],
         transaction_timeout_ms=transaction_timeout_ms,
     )
     files = plan_load(sources, options)
     run_with_client(settings, lambda client: client.describe_cluster())  # Report a missing broker immediately.
-    if master is None:
+    if not uses_spark:
         outcomes = _load_in_order(settings, files)
     else:
-        config = spark_config(settings, assignments)
         job = Job(path=None, bootstrap=options.connection, topics=(topic,), master=master, config=config, jars=())
         with running(settings, job) as (spark, _):
             outcomes = load_in_tasks(SparkTasks(spark), files, say=settings.say)
@@ -134,7 +146,7 @@ def _load_in_order(settings: Settings, files: "list[FileLoad]") -> "list[FileOut
     outcomes = []
     for done, file in enumerate(files):
         try:
-            outcomes.append(file.run(say=settings.say, progress=Progress.of(settings, "records")))
+            outcomes.append(file.run(say=settings.say, warn=_log.warning, progress=Progress.of(settings, "records")))
         except InputError as error:
             if len(files) == 1:
                 raise

@@ -51,6 +51,7 @@ def load_files(
     separator: str | None = None,
     skip_lines: int | None = None,
     new: bool = False,
+    by_path: bool = False,
     compression: str = "none",
     transaction_timeout_ms: int | None = None,
     avro_schema: str | None = None,
@@ -74,7 +75,9 @@ def load_files(
         encoding: the text encoding. None means UTF-8 or UTF-16.
         separator: the CSV field separator. None detects it.
         skip_lines: the number of lines above the CSV header. None detects it.
-        new: whether to load a file although another with its name was loaded before.
+        new: whether to load a file although other contents were loaded from its address before.
+        by_path: whether to know files by their addresses alone. Otherwise a file that has the name and the contents of
+            a loaded one is skipped with a warning, because its directory may have moved.
         compression: none, gzip, snappy, lz4 or zstd.
         transaction_timeout_ms: the time limit for one file. The default is 15 minutes.
         avro_schema: the schema to register with `registry`. None uses the subject's latest.
@@ -87,7 +90,7 @@ def load_files(
         ExactlogError: the arguments or a file are invalid, or Spark or the broker failed. Nothing of a bad file is
             committed, and the other files are loaded.
     """
-    check_flags(infer_numbers=infer_numbers, infer_types=infer_types, new=new)
+    check_flags(infer_numbers=infer_numbers, infer_types=infer_types, new=new, by_path=by_path)
     stated = ValueFormat(**value_format)
     if stated.unwrap is not None or stated.key_schema is not None:
         raise InvalidOptionError("unwrap and key_schema apply to a read or an export, not to a load")
@@ -111,6 +114,7 @@ def load_files(
         skip_lines=skip_lines,
         avro=avro_target(stated.registry, topic, avro_schema, timeout_ms=None),
         is_new=new,
+        by_path=by_path,
         compression=checked.compression,
         transaction_timeout_ms=transaction_timeout_ms,
     )
@@ -129,6 +133,8 @@ def load_in_tasks(tasks: Tasks, files: Sequence[FileLoad], *, say: Callable[[str
         failures |= result.failures
         for line in result.messages:
             say(line)
+        for line in result.warnings:
+            _log.warning("%s", line)
     if not failures:
         return outcomes
     first, *others = sorted(failures)
@@ -145,6 +151,7 @@ class _TaskResult(Struct):
     outcomes: list[FileOutcome] = []
     failures: dict[str, PackedError] = {}
     messages: list[str] = []
+    warnings: list[str] = []
 
 
 class _NoProgress:
@@ -155,11 +162,11 @@ class _NoProgress:
 
 
 def _groups(files: Sequence[FileLoad], count: int) -> list[list[FileLoad]]:
-    """Deal the files out. A file and its gzip copy have one name and one transactional id, so they share a task."""
+    """Deal the files out. A file and its gzip copy have one address and transactional id, so they share a task."""
     numbers: dict[str, int] = {}
     groups = defaultdict(list)
     for file in files:
-        groups[numbers.setdefault(file.source.name, len(numbers)) % count].append(file)
+        groups[numbers.setdefault(file.identity.address, len(numbers)) % count].append(file)
     return list(groups.values())
 
 
@@ -172,7 +179,10 @@ def _load_group(files: Sequence[FileLoad]) -> _TaskResult:
     for file in files:
         try:
             outcome = file.run(
-                say=result.messages.append, progress=nullcontext(_NoProgress()), is_repeated_task=is_repeated
+                say=result.messages.append,
+                warn=result.warnings.append,
+                progress=nullcontext(_NoProgress()),
+                is_repeated_task=is_repeated,
             )
         except ExactlogError as error:
             if isinstance(error, StorageError) and file.source.location.is_local:

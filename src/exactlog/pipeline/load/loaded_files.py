@@ -1,14 +1,12 @@
 """Writes the records of one file to a topic exactly once.
 
-The whole file is one transaction of the Spark sink, written by this process. The sink's record (`batch_record`) is kept
-under a name that is derived from the topic and the file's name, and holds the fingerprints of the files loaded so far.
-Each fingerprint also has a hash of each directory above the file, because a file can be loaded from any of them.
+The whole file is one transaction of the Spark sink, written by this process. The transaction also commits the
+file's records, which `file_records` defines.
 """
 
-import hashlib
 import time
-from base64 import urlsafe_b64encode
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
@@ -19,21 +17,33 @@ from exactlog.client.ports import Client
 from exactlog.client.transactions import ONGOING
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.errors import NotFoundError
+from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.topic_name import is_internal
 from exactlog.pipeline.connection import Connection
+from exactlog.pipeline.load.file_records import (
+    Decision,
+    FileIdentity,
+    History,
+    Loaded,
+    address_group,
+    decide,
+    decode_loads,
+    encode_loads,
+    legacy_group,
+    legacy_history,
+    name_group,
+    namesakes,
+)
 from exactlog.pipeline.write.batch_input import fingerprint
-from exactlog.pipeline.write.batch_record import InputChangedError, parse_records
+from exactlog.pipeline.write.batch_record import parse_records
 from exactlog.pipeline.write.client_thread import ClientThread
-from exactlog.pipeline.write.sink_transaction import CONTACT_SETTINGS, begin
+from exactlog.pipeline.write.sink_transaction import CONTACT_SETTINGS, RECORD_PARTITION, begin
 from exactlog.pipeline.write.task_writer import write_alone
 from exactlog.pipeline.write.write_options import SINK_PREFIX, parse_write_options
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
-FOLDERS_MAX: Final = 8
-"""The number of recorded directories above a file. Their hashes must fit the offset metadata."""
-_FOLDER_HASH_LENGTH: Final = 4
 _POLL_S: Final = 0.25
 _STALLED_S: Final = 10.0
 
@@ -60,11 +70,11 @@ def load_records(
     *,
     connection: Connection,
     topic: str,
-    name: str,
+    file: FileIdentity,
     contents: str,
-    aliases: Collection[str] = (),
-    folders: Sequence[str] = (),
+    warn: Callable[[str], None],
     is_new: bool = False,
+    by_path: bool = False,
     compression: Compression = Compression.NONE,
     transaction_timeout_ms: int | None = None,
     is_repeated_task: bool = False,
@@ -73,48 +83,72 @@ def load_records(
 
     Args:
         rows: batches with columns from `write_options.COLUMN_TYPES`. An error while reading them aborts the load.
-        name: the file's name.
         contents: any text that identifies the file's contents and how they are read.
-        aliases: other names of the same file. It is skipped if these contents were loaded under one of them, from
-            the directories that `name` has.
-        folders: the names of the directories above the file, from the root down.
-        is_new: whether to load contents that differ from those loaded under this name.
+        warn: receives the warning about a known name at another address.
+        is_new: whether to load contents that differ from those loaded from this address.
+        by_path: whether to ignore the files of the same name at other addresses.
         is_repeated_task: whether an earlier attempt of the same Spark task may still be writing the file.
 
     Raises:
-        InputChangedError: other contents were loaded under this name, and `is_new` is not set.
+        InputChangedError: other contents were loaded from this address, and `is_new` is not set.
         ExactlogError: see `begin`, `write_rows` and `commit`.
     """
-    app_id = _app_id(topic, name)
-    named = {"topic": topic, "txnAppId": app_id, "txnVersion": "0", "compression": compression.name}
+    group_id = address_group(topic, file.address)
+    named = {"topic": topic, "compression": compression.name}
     if transaction_timeout_ms is not None:
         named["transactionTimeoutMs"] = str(transaction_timeout_ms)
-    options = parse_write_options(connection.options() | named)
-    batches = iter(rows)
+    options = replace(parse_write_options(connection.options() | named), txn_app_id=group_id.removeprefix(SINK_PREFIX))
+    batches = (batch for batch in rows if batch.num_rows)
     first = next(batches, None)  # A file that cannot be read at all must not create the topic.
+    own = Loaded(str(fingerprint(contents)), file.address, is_empty=first is None)
     if is_repeated_task:
-        _wait_while_written(connection, SINK_PREFIX + app_id)
-    # This aborts the transaction of a killed load, and only then reads the record.
-    transaction = begin(options, SINK_PREFIX + app_id)
-    recorded = transaction.recorded.get(topic)
-    if recorded is not None:
-        options = replace(options, txn_version=recorded.version + 1)
-    own = _fingerprint(contents, folders)
-    is_recorded = recorded is not None and _includes(recorded.inputs.values(), own, depth=0)
-    if is_recorded or (aliases and _includes(_loaded_as(connection, topic, aliases), own, depth=name.count("/"))):
-        # Apache Kafka deletes an old record, and a regular load of a directory would then write this file again. An
-        # empty batch renews the record.
-        write_alone(options, transaction, [], batch_input=None if is_recorded else own)
-        return LoadReport(topic, 0, is_skipped=True, skipped_files=1)
-    if recorded is not None and not is_new:
-        raise InputChangedError(
-            f"a file named {name} was already loaded into topic {topic}, with other contents or options; nothing was "
-            "written now",
-            hint="To add all records of this file to those loaded earlier, pass --new.",
-        )
-    batches = chain([] if first is None else [first], batches)
-    outcome = write_alone(options, transaction, batches, batch_input=own)
-    return LoadReport(topic, sum(written.count for written in outcome.written), is_skipped=False)
+        _wait_while_written(connection, group_id)
+    # This aborts the transaction of a killed load, and waits until the record of the address is final.
+    transaction = begin(options, group_id)
+    with ClientThread(connection, CONTACT_SETTINGS) as thread:
+        history = thread.run(partial(_history, topic=topic, file=file, contents=own.contents, by_path=by_path))
+    decision = decide(own, history, topic=topic, is_new=is_new, by_path=by_path)
+    # A skipped file commits its records too. Apache Kafka would otherwise expire them, and a regular load of a
+    # directory would then write the file again.
+    written = () if decision.is_skipped or first is None else chain([first], batches)
+    records = partial(_new_records, topic=topic, file=file, decision=decision)
+    outcome = write_alone(options, transaction, written, own_records=records)
+    if decision.warning is not None:
+        warn(decision.warning)
+    count = sum(each.count for each in outcome.written)
+    return LoadReport(topic, count, is_skipped=decision.is_skipped, skipped_files=int(decision.is_skipped))
+
+
+async def _history(client: Client, *, topic: str, file: FileIdentity, contents: str, by_path: bool) -> History:
+    """Read the records that concern a file. One that its address lists as loaded needs no others."""
+    here = await _read_loads(client, address_group(topic, file.address), topic)
+    if any(each.contents == contents for each in here):
+        return History(here)
+    current: dict[str, list[Loaded]] = {}
+    legacy: dict[str, list[str]] = {}
+    for name in (*sorted(file.aliases), file.name):
+        if not by_path and name not in file.shared_aliases:
+            current[name] = await _read_loads(client, name_group(topic, name), topic)
+        if recorded := parse_records(await client.list_committed_offsets(legacy_group(topic, name))).get(topic):
+            legacy[name] = list(recorded.inputs.values())
+    old = legacy_history(file, contents, legacy, by_path=by_path)
+    by_contents = {each.contents: each for each in (*old.here, *here)}
+    return History(list(by_contents.values()), [*old.elsewhere, *namesakes(file, current)])
+
+
+async def _new_records(client: Client, *, topic: str, file: FileIdentity, decision: Decision) -> dict[str, str]:
+    """Encode the file's records. That of the name is read only now, because loads of other addresses change it too."""
+    group_id = name_group(topic, file.name)
+    earlier = [each for each in await _read_loads(client, group_id, topic) if each != decision.under_name]
+    records = {group_id: encode_loads([*earlier, decision.under_name])}
+    if decision.at_address:
+        records[address_group(topic, file.address)] = encode_loads(decision.at_address)
+    return records
+
+
+async def _read_loads(client: Client, group_id: str, topic: str) -> list[Loaded]:
+    committed = (await client.list_committed_offsets(group_id)).get(TopicPartition(topic, RECORD_PARTITION))
+    return [] if committed is None else decode_loads(committed.metadata, group_id=group_id)
 
 
 def _wait_while_written(connection: Connection, transactional_id: str) -> None:
@@ -148,34 +182,3 @@ def _wait_while_written(connection: Connection, transactional_id: str) -> None:
                 seen = current
                 moved_at = time.monotonic()
             time.sleep(_POLL_S)
-
-
-def _fingerprint(contents: str, folders: Sequence[str]) -> str:
-    """Hash the contents, and after an `@` the directories, nearest first."""
-    hashes = (hashlib.sha256(each.encode(errors="surrogateescape")).digest() for each in folders[::-1][:FOLDERS_MAX])
-    return (
-        f"{fingerprint(contents)}@{''.join(urlsafe_b64encode(each).decode()[:_FOLDER_HASH_LENGTH] for each in hashes)}"
-    )
-
-
-def _includes(fingerprints: Iterable[str], own: str, *, depth: int) -> bool:
-    """Return whether a fingerprint has the same contents and `depth` nearest directories. Older ones have none."""
-    contents, _, folders = own.partition("@")
-    prefix = f"{contents}@{folders[: depth * _FOLDER_HASH_LENGTH]}"
-    return any(each == contents or each.startswith(prefix) for each in fingerprints)
-
-
-def _app_id(topic: str, name: str) -> str:
-    return f"load-{topic}-{hashlib.sha256(name.encode(errors='surrogateescape')).hexdigest()[:16]}"
-
-
-def _loaded_as(connection: Connection, topic: str, names: Collection[str]) -> set[str]:
-    """Return the fingerprints of the contents that were loaded under any of the names."""
-
-    async def work(client: Client) -> set[str]:
-        groups = (SINK_PREFIX + _app_id(topic, name) for name in names)
-        records = [parse_records(await client.list_committed_offsets(group)).get(topic) for group in groups]
-        return {each for recorded in records if recorded is not None for each in recorded.inputs.values()}
-
-    with ClientThread(connection, CONTACT_SETTINGS) as thread:
-        return thread.run(work)

@@ -14,6 +14,7 @@ from exactlog.inputs.options import checked_input
 from exactlog.inputs.reader import InputFormat
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.load.file_reader import AvroTarget, FileOptions, Progress, open_file
+from exactlog.pipeline.load.file_records import FileIdentity
 from exactlog.pipeline.load.loaded_files import LoadReport, load_records
 from exactlog.pipeline.load.sources import SourceFile, find_files
 from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
@@ -44,6 +45,7 @@ class LoadOptions(Struct, frozen=True, kw_only=True):
     skip_lines: int | None = None
     avro: AvroTarget | None = None
     is_new: bool = False
+    by_path: bool = False
     compression: Compression = Compression.NONE
     transaction_timeout_ms: int | None = None
 
@@ -61,18 +63,22 @@ class FileLoad(Struct, frozen=True):
     """The work for one file.
 
     Attributes:
-        aliases: see `load_records`.
         is_alone: whether the load has no other file, so that messages need not name this one.
     """
 
     source: SourceFile
     reading: FileOptions
     options: LoadOptions
-    aliases: set[str]
+    identity: FileIdentity
     is_alone: bool
 
     def run(
-        self, *, say: Callable[[str], None], progress: AbstractContextManager[Progress], is_repeated_task: bool = False
+        self,
+        *,
+        say: Callable[[str], None],
+        warn: Callable[[str], None],
+        progress: AbstractContextManager[Progress],
+        is_repeated_task: bool = False,
     ) -> FileOutcome:
         """Write the file in one transaction, unless it is already loaded. Raises `InputError`, or as `load_records`."""
         options = self.options
@@ -83,10 +89,10 @@ class FileLoad(Struct, frozen=True):
                 opened.rows(bar),
                 connection=options.connection,
                 topic=options.topic,
-                name=name,
+                file=self.identity,
                 contents=opened.fingerprint(),
-                aliases=self.aliases,
-                folders=self.source.folders,
+                warn=warn,
+                by_path=options.by_path,
                 is_new=options.is_new,
                 compression=options.compression,
                 transaction_timeout_ms=options.transaction_timeout_ms,
@@ -110,7 +116,7 @@ def plan_load(addresses: Sequence[str], options: LoadOptions) -> list[FileLoad]:
     readings = {name: _reading(name, _options_for(name, formats, options)) for name in sorted(set(formats))}
     names = {file.name for file in files}
     return [
-        FileLoad(file, readings[name], options, file.aliases - names, is_alone=len(files) == 1)
+        FileLoad(file, readings[name], options, file.identity(names), is_alone=len(files) == 1)
         for file, name in zip(files, formats, strict=True)
     ]
 

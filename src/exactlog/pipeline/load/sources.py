@@ -6,7 +6,7 @@ import re
 import shutil
 import tempfile
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from pyarrow.fs import FileType
 
 from exactlog.core.text.decoding import InputError
-from exactlog.pipeline.load.loaded_files import FOLDERS_MAX
+from exactlog.pipeline.load.file_records import FOLDERS_MAX, FileIdentity
 from exactlog.pipeline.locations import Location, parse_location
 
 _WILDCARD: Final = re.compile(r"[*?\[]")
@@ -31,23 +31,24 @@ class SourceFile(Struct, frozen=True):
     """A file to load.
 
     Attributes:
-        name: its path below the directory or the fixed part of the pattern, without `.gz`. Loads are recorded under it.
+        name: its path below the directory or the fixed part of the pattern, without `.gz`.
     """
 
     location: Location
     name: str
 
-    @property
-    def folders(self) -> list[str]:
-        return self.location.path.strip("/").split("/")[:-1]
-
-    @property
-    def aliases(self) -> set[str]:
-        """The names under which a load from another directory level would have recorded the file."""
-        folders, last = self.folders, self.location.name
+    def identity(self, names_in_load: Collection[str]) -> FileIdentity:
+        """Return the address and the names under which loads record the file."""
+        folders = self.location.path.strip("/").split("/")[:-1]
+        last = self.location.name
         starts = range(max(0, len(folders) - FOLDERS_MAX), len(folders) + 1)
         names = {"/".join([*folders[start:], each]) for start in starts for each in (last, _without_gz(last))}
-        return names - {self.name}
+        aliases = frozenset(names - {self.name})
+        shared = frozenset(each for each in aliases if each in names_in_load)
+        address = self.location.url
+        if self.location.is_local:  # A link such as `latest` names the same file as the directory that it points to.
+            address = str(Path(address).parent.resolve() / last)
+        return FileIdentity(_without_gz(address), self.name, folders, aliases, shared)
 
     @property
     def folder_columns(self) -> dict[str, str | None]:

@@ -3,6 +3,7 @@
 import logging
 import os
 import re
+import shlex
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -40,6 +41,7 @@ _FEW_CORES: Final = 2
 """With this many cores or fewer, the JVM's optimizing compiler competes with the tasks, so a local session omits it."""
 _JARS: Final = "spark.jars"
 _MASTER: Final = re.compile(r"local(-cluster)?(\[[\d*,\s]+\])?|spark://.+|k8s://.+|yarn")
+_MASTER_ARGUMENT: Final = re.compile(r"(?:--master[ =]|--conf[ =]spark\.master=)([^\s\[]+(?:\[.*?\]\S*)?)")
 
 SETTINGS: Final[Mapping[str, str]] = {
     "spark.ui.enabled": "false",
@@ -83,7 +85,8 @@ def session(
     defaults.
 
     Args:
-        master: `local[N]` or a cluster URL. The default is the master of `spark-submit`, or else all local cores.
+        master: `local[N]` or a cluster URL. The default is the master of `spark-submit` or
+            `PYSPARK_SUBMIT_ARGS`, or else all local cores.
         app_name: the application name in Spark's UI.
         config: Spark properties. They override the defaults.
         jars: connector jars to load, such as those that `make spark-jars` fetches.
@@ -106,9 +109,9 @@ def session(
     running = SparkContext._active_spark_context  # noqa: SLF001  no public API exposes it
     if running is not None:
         return _reuse(running, master, wanted, jars)
-    if not _is_submitted():
+    if not is_submitted():
         require_java()
-        master = master or wanted.get("spark.master", MASTER_DEFAULT)
+        master = master or wanted.get("spark.master") or _master_in_submit_arguments() or MASTER_DEFAULT
     if master is not None:
         _require_classic(master)
         require_cluster(master)
@@ -149,9 +152,16 @@ def register(spark: "SparkSession") -> None:
             raise
 
 
-def _is_submitted() -> bool:
+def is_submitted() -> bool:
     """Return whether `spark-submit` started this program. Then the JVM exists and knows the cluster."""
     return "PYSPARK_GATEWAY_PORT" in os.environ
+
+
+def _master_in_submit_arguments() -> str | None:
+    """Return the master in `PYSPARK_SUBMIT_ARGS`, with which PySpark starts the JVM of a notebook or a shell."""
+    arguments = " ".join(shlex.split(os.environ.get("PYSPARK_SUBMIT_ARGS", "")))
+    found = _MASTER_ARGUMENT.search(arguments)
+    return None if found is None else found[1]
 
 
 def _require_classic(master: str) -> None:
@@ -193,7 +203,7 @@ def _start(master: str | None, app_name: str, wanted: dict[str, str], jars: Sequ
     except Exception as error:
         explained = explain(error)
         raise SparkStartError(f"Spark failed to start: {explained}", hint=explained.hint) from error
-    if _is_submitted() and context.getConf().get(LOG_LEVEL) is None:
+    if is_submitted() and context.getConf().get(LOG_LEVEL) is None:
         context.setLogLevel("OFF")
     register(spark)
     return spark
@@ -203,9 +213,9 @@ def _configuration(master: str | None, app_name: str, wanted: Mapping[str, str])
     """Merge the settings. The caller's override those of `spark-submit`, which override the defaults."""
     from pyspark import SparkConf, SparkContext  # noqa: PLC0415  optional dependency
 
-    if _is_submitted():
+    if is_submitted():
         SparkContext._ensure_initialized()  # noqa: SLF001  connects to the JVM, which has the settings of spark-submit
-    conf = SparkConf(loadDefaults=_is_submitted())
+    conf = SparkConf(loadDefaults=is_submitted())
     conf.setAppName(app_name).setAll(list(wanted.items()))
     is_local = master is not None and master.startswith("local")
     for name, value in {**SETTINGS, **(_LOCAL_SETTINGS if is_local else {})}.items():

@@ -1,22 +1,26 @@
 """The record of which batches a sink has written, and the decision to write, skip or reject a batch.
 
 The record is a committed offset of the group `exactlog-sink-<txnAppId>`, for partition 0 of each target topic. The
-offset is the newest batch number plus one. Its metadata names the streaming query and the input of recent batches.
-docs/formats/spark_sink_state.md describes it.
+offset is the newest batch number plus one. Its metadata names the streaming query, the input of recent batches, and
+the numbers that a batch job has written. docs/formats/spark_sink_state.md describes it.
 """
 
 from collections.abc import Mapping
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from exactlog.client.groups import CommittedOffset
 from exactlog.core.model.errors import ExactlogError, LogChangedError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.pipeline.write.version_runs import ONLY_NEWEST, is_written, with_version
 from exactlog.pipeline.write.write_options import WriteOptions
 
+METADATA_LENGTH_MAX: Final = 4096
+"""The default of the broker's `offset.metadata.max.bytes`."""
 INPUTS_MAX: Final = 64
-"""How many input fingerprints a record keeps. They must fit the broker's 4,096 bytes of offset metadata."""
+"""How many input fingerprints a record keeps. They must fit the offset metadata."""
 
 TARGET_CHANGED_HINT: Final = (
     "To write them again, restore a checkpoint from before the lost batches, or repeat their versions. To continue "
@@ -74,12 +78,21 @@ class Recorded(msgspec.Struct, frozen=True):
         query: the id of the streaming query that wrote it, if any.
         inputs: the input fingerprints of recent batches, by batch number.
         is_consecutive: whether its writer records every batch number.
+        runs: which numbers were written; see `version_runs`.
     """
 
     version: int
     query: str | None
     inputs: dict[int, str] = {}
     is_consecutive: bool = False
+    runs: tuple[int, ...] = ONLY_NEWEST
+
+    def has_written(self, version: int) -> bool | None:
+        """Return whether a batch was written, or None if the record does not reach back to it."""
+        return is_written(self.runs, newest=self.version, version=version)
+
+
+_NO_RECORD: Final = Recorded(-1, None, runs=())
 
 
 class _Metadata(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -87,6 +100,7 @@ class _Metadata(msgspec.Struct, frozen=True, omit_defaults=True):
     v: int = 1
     inputs: dict[int, str] = {}
     consecutive: bool = False
+    runs: tuple[int, ...] = ()
 
 
 def parse_records(offsets: Mapping[TopicPartition, CommittedOffset]) -> dict[str, Recorded]:
@@ -100,19 +114,33 @@ def parse_records(offsets: Mapping[TopicPartition, CommittedOffset]) -> dict[str
         except msgspec.DecodeError:  # An operator has set the offset. The batch number still applies.
             metadata = _Metadata(None)
         records[topic_partition.topic] = Recorded(
-            committed.offset - 1, metadata.query, metadata.inputs, metadata.consecutive
+            committed.offset - 1, metadata.query, metadata.inputs, metadata.consecutive, metadata.runs or ONLY_NEWEST
         )
     return records
 
 
-def record_metadata(batch: BatchId, previous: Recorded | None, *, is_consecutive: bool = False) -> str:
-    """Encode the offset metadata that records a batch in one topic, in the oldest format that holds it."""
-    inputs = dict(previous.inputs) if previous is not None and previous.query == batch.query else {}
-    if batch.version is not None and batch.input is not None:
+def next_record(
+    batch: BatchId, previous: Recorded | None, *, has_rows: bool = True, is_consecutive: bool = False
+) -> tuple[int, str]:
+    """Return the offset and the metadata that record a batch in one topic, in the oldest format that holds it.
+
+    A batch job's run without rows does not count as written, because its input may arrive later. A micro-batch always
+    counts, because Spark has fixed its input.
+    """
+    assert batch.version is not None, "only a batch with a number is recorded"
+    previous = previous or _NO_RECORD
+    inputs = dict(previous.inputs) if previous.query == batch.query else {}
+    if batch.input is not None and (has_rows or batch.is_micro_batch):
         inputs[batch.version] = batch.input
     recent = dict(sorted(inputs.items())[-INPUTS_MAX:])
     format_version = 3 if is_consecutive else 2 if recent else 1
-    return msgspec.json.encode(_Metadata(batch.query, format_version, recent, is_consecutive)).decode()
+    metadata = _Metadata(batch.query, format_version, recent, is_consecutive)
+    if not batch.is_micro_batch:
+        runs = with_version(previous.runs, newest=previous.version, version=batch.version, has_rows=has_rows)
+        metadata = replace(metadata, v=4, runs=runs)
+    while len(encoded := msgspec.json.encode(metadata)) > METADATA_LENGTH_MAX and len(metadata.runs) > 1:
+        metadata = replace(metadata, runs=metadata.runs[:-1])
+    return max(previous.version, batch.version) + 1, encoded.decode()
 
 
 def newest_record(options: WriteOptions, records: Mapping[str, Recorded]) -> tuple[str, Recorded] | None:
@@ -140,6 +168,9 @@ def check_no_gap(options: WriteOptions, batch: BatchId, records: Mapping[str, Re
 def is_recorded(options: WriteOptions, batch: BatchId, recorded: Recorded | None) -> bool:
     """Return whether a topic's record covers the batch's number. `check_input` decides whether skipping is safe.
 
+    A number that the record has forgotten counts as written. So does every earlier micro-batch, because Spark returns
+    to one only from an older checkpoint, whose input later batches have written.
+
     Raises:
         TwoQueriesError: another query wrote that number.
     """
@@ -152,7 +183,7 @@ def is_recorded(options: WriteOptions, batch: BatchId, recorded: Recorded | None
             hint="Give each query its own txnAppId. A query with a new checkpoint is a new query, and under a new "
             "txnAppId it writes its input again.",
         )
-    return True
+    return batch.is_micro_batch or recorded.has_written(batch.version) is not False
 
 
 def check_input(options: WriteOptions, batch: BatchId, records: Mapping[str, Recorded], skipped: set[str]) -> None:
@@ -200,10 +231,10 @@ def check_input(options: WriteOptions, batch: BatchId, records: Mapping[str, Rec
 def describe_skip(options: WriteOptions, batch: BatchId, records: Mapping[str, Recorded], topics: set[str]) -> str:
     """Return the log message for a batch that is skipped in these topics."""
     skipped = f"skipped batch {batch.version} of txnAppId {options.txn_app_id} for topic {', '.join(sorted(topics))}"
-    newest = max(records[topic].version for topic in topics)
-    if newest == batch.version or batch.is_micro_batch:
+    if batch.is_micro_batch or all(records[topic].has_written(batch.version or 0) for topic in topics):
         return f"{skipped}: it was already written"
+    oldest = max(records[topic].version + 1 - sum(records[topic].runs) for topic in topics)
     return (
-        f"{skipped}: batch {newest} was already written, and all lower numbers count as written. "
-        "To write a missing batch later, give it a txnAppId of its own."
+        f"{skipped}: the sink cannot tell whether it was written, because its record reaches back only to batch "
+        f"{oldest}. If it is missing, write it with a txnAppId of its own."
     )

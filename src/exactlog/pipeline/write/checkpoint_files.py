@@ -32,14 +32,17 @@ def local_checkpoint(location: str | None) -> CheckpointFiles | None:
 
 def checkpoint_of_query(spark: "SparkSession", query_id: str) -> CheckpointFiles | None:
     """Return the files of a query on any file system that Spark supports, or None if the query is not running."""
-    jvm: Any = spark._jvm  # noqa: SLF001  no public API returns the checkpoint location of a query
+    query = running_query(spark, query_id)
+    return None if query is None else checkpoint_at(spark, str(query.resolvedCheckpointRoot()))
+
+
+def running_query(spark: "SparkSession", query_id: str) -> Any:  # noqa: ANN401  a Java object
+    """Return a query of any session of the application, or None if it is not running."""
+    jvm: Any = spark._jvm  # noqa: SLF001  the session of a micro-batch does not list its query
     session = spark._jsparkSession  # noqa: SLF001
     # With a whole name, Py4J does not search all jars for a class named like each package.
     uuid = getattr(jvm, "java.util.UUID").fromString(query_id)
-    query = session.sharedState().activeStreamingQueries().get(uuid)
-    if query is None:
-        return None
-    return checkpoint_at(spark, str(query.resolvedCheckpointRoot()))
+    return session.sharedState().activeStreamingQueries().get(uuid)
 
 
 def checkpoint_at(spark: "SparkSession", url: str) -> CheckpointFiles:

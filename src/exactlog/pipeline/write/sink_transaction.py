@@ -6,8 +6,8 @@ the record commit atomically.
 
 import logging
 import time
-from collections.abc import Callable, Iterable, Sequence
-from typing import Final, Self
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import Final, Self, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -32,8 +32,8 @@ from exactlog.pipeline.write.batch_record import (
     check_no_gap,
     describe_skip,
     newest_record,
+    next_record,
     parse_records,
-    record_metadata,
 )
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.write_options import WriteOptions
@@ -50,10 +50,15 @@ QUERY_PROPERTY: Final = "sql.streaming.queryId"
 BATCH_PROPERTY: Final = "streaming.sql.batchId"
 """The local property that holds the number of the running micro-batch."""
 
-_IDENTITY_PARTITION: Final = 0
+RECORD_PARTITION: Final = 0
+"""The partition of a target topic whose committed offset holds the record."""
+
 _ENDED_BY_COORDINATOR: Final = frozenset({PREPARE_ABORT, "CompleteAbort", "PrepareEpochFence"})
 _NEARLY: Final = 0.9  # Allows for clock differences between machines.
 _TRANSACTION_ENDED: Final = frozenset({ErrorCode.INVALID_TXN_STATE, ErrorCode.INVALID_PRODUCER_ID_MAPPING})
+
+OwnRecords: TypeAlias = Callable[[Client], Awaitable[Mapping[str, str]]]
+"""Returns the offset metadata to commit for each group, for a writer that keeps its own records, as a load does."""
 
 
 class TakenOverError(FencedError):
@@ -84,8 +89,8 @@ class SharedPartitionError(ExactlogError):
         super().__init__(
             f"two tasks write to partition {topic_partition.partition} of topic {topic_partition.topic} in one "
             "transaction, so the broker would drop the records of one as duplicates",
-            hint="Use exactlog.pipeline.write_exactly_once, or exactly_once_sink with foreachBatch. They give each "
-            "partition to one task.",
+            hint='Write df.repartition(1), or df.repartition("partition") if every row names its partition. '
+            "exactlog.pipeline.write_exactly_once and exactly_once_sink accept any DataFrame, and write in parallel.",
         )
 
 
@@ -181,14 +186,16 @@ def commit(
     batch_input: str | None = None,
     *,
     warn: Callable[[str], None] = warn_from_worker,
-) -> None:
-    """Commit the rows of all tasks together with the record of the batch.
+    own_records: OwnRecords | None = None,
+) -> set[str]:
+    """Commit the rows of all tasks together with the record of the batch, and return the topics that record it.
 
     Args:
         options: the options of the write.
         ends: the result of each task.
         batch_input: the fingerprint of the batch's input, if known.
         warn: receives the warnings.
+        own_records: called just before the commit.
 
     Raises:
         ExactlogError: the error of a failed task.
@@ -208,34 +215,55 @@ def commit(
     if skipped:
         warn(describe_skip(options, batch, transaction.recorded, skipped))
         if not written:
-            return
-    topics = {each.topic_partition.topic for each in written} if options.topic is None else {options.topic}
-    if options.is_consecutive and batch.version:
-        newest = newest_record(options, transaction.recorded)
-        if newest is None and topics and batch.is_micro_batch:
-            warn(
-                f"txnAppId {options.txn_app_id} has no record of the batches before {batch.version}; if it wrote any, "
-                "the target was restored or recreated and may have lost them"
-            )
-        elif newest is not None and not topics and newest[1].version < batch.version:
-            topics = {newest[0]}  # A batch without rows names no topic, but it must not leave a gap.
+            return set()
+    topics = _recording_topics(options, batch, transaction.recorded, written, warn)
+
+    async def records_in(client: Client, topic: str) -> dict[str, tuple[int, str]]:
+        """Return the offset and the metadata that each group commits for a topic."""
+        if own_records is not None:
+            return {group_id: (0, metadata) for group_id, metadata in (await own_records(client)).items()}
+        if options.group_id is None or batch.version is None:
+            return {}
+        previous = transaction.recorded.get(topic)
+        record = next_record(batch, previous, has_rows=bool(written), is_consecutive=options.is_consecutive)
+        return {options.group_id: record}
 
     async def work(client: Client) -> None:
         producer = client.resume_transaction(transaction.shared, timeout_ms=options.transaction_timeout_ms)
         try:
             await _verify_written_records(client, transaction, written)
-            if options.group_id is not None and batch.version is not None:
-                for topic in sorted(topics):
-                    offsets = {TopicPartition(topic, _IDENTITY_PARTITION): Offset(batch.version + 1)}
-                    previous = transaction.recorded.get(topic)
-                    metadata = record_metadata(batch, previous, is_consecutive=options.is_consecutive)
-                    await producer.send_offsets(options.group_id, offsets, metadata=metadata)
+            for topic in sorted(topics):
+                anchor = TopicPartition(topic, RECORD_PARTITION)
+                for group_id, (offset, metadata) in (await records_in(client, topic)).items():
+                    await producer.send_offsets(group_id, {anchor: Offset(offset)}, metadata=metadata)
             await producer.commit()
         except KafkaError as error:
             raise await explained(client, options, transaction, error) from error
 
     with ClientThread(options.connection, SINK_SETTINGS) as thread:
         thread.run(work)
+    return topics
+
+
+def _recording_topics(
+    options: WriteOptions,
+    batch: BatchId,
+    records: Mapping[str, Recorded],
+    written: Sequence[WrittenPartition],
+    warn: Callable[[str], None],
+) -> set[str]:
+    """Return the topics under which a batch is recorded."""
+    topics = {each.topic_partition.topic for each in written} if options.topic is None else {options.topic}
+    if options.is_consecutive and batch.version:
+        newest = newest_record(options, records)
+        if newest is None and topics and batch.is_micro_batch:
+            warn(
+                f"txnAppId {options.txn_app_id} has no record of the batches before {batch.version}; if it wrote any, "
+                "the target was restored or recreated and may have lost them"
+            )
+        elif newest is not None and not topics and newest[1].version < batch.version:
+            return {newest[0]}  # A batch without rows names no topic, but it must not leave a gap.
+    return topics
 
 
 def abort(options: WriteOptions, transaction: SinkTransaction) -> None:

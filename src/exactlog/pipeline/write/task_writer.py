@@ -25,6 +25,7 @@ from exactlog.pipeline.write.encode import InvalidRowError, RecordRows, build_ba
 from exactlog.pipeline.write.partitioner import PartitionedRows
 from exactlog.pipeline.write.sink_transaction import (
     SINK_SETTINGS,
+    OwnRecords,
     SharedPartitionError,
     SinkTransaction,
     TaskFailure,
@@ -83,7 +84,8 @@ def check_attempt(*, attempt_number: int, is_speculative: bool) -> None:
         raise RetriedTaskError(
             f"Spark retried a task of the write (attempt {attempt_number + 1}), which could duplicate the rows of the "
             "first attempt; the whole batch is aborted",
-            hint="Run the batch again. Spark's log shows why the first attempt failed.",
+            hint="Run the batch again. Spark's log shows why the first attempt failed. write_exactly_once and "
+            "exactly_once_sink repeat a batch a few times themselves.",
         )
 
 
@@ -103,7 +105,7 @@ def write_alone(
     rows: Iterable["pa.RecordBatch"],
     *,
     spread_from: int = 0,
-    batch_input: str | None = None,
+    own_records: OwnRecords | None = None,
 ) -> TaskOutcome:
     """Write all rows of a transaction from this process and commit it. Any failure of the write aborts it."""
     try:
@@ -112,7 +114,7 @@ def write_alone(
         if not isinstance(error, UnavailableError):
             abort(options, transaction)
         raise
-    commit(options, [outcome], batch_input)
+    commit(options, [outcome], own_records=own_records)
     return outcome
 
 

@@ -16,6 +16,7 @@ import pytest
 from exactlog.cli.main import main
 from exactlog.inputs.reader import InputOptions
 from exactlog.pipeline.load.file_reader import FileOptions
+from exactlog.pipeline.load.file_records import Loaded, decode_loads, encode_loads
 from exactlog.pipeline.locations import parse_location
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 from exactlog.testing import Broker
@@ -26,7 +27,7 @@ KILLED_BEFORE_COMMIT = """
 import os, signal, sys
 from exactlog.cli.main import main
 from exactlog.pipeline.write import task_writer
-task_writer.commit = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
+task_writer.commit = lambda *_, **__: os.kill(os.getpid(), signal.SIGKILL)
 main(sys.argv[1:])
 """
 
@@ -291,3 +292,62 @@ def test_objects_of_a_bucket_are_loaded_once(broker, topic, load, monkeypatch):
         assert [load(source)["code"] for source in (f"{prefix}/none.csv", "s3://no-such-bucket/a.csv")] == ["usage"] * 2
 
     assert committed_values(broker.bootstrap_servers, topic) == [b'{"id":"1"}', b'{"id":"2","day":"2"}']
+
+
+def test_equal_file_under_a_known_name_is_skipped_with_a_warning_and_loaded_by_path(load, tmp_path, caplog):
+    write_tree(tmp_path, {"mon/fees.jsonl": "1", "tue/fees.jsonl": "1"})
+    load(tmp_path / "mon")
+
+    assert load(tmp_path / "tue")["is_skipped"]
+    for named in (tmp_path / "mon/fees.jsonl", tmp_path / "tue/fees.jsonl", "--by-path"):
+        assert str(named) in caplog.text
+    caplog.clear()
+    assert [load(tmp_path / "tue", *more)["records"] for more in (["--by-path"], ["--by-path"], [])] == [1, 0, 0]
+    assert not caplog.text
+
+
+def test_other_file_under_a_known_name_is_loaded_with_a_warning(load, tmp_path, caplog):
+    write_tree(tmp_path, {"mon/fees.jsonl": "1", "tue/fees.jsonl": "2"})
+
+    assert [load(tmp_path / source)["records"] for source in ("mon", "tue", "tue", ".")] == [1, 1, 0, 0]
+    (warning,) = caplog.messages
+    for named in (tmp_path / "mon/fees.jsonl", tmp_path / "tue/fees.jsonl", "--by-path"):
+        assert str(named) in warning
+
+
+@pytest.mark.parametrize("options", [[], ["--by-path"]])
+def test_grown_file_is_rejected_from_its_parent_directory(load, tmp_path, options):
+    write_tree(tmp_path, {"north/sales.jsonl": "1\n"})
+    load(tmp_path / "north")
+    write_tree(tmp_path, {"north/sales.jsonl": "1\n2\n"})
+
+    assert load(tmp_path, *options)["code"] == "input-changed"
+
+
+def test_file_that_had_no_rows_is_loaded_when_it_has_some(load, tmp_path):
+    write_tree(tmp_path, {"a.csv": "id\n"})
+    assert [load(tmp_path)["is_skipped"] for _ in range(2)] == [False, True]
+    write_tree(tmp_path, {"a.csv": "id\n1\n"})
+
+    assert [load(tmp_path)["records"] for _ in range(2)] == [1, 0]
+
+
+def test_file_keeps_its_address_behind_a_link_and_after_gzip(load, tmp_path):
+    write_tree(tmp_path, {"mon/a.jsonl": "1"})
+    (tmp_path / "latest").symlink_to(tmp_path / "mon")
+    assert load(tmp_path / "latest", "--by-path")["records"] == 1
+    (tmp_path / "mon/a.jsonl").unlink()
+    write_tree(tmp_path, {"mon/a.jsonl.gz": "1"})
+
+    assert load(tmp_path / "mon", "--by-path")["is_skipped"]
+
+
+def test_full_record_keeps_the_contents_and_drops_the_oldest_addresses():
+    loads = [Loaded(f"{number:016}", f"/{'é' * 30}\udcff/{number}") for number in range(70)]
+
+    metadata = encode_loads(loads)
+
+    kept = decode_loads(metadata, group_id="g")
+    assert len(metadata.encode()) <= 4096
+    assert [each.contents for each in kept] == [each.contents for each in loads[-64:]]
+    assert (kept[0].address, kept[-1]) == (None, loads[-1])

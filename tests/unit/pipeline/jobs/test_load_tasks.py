@@ -13,6 +13,7 @@ from exactlog.cli.main import main
 from exactlog.core.text.decoding import InputError
 from exactlog.pipeline import Connection, InvalidOptionError, load_files
 from exactlog.pipeline.load import job
+from exactlog.pipeline.load.file_records import FileIdentity
 from exactlog.pipeline.load.loaded_files import load_records
 from exactlog.testing import Broker
 from tests.support.local_tasks import LocalTasks
@@ -66,7 +67,14 @@ def test_invalid_argument_is_rejected_before_any_task(load, wrong):
 @pytest.mark.slow
 def test_speculative_attempt_does_not_fence_an_attempt_that_is_writing(broker):
     rows = pa.record_batch({"value": [b"x" * 100_000] * 10})
-    write = partial(load_records, connection=Connection(broker.bootstrap_servers), topic="t", name="a", contents="a")
+    write = partial(
+        load_records,
+        connection=Connection(broker.bootstrap_servers),
+        topic="t",
+        file=FileIdentity("/a", "a"),
+        contents="a",
+        warn=pytest.fail,
+    )
     has_written = threading.Event()
     is_second_done = threading.Event()
 
@@ -104,3 +112,13 @@ def test_advice_names_the_python_argument(load, caplog):
     load(LocalTasks())
 
     assert "infer_types=True" in caplog.text
+
+
+def test_warning_of_a_task_reaches_the_driver_and_by_path_loads_the_file(load, tmp_path, tmp_path_factory, caplog):
+    load(LocalTasks())
+    other = tmp_path_factory.mktemp("other")
+    (other / "0.csv").write_bytes((tmp_path / "0.csv").read_bytes())
+
+    assert load(LocalTasks(), sources=other).is_skipped
+    assert str(other / "0.csv") in caplog.text
+    assert load(LocalTasks(), sources=other, by_path=True).records == 2

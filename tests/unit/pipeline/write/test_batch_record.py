@@ -17,8 +17,8 @@ from exactlog.pipeline.write.batch_record import (
     check_input,
     describe_skip,
     is_recorded,
+    next_record,
     parse_records,
-    record_metadata,
 )
 from exactlog.pipeline.write.write_options import WriteOptions
 
@@ -37,7 +37,7 @@ def parsed(offset, metadata):
 
 
 @given(versions, queries, versions, queries)
-def test_batch_is_written_only_if_it_is_newer_than_the_record(version, query, recorded, by):
+def test_record_without_runs_covers_every_lower_number(version, query, recorded, by):
     batch = BatchId(version, query)
     if version > recorded:
         assert not is_recorded(OPTIONS, batch, Recorded(recorded, by))
@@ -80,18 +80,18 @@ def test_micro_batch_is_not_skipped_unless_its_input_is_known_to_match(query, wr
     check_input(OPTIONS, BatchId(0, query, True, "a"), {"t": Recorded(0, query, {0: "a"})}, {"t"})
 
 
-def test_skip_of_a_lower_number_names_the_recorded_one():
+def test_skip_below_a_record_without_runs_says_that_it_cannot_tell():
     records = {"t": Recorded(3, None)}
 
     assert describe_skip(OPTIONS, BatchId(3, None), records, {"t"}).endswith("topic t: it was already written")
-    assert "topic t: batch 3 was already written" in describe_skip(OPTIONS, BatchId(1, None), records, {"t"})
+    assert "cannot tell" in describe_skip(OPTIONS, BatchId(1, None), records, {"t"})
 
 
 def test_record_keeps_the_newest_inputs_within_the_metadata_limit():
     recorded, first = None, 2**62
     for version in range(first, first + INPUTS_MAX + 1):
-        metadata = record_metadata(BatchId(version, RELEASED_QUERY, True, fingerprint(str(version))), recorded)
-        recorded = parsed(version + 1, metadata)["t"]
+        offset, metadata = next_record(BatchId(version, RELEASED_QUERY, True, fingerprint(str(version))), recorded)
+        recorded = parsed(offset, metadata)["t"]
 
     assert list(recorded.inputs) == list(range(first + 1, first + INPUTS_MAX + 1))
     assert len(metadata) <= 4096
@@ -107,3 +107,39 @@ def test_input_of_a_file_source_depends_on_its_files():
         return input_in_checkpoint({"offsets/1": 'v1\n{}\n{"logOffset":1}', "sources/0/1": files}.get, 1)
 
     assert described("a") == described("a") != described("a b")
+
+
+def after(recorded, version, **more):
+    offset, metadata = next_record(BatchId(version, None), recorded, **more)
+    assert len(metadata) <= 4096
+    return parsed(offset, metadata)["t"]
+
+
+@given(st.lists(st.tuples(st.integers(0, 12), st.booleans()), min_size=1, max_size=25))
+def test_record_covers_exactly_the_batches_that_had_rows_in_any_order(batches):
+    recorded, written = None, set()
+    for version, has_rows in batches:
+        recorded = after(recorded, version, has_rows=has_rows)
+        written |= {version} if has_rows else set()
+        assert {each for each in range(14) if is_recorded(OPTIONS, BatchId(each, None), recorded)} == written
+        assert 0 not in recorded.runs[1:]
+
+
+def test_record_without_runs_learns_only_the_later_numbers():
+    recorded = after(Recorded(5, None), 8)
+
+    assert [recorded.has_written(each) for each in range(4, 10)] == [None, True, False, False, True, False]
+
+
+def test_full_record_forgets_the_oldest_numbers_and_still_skips_them():
+    recorded = None
+    hours = range(1_700_000_000, 1_700_000_000 + 700 * 3600, 3600)
+    for hour in hours:
+        recorded = after(recorded, hour)
+
+    assert [recorded.has_written(each) for each in (hours[0], hours[-500], hours[-500] + 1)] == [None, True, False]
+    assert is_recorded(OPTIONS, BatchId(hours[0], None), recorded)
+
+
+def test_earlier_micro_batch_is_never_written_into_a_gap():
+    assert is_recorded(OPTIONS, BatchId(3, "q", is_micro_batch=True), after(None, 5))

@@ -105,7 +105,9 @@ def test_rows_are_invisible_until_the_commit(options):
     assert recorded_offsets(options.bootstrap, options.txn_app_id) == {}
     commit(options, outcomes)
     assert values_of(options) == [b"0"] * 5 + [b"1"] * 5 + [b"2"] * 5
-    assert recorded_offsets(options.bootstrap, options.txn_app_id) == {(options.topic, 0): (1, '{"query":null}')}
+    assert recorded_offsets(options.bootstrap, options.txn_app_id) == {
+        (options.topic, 0): (1, '{"query":null,"v":4,"runs":[1]}')
+    }
 
 
 def test_aborted_batch_leaves_no_rows_and_no_record(options):
@@ -157,9 +159,10 @@ def test_oversized_batch_is_split(broker, options):
     assert len(values_of(small)) == 1_000
 
 
-def test_empty_batch_is_recorded(options):
+def test_empty_batch_does_not_use_up_its_number(options):
     assert not write_batch(options)
-    assert recorded_offsets(options.bootstrap, options.txn_app_id) == {(options.topic, 0): (1, '{"query":null}')}
+    assert [write_batch(options, rows([b"late"])) for _ in range(2)] == [True, False]
+    assert values_of(options) == [b"late"]
 
 
 def test_batch_without_txn_app_id_is_always_written_and_never_recorded(options):
@@ -182,10 +185,13 @@ def test_write_to_several_topics_records_the_batch_in_each(broker, options):
     assert not write_batch(spread, batch)
     assert [committed_values(options.bootstrap, name) for name in others] == [[b"a"], [b"b"]]
     assert recorded_offsets(options.bootstrap, options.txn_app_id) == {
-        (name, 0): (1, '{"query":null}') for name in others
+        (name, 0): (1, '{"query":null,"v":4,"runs":[1]}') for name in others
     }
     assert write_batch(spread, rows([b"c"], partition=1, topic=pa.array(others[:1])), version=1)
-    assert begin(spread, spread.group_id).recorded == {others[0]: Recorded(1, None), others[1]: Recorded(0, None)}
+    assert begin(spread, spread.group_id).recorded == {
+        others[0]: Recorded(1, None, runs=(2,)),
+        others[1]: Recorded(0, None),
+    }
 
 
 # --- exactly once -----------------------------------------------------------------------------------------------------
@@ -193,12 +199,13 @@ def test_write_to_several_topics_records_the_batch_in_each(broker, options):
 
 def test_recorded_batch_is_skipped(options):
     assert write_batch(options, rows([b"x"]), version=4, query="q")
-    for version in (4, 3, 0):
+    assert write_batch(options, rows([b"w"]), version=2, query="q")
+    for version in (4, 2):
         assert not write_batch(options, rows([b"again"]), version=version, query="q")
         assert recorded_offsets(options.bootstrap, options.txn_app_id)[options.topic, 0][0] == 5
     assert write_batch(options, rows([b"y"]), version=5, query="q")
-    assert values_of(options) == [b"x", b"y"]
-    assert begin(options, options.group_id).recorded == {options.topic: Recorded(5, "q")}
+    assert values_of(options) == [b"w", b"x", b"y"]
+    assert begin(options, options.group_id).recorded == {options.topic: Recorded(5, "q", runs=(2, 1, 1, 2))}
 
 
 def test_one_name_and_version_is_written_once_to_each_topic(broker, options):

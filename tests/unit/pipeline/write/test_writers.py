@@ -234,7 +234,9 @@ def test_batch_writer_carries_its_transaction_through_pickling(options, task):
     failed.write(iter(rows(b"y")))
     failed.abort([None])
     assert values_of(options) == [b"x"]
-    assert recorded_offsets(options["bootstrap"], options["topic"]) == {(options["topic"], 0): (5, '{"query":null}')}
+    assert recorded_offsets(options["bootstrap"], options["topic"]) == {
+        (options["topic"], 0): (5, '{"query":null,"v":4,"runs":[1,4]}')
+    }
 
 
 def test_invalid_write_is_rejected_by_the_constructor(options):

@@ -1,0 +1,202 @@
+"""The records of loaded files, and the decision to load, skip or reject a file.
+
+A file has two records, each the offset metadata of a group. The record of its address lists the contents that were
+loaded from there, and decides whether the file is loaded. The record of its name lists the recent files with that name
+at any address, and only serves to recognize a moved directory. Releases up to 0.3.0 kept one record for each name,
+which is still read. docs/formats/spark_sink_state.md describes all three.
+"""
+
+import hashlib
+import json
+from base64 import urlsafe_b64encode
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from exactlog.core.group.limits import SINK_PREFIX
+from exactlog.core.model.errors import DamageError
+from exactlog.pipeline.write.batch_record import INPUTS_MAX, METADATA_LENGTH_MAX, InputChangedError
+
+FOLDERS_MAX: Final = 8
+"""The number of directories above a file whose hashes 0.3.0 recorded."""
+_FOLDER_HASH_LENGTH: Final = 4
+_FORMAT_VERSION: Final = 1
+_BY_PATH: Final = "--by-path (by_path=True)"
+
+
+class FileIdentity(Struct, frozen=True):
+    """The ways in which an earlier load may have known a file.
+
+    Attributes:
+        address: its absolute path or URL, without `.gz`.
+        name: its path below the load's argument.
+        folders: the names of the directories above it, from the root down.
+        aliases: its names in loads from other directory levels.
+        shared_aliases: those aliases that are the names of other files of this load.
+    """
+
+    address: str
+    name: str
+    folders: Sequence[str] = ()
+    aliases: frozenset[str] = frozenset()
+    shared_aliases: frozenset[str] = frozenset()
+
+
+class Loaded(Struct, frozen=True, omit_defaults=True):
+    """One load of a file.
+
+    Attributes:
+        contents: the fingerprint of its bytes and of the options.
+        address: None if the record had no room for it, or 0.3.0 loaded the file.
+        is_empty: whether it had no rows.
+    """
+
+    contents: str
+    address: str | None = None
+    is_empty: bool = msgspec.field(default=False, name="empty")
+
+
+class History(Struct, frozen=True):
+    """The earlier loads that concern a file, oldest first: from its address, and under its name from other ones."""
+
+    here: list[Loaded]
+    elsewhere: list[Loaded] = []
+
+
+class Decision(Struct, frozen=True):
+    """What a load does with a file.
+
+    Attributes:
+        at_address: the new record of its address.
+        under_name: the entry to add to the record of its name.
+    """
+
+    is_skipped: bool
+    at_address: list[Loaded]
+    under_name: Loaded
+    warning: str | None = None
+
+
+class _Metadata(Struct, frozen=True):
+    v: int
+    files: list[Loaded]
+
+
+def address_group(topic: str, address: str) -> str:
+    return f"{SINK_PREFIX}load-{topic}-path-{_digest(address).hex()[:16]}"
+
+
+def name_group(topic: str, name: str) -> str:
+    return f"{SINK_PREFIX}load-{topic}-name-{_digest(name).hex()[:16]}"
+
+
+def legacy_group(topic: str, name: str) -> str:
+    return f"{SINK_PREFIX}load-{topic}-{_digest(name).hex()[:16]}"
+
+
+def encode_loads(loads: Sequence[Loaded]) -> str:
+    """Encode the newest loads as ASCII. If they are too long, the oldest lose their addresses."""
+    files = list(loads[-INPUTS_MAX:])
+    for index, loaded in enumerate(files):
+        if len(_encoded(files)) <= METADATA_LENGTH_MAX:
+            break
+        files[index] = replace(loaded, address=None)
+    return _encoded(files)
+
+
+def decode_loads(metadata: str, *, group_id: str) -> list[Loaded]:
+    """Decode a record. A reset of the group's offsets leaves an empty one. Raises `DamageError`."""
+    if not metadata:
+        return []
+    hint = "Use the version of exactlog that wrote it. If you delete the group, the file is loaded again."
+    try:
+        decoded = msgspec.convert(json.loads(metadata), _Metadata)
+    except ValueError as error:
+        raise DamageError(f"the load record in group {group_id} is malformed: {error}", hint=hint) from error
+    if decoded.v != _FORMAT_VERSION:
+        raise DamageError(f"the load record in group {group_id} has the unknown format {decoded.v}", hint=hint)
+    return decoded.files
+
+
+def namesakes(file: FileIdentity, records: Mapping[str, Sequence[Loaded]]) -> list[Loaded]:
+    """Select the loads from other addresses that end with the file's name, from the records of its names."""
+    return [
+        loaded
+        for name, loads in records.items()
+        for loaded in loads
+        if loaded.address != file.address and (name == file.name or (loaded.address or "").endswith(f"/{file.name}"))
+    ]
+
+
+def legacy_history(
+    file: FileIdentity, contents: str, records: Mapping[str, Sequence[str]], *, by_path: bool
+) -> History:
+    """Classify what earlier releases recorded under the file's names: fingerprints, with folder hashes after an `@`."""
+    nearest_first = file.folders[::-1][:FOLDERS_MAX]
+    own_hashes = "".join(urlsafe_b64encode(_digest(each)).decode()[:_FOLDER_HASH_LENGTH] for each in nearest_first)
+    hashes_in_name = own_hashes[: file.name.count("/") * _FOLDER_HASH_LENGTH]
+    history = History([])
+    for name, inputs in records.items():
+        for earlier, has_hashes, hashes in (each.partition("@") for each in inputs):
+            if has_hashes and hashes == own_hashes:
+                history.here.append(Loaded(earlier))
+            elif name in file.shared_aliases:
+                continue
+            elif not has_hashes:
+                # The oldest records know no directory, so they stand for any address, as they always have.
+                if earlier == contents or (name == file.name and not by_path):
+                    history.here.append(Loaded(earlier))
+            elif hashes.startswith(hashes_in_name):
+                history.elsewhere.append(Loaded(earlier))
+    return history
+
+
+def decide(file: Loaded, history: History, *, topic: str, is_new: bool, by_path: bool) -> Decision:
+    """Decide whether a file is loaded now.
+
+    Raises:
+        InputChangedError: rows of other contents were loaded from its address, and `is_new` is not set.
+    """
+    others = [each for each in history.here if each.contents != file.contents]
+    at_address = [*others, file]
+    if len(others) < len(history.here):
+        return Decision(is_skipped=True, at_address=at_address, under_name=file)
+    has_loaded_rows = not all(each.is_empty for each in others)
+    if has_loaded_rows and not is_new:
+        raise InputChangedError(
+            f"{file.address} was already loaded into topic {topic}, with other contents or options; nothing was "
+            "written now",
+            hint="To add all records of this file to those loaded earlier, pass --new.",
+        )
+    elsewhere = [each for each in history.elsewhere if not each.is_empty]
+    if by_path or not elsewhere:
+        return Decision(is_skipped=False, at_address=at_address, under_name=file)
+    if equal := [each for each in elsewhere if each.contents == file.contents]:
+        warning = (
+            f"skipped {file.address}, because it has the name and the contents of {_described(equal[-1])}, which is "
+            f"loaded, so its directory may have moved. If it is another file, repeat the load with {_BY_PATH}."
+        )
+        # The address stays unrecorded, so that the advice of the warning works.
+        return Decision(is_skipped=True, at_address=others, under_name=equal[-1], warning=warning)
+    warning = (
+        f"loaded {file.address}, although {_described(elsewhere[-1])} was loaded under the same name with other "
+        f"contents or options. If it is that file after a move, the rows that both have are now in topic {topic} "
+        f"twice. If it is another file, pass {_BY_PATH}, which goes by the address alone."
+    )
+    return Decision(is_skipped=False, at_address=at_address, under_name=file, warning=warning)
+
+
+def _described(loaded: Loaded) -> str:
+    return loaded.address or "a file whose address is not recorded"
+
+
+def _encoded(files: list[Loaded]) -> str:
+    # Unlike msgspec, `json` accepts the surrogates of a path that is not UTF-8.
+    return json.dumps(msgspec.to_builtins(_Metadata(_FORMAT_VERSION, files)), separators=(",", ":"))
+
+
+def _digest(text: str) -> bytes:
+    return hashlib.sha256(text.encode(errors="surrogateescape")).digest()
