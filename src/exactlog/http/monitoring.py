@@ -15,6 +15,7 @@ from starlette.responses import Response
 from exactlog.broker.services import BrokerServices, Membership
 from exactlog.broker.topics.partition_lookup import offline_reason
 from exactlog.client.transactions import OPEN_STATES
+from exactlog.core.group.limits import is_sink_record
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.metrics import Histogram
@@ -190,6 +191,8 @@ def _add_partitions(scrape: Scrape, caller: Caller) -> None:
 
 def _add_groups(scrape: Scrape, groups: Iterable[GroupDetail]) -> None:
     for group in groups:
+        if is_sink_record(group.group):  # A dashboard would compute a lag from its offset.
+            continue
         scrape.gauge(
             "kafka_consumergroup_members", "Members of the group.", len(group.members), consumergroup=group.group
         )

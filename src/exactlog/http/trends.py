@@ -9,6 +9,7 @@ from typing import Final
 from uuid import UUID
 
 from exactlog.broker.services import BrokerServices
+from exactlog.core.group.limits import is_sink_record
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.ids import TopicPartition
 from exactlog.http.activity import SAMPLES_MAX
@@ -121,6 +122,7 @@ class Trends:
 def _subscriptions(shard: GroupShard) -> Iterator[tuple[str, set[str]]]:
     """Yield each group's id and subscribed topics. The shard may change between two items."""
     for classic in list(shard.classic_groups):
-        yield classic.group_id, set(classic.subscribed_topics() or ())
+        if not is_sink_record(classic.group_id):
+            yield classic.group_id, set(classic.subscribed_topics() or ())
     for group in list(shard.consumer_groups):
         yield group.group_id, {name for each in group.subscribers for name in each.topics(group.matches)}

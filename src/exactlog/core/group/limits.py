@@ -7,6 +7,16 @@ from msgspec import Struct
 SINK_PREFIX: Final = "exactlog-sink-"
 """The prefix of the groups whose offsets record what a Spark sink or a load has written. Those never expire."""
 
+SINK_RECORD_NOTE: Final = (
+    "This group is not a consumer and has no lag. It records what a Spark sink or a load has written. If you delete or "
+    "reset it, a repeated batch or load writes its rows again."
+)
+
+
+def is_sink_record(group_id: str) -> bool:
+    """Return whether a group's offsets are the record of a sink or a load, and so are not positions in a topic."""
+    return group_id.startswith(SINK_PREFIX)
+
 
 class GroupLimits(Struct, frozen=True):
     """Kafka's group settings. The defaults are Kafka's, except for the initial rebalance delay."""

@@ -6,6 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from exactlog.core.group.limits import is_sink_record
 from exactlog.core.model.ids import TopicPartition
 from exactlog.http.caller import Caller
 from exactlog.http.console.rendering import OPENING_WAIT_S
@@ -31,6 +32,8 @@ async def with_uncommitted(caller: Caller, groups: Sequence[GroupDetail]) -> lis
 
 def _uncommitted(caller: Caller, group: GroupDetail) -> set[TopicPartition]:
     if group.protocol_type == "share":  # the broker chooses where such a group starts
+        return set()
+    if is_sink_record(group.group):
         return set()
     topics = map(caller.services.topics.by_name, {each.topic for each in group.offsets})
     committed = {

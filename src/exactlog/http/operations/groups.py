@@ -11,6 +11,7 @@ from exactlog.broker.topics.partition_lookup import OPENING_WAIT_S
 from exactlog.client.groups import EMPTY, CommittedOffset, ShareOffset
 from exactlog.client.offset_reset import TO_END, TO_START, ResetTarget, offsets_of, reset_offsets
 from exactlog.client.ports import Client
+from exactlog.core.group.limits import is_sink_record
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError, NotFoundError
@@ -161,7 +162,8 @@ class _Describer:
         await self._caller.open(keys, wait_s=self._opening_deadline - monotonic())
         if group.share_offsets is not None:
             readers = {}  # all members read all partitions
-        offsets = [await self._offset(key, committed.get(key), readers.get(key)) for key in keys]
+        has_lag = not is_sink_record(group_id)
+        offsets = [await self._offset(key, committed.get(key), readers.get(key), has_lag=has_lag) for key in keys]
         started = [offset for offset in offsets if offset.committed_offset is not None]
         unread = _total([offset.unread for offset in started])
         members = [
@@ -188,12 +190,14 @@ class _Describer:
             offsets=offsets,
         )
 
-    async def _offset(self, key: TopicPartition, committed: CommittedOffset | None, reader: str | None) -> GroupOffset:
+    async def _offset(
+        self, key: TopicPartition, committed: CommittedOffset | None, reader: str | None, *, has_lag: bool
+    ) -> GroupOffset:
         await sleep(0)
         log = self._caller.open_log(key)
         unread = offset_lag = None
         is_exact = True
-        if log is not None and committed is not None:
+        if has_lag and log is not None and committed is not None:
             batches_max = min(self._batches_left, _BATCHES_PER_PARTITION_MAX)
             offset_lag = max(0, log.last_stable_offset - committed.offset)
             unread, is_exact, scanned = count_committed(log, committed.offset, batches_max=batches_max)
