@@ -27,7 +27,8 @@ from bench.systems import new_folder
 from demo.flight_table import fetch_archive, write_csv_files
 from exactlog import pipeline
 from exactlog.cli.main import main
-from exactlog.pipeline.load.loaded_files import load_records
+from exactlog.pipeline.write.task_writer import commit_task
+from exactlog.pipeline.write.write_options import WriteOptions
 from tests.peers import PROJECT
 
 _SCHEMA: Final = "n BIGINT, note STRING"
@@ -66,7 +67,7 @@ def _write_keys(session: Session, topic: str, numbers: range, *, n: int) -> None
     keys = pa.array(np.random.default_rng(n).permutation(numbers)).cast(pa.string())
     values = pc.binary_join_element_wise(f'{{"n":{n},"note":"{"x" * 60}', keys, '"}', "")
     batches = pa.table({"key": keys, "value": values}).to_batches(10_000)
-    load_records(batches, connection=pipeline.Connection(_address(session)), topic=topic, name=str(n), contents="")
+    commit_task(WriteOptions(bootstrap=_address(session), topic=topic), f"bench-{topic}", batches, spread_from=0)
 
 
 def _require_table(target: Path, *, rows: int, updated: int) -> None:
