@@ -4,6 +4,7 @@ import asyncio
 import logging
 import struct
 from collections.abc import Callable, Coroutine, Hashable, Sequence
+from functools import partial
 from typing import Protocol
 
 from msgspec import Struct
@@ -176,12 +177,7 @@ class RequestContext(Struct, eq=False):
     def watch_response(self, callback: Callable[[Message], None]) -> None:
         """Make `respond` pass the response to the callback before it sends it."""
         form = self._form
-
-        def encode(response: Message) -> list[Buffer]:
-            callback(response)
-            return form.encode(response)
-
-        self._form = ResponseFormat(encode, form.header)
+        self._form = ResponseFormat(partial(_encode_watched, form, callback), form.header)
 
     def count_deferred(self, byte_count: int) -> None:
         """Count bytes of a request that is deferred for a coordinator. Too many pause reading the connection."""
@@ -211,25 +207,21 @@ class RequestContext(Struct, eq=False):
     def finish_after(self, work: Coroutine[None, None, None], then: Callable[[], None]) -> None:
         """Run `work` as a task, and then `finish(then)`. If the connection closes, the task is cancelled."""
         task = asyncio.get_running_loop().create_task(work)
+        task.add_done_callback(partial(self._finish_task, then))
+        self.when_abandoned(task.cancel)
 
-        def cancel() -> None:
-            task.cancel()
-
-        def on_done(_: object) -> None:
-            self.forget_abandoned(cancel)
-            if not task.cancelled():
-                self.finish(task.result)
-                self.finish(then)
-
-        task.add_done_callback(on_done)
-        self.when_abandoned(cancel)
+    def _finish_task(self, then: Callable[[], None], task: asyncio.Task[None]) -> None:
+        self.forget_abandoned(task.cancel)
+        if not task.cancelled():
+            self.finish(task.result)
+            self.finish(then)
 
     def _fail(self, error: Exception) -> None:
         peer = self._connection.peer
         _logger.error("%s: the handler of API %d failed; closing the connection", peer, self.api_key, exc_info=error)
         self._connection.close("handler-error")
 
-    def when_abandoned(self, callback: Callable[[], None]) -> None:
+    def when_abandoned(self, callback: Callable[[], object]) -> None:
         """Register a callback that cancels a wait if the connection closes before `forget_abandoned`.
 
         It runs immediately if the connection has already closed, for example while a partition was opening.
@@ -241,9 +233,14 @@ class RequestContext(Struct, eq=False):
             self._connection.session = {}
         self._connection.session[callback] = None
 
-    def forget_abandoned(self, callback: Callable[[], None]) -> None:
+    def forget_abandoned(self, callback: Callable[[], object]) -> None:
         """Unregister a `when_abandoned` callback, if it is registered."""
         (self._connection.session or {}).pop(callback, None)
+
+
+def _encode_watched(form: ResponseFormat, callback: Callable[[Message], None], response: Message) -> list[Buffer]:
+    callback(response)
+    return form.encode(response)
 
 
 def abandon_requests(connection: RequestSource) -> None:

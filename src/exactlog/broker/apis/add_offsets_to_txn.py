@@ -7,6 +7,8 @@ INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED (INVALID_PRODUCER_EPOCH before vers
 previous transaction is still completing), COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS, NOT_COORDINATOR.
 """
 
+from functools import partial
+
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_shard
 from exactlog.broker.handling.error_versions import error_for_version
 from exactlog.broker.handling.limit_rejections import log_transaction_rejection
@@ -59,18 +61,20 @@ def _submit(request: AddOffsetsToTxnRequest, partition: TopicPartition, context:
         partitions=(partition,),
         transaction_version=1,  # in version 2, TxnOffsetCommit adds the partition
     )
+    waiter = RequestWaiter(context, partial(_outcome_response, request, context), partial(_response, request, context))
+    return submit_to_shard(context.broker.transactions, request.transactional_id, partial(_decide, add_request), waiter)
 
-    def decide(shard: TransactionShard, waiter: Waiter, now_ms: int) -> Decision:
-        return shard.add_partitions(add_request, waiter, now_ms=now_ms)
 
-    def respond(outcome: ErrorOutcome) -> AddOffsetsToTxnResponse:
-        return error_response(outcome.error_code)
+def _decide(request: AddPartitionsRequest, shard: TransactionShard, waiter: Waiter, now_ms: int) -> Decision:
+    return shard.add_partitions(request, waiter, now_ms=now_ms)
 
-    def error_response(error: ErrorCode) -> AddOffsetsToTxnResponse:
-        log_transaction_rejection("AddOffsetsToTxn", request.transactional_id, error, context)
-        return AddOffsetsToTxnResponse(
-            error_code=error_for_version(context.api_version, error, fenced_since=FENCED_SINCE)
-        )
 
-    waiter = RequestWaiter(context, respond, error_response)
-    return submit_to_shard(context.broker.transactions, request.transactional_id, decide, waiter)
+def _outcome_response(
+    request: AddOffsetsToTxnRequest, context: RequestContext, outcome: ErrorOutcome
+) -> AddOffsetsToTxnResponse:
+    return _response(request, context, outcome.error_code)
+
+
+def _response(request: AddOffsetsToTxnRequest, context: RequestContext, error: ErrorCode) -> AddOffsetsToTxnResponse:
+    log_transaction_rejection("AddOffsetsToTxn", request.transactional_id, error, context)
+    return AddOffsetsToTxnResponse(error_code=error_for_version(context.api_version, error, fenced_since=FENCED_SINCE))

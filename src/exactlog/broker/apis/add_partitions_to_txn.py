@@ -129,27 +129,33 @@ async def _handle_slowly(
     # Open the partitions first, to discover any transaction left open in them before this one is added.
     await _open([key for shard_request in shard_requests for key in shard_request.partitions], context)
 
-    def respond(outcomes: Sequence[Outcome | ErrorCode]) -> AddPartitionsToTxnResponse:
-        responses = iter([_error_of(*pair, context) for pair in zip(shard_requests, outcomes, strict=True)])
-        results = [
-            AddPartitionsToTxnResult(
-                transactional_id=transaction.transactional_id,
-                topic_results=_topic_results(
-                    transaction.topics, rejected or _errors_by_partition(transaction, responses)
-                ),
-            )
-            for transaction, rejected in zip(transactions, precheck_errors, strict=True)
-        ]
-        if context.api_version < SEVERAL_SINCE:
-            return AddPartitionsToTxnResponse(results_by_topic_v3_and_below=results[0].topic_results)
-        return AddPartitionsToTxnResponse(results_by_transaction=tuple(results))
-
+    respond = partial(_response, transactions, precheck_errors, shard_requests, context)
     slots = OutcomeCollector(len(shard_requests), context, respond).slots
     for shard_request, slot in zip(shard_requests, slots, strict=True):
         shards = context.broker.transactions
         later = submit_to_shard(shards, shard_request.transactional_id, partial(_decide, shard_request), slot)
         if later is not None:
             await later
+
+
+def _response(
+    transactions: Sequence[AddPartitionsToTxnTransaction],
+    precheck_errors: Sequence[_Errors],
+    shard_requests: Sequence[AddPartitionsRequest],
+    context: RequestContext,
+    outcomes: Sequence[Outcome | ErrorCode],
+) -> AddPartitionsToTxnResponse:
+    responses = iter([_error_of(*pair, context) for pair in zip(shard_requests, outcomes, strict=True)])
+    results = [
+        AddPartitionsToTxnResult(
+            transactional_id=transaction.transactional_id,
+            topic_results=_topic_results(transaction.topics, rejected or _errors_by_partition(transaction, responses)),
+        )
+        for transaction, rejected in zip(transactions, precheck_errors, strict=True)
+    ]
+    if context.api_version < SEVERAL_SINCE:
+        return AddPartitionsToTxnResponse(results_by_topic_v3_and_below=results[0].topic_results)
+    return AddPartitionsToTxnResponse(results_by_transaction=tuple(results))
 
 
 def _decide(shard_request: AddPartitionsRequest, shard: TransactionShard, waiter: Waiter, now_ms: int) -> Decision:

@@ -376,23 +376,31 @@ async def _handle_slowly(produce: PendingProduce, validation: _Validation, budge
             return
 
 
+class _PartResults(Struct, eq=False):
+    """Collects the results of a request's parts by the index of their first batch, and responds after the last."""
+
+    _request: ProduceRequest
+    _context: RequestContext
+    _starts: range
+    _finished: dict[int, Sequence[Result]] = {}
+
+    def add(self, start: int, results: Sequence[Result]) -> None:
+        self._finished[start] = results
+        if len(self._finished) == len(self._starts):
+            respond(self._request, self._context, [result for at in self._starts for result in self._finished[at]])
+
+
 async def _handle_in_parts(request: ProduceRequest, context: RequestContext) -> None:
     """Handle a request with very many batches as several consecutive requests, which share one response."""
     batches = [(data, part) for data in request.topic_data for part in data.partition_data]
     starts = range(0, len(batches), BATCHES_PER_PART_MAX)
-    finished: dict[int, Sequence[Result]] = {}
-
-    def finish(start: int, results: Sequence[Result]) -> None:
-        finished[start] = results
-        if len(finished) == len(starts):
-            respond(request, context, [result for at in starts for result in finished[at]])
-
+    results = _PartResults(request, context, starts)
     budget = RequestBudget(quick_bytes=0)
     for start in starts:
         await sleep(0.001)  # unlike sleep(0), this resumes only after the loop has read the sockets
         chosen = batches[start : start + BATCHES_PER_PART_MAX]
         part = replace(request, topic_data=tuple(replace(data, partition_data=(each,)) for data, each in chosen))
-        produce = PendingProduce(part, context, partial(finish, start))
+        produce = PendingProduce(part, context, partial(results.add, start))
         validation = _Validation(context.broker.clock.now_ms(), budget)
         _validate(produce, validation)
         if validation.closed or validation.too_long or validation.needs_schemas:

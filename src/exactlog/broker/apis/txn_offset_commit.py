@@ -15,6 +15,7 @@ Errors:
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from exactlog.broker.coordinator.groups import Runner
@@ -56,11 +57,7 @@ def handle(request: TxnOffsetCommitRequest, context: RequestContext) -> TxnOffse
     if denied is not ErrorCode.NONE:
         return _respond(request, [[denied] * len(topic.partitions) for topic in request.topics])
     requested = RequestedOffsets(request.topics, context, by_id=context.api_version >= TOPIC_IDS_SINCE)
-
-    def respond(errors: Sequence[ErrorCode]) -> TxnOffsetCommitResponse:
-        log_oversized_metadata("TxnOffsetCommit", request.group_id, errors, context)
-        return _respond(request, requested.merge(errors))
-
+    respond = partial(_merged_response, request, requested, context)
     if not requested.offsets:
         return respond(())
     commit = TransactionalCommitRequest(
@@ -80,6 +77,13 @@ def handle(request: TxnOffsetCommitRequest, context: RequestContext) -> TxnOffse
 
 
 _Respond = Callable[[Sequence[ErrorCode]], TxnOffsetCommitResponse]
+
+
+def _merged_response(
+    request: TxnOffsetCommitRequest, requested: RequestedOffsets, context: RequestContext, errors: Sequence[ErrorCode]
+) -> TxnOffsetCommitResponse:
+    log_oversized_metadata("TxnOffsetCommit", request.group_id, errors, context)
+    return _respond(request, requested.merge(errors))
 
 
 def _precheck(request: TxnOffsetCommitRequest, context: RequestContext) -> ErrorCode:
@@ -115,7 +119,7 @@ async def _write_when_loaded(
     runner = await context.broker.groups.load(request.group_id)
     if isinstance(runner, ErrorCode):
         error = _error_for_version(context.api_version, runner)
-        context.finish(lambda: context.respond(respond((error,) * len(commit.offsets))))
+        context.respond_after_wait(respond((error,) * len(commit.offsets)))
     else:
         _write(runner, request, commit, context, respond)
 

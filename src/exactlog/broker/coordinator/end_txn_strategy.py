@@ -73,19 +73,12 @@ class EndTxnStrategy(ABC):
         A write that fails does not stop the request. Its producer got an error, so it is not part of the transaction.
         """
         uncommitted = self._coordinator.uncommitted_writes(runner, end[0])
-        missing = len(uncommitted)
-        if not missing:
+        if not uncommitted:
             self.prepare(runner, end)
             return
-
-        def on_write_finished(_: ErrorCode) -> None:
-            nonlocal missing
-            missing -= 1
-            if not missing:
-                self.prepare(runner, end)
-
+        writes = _Countdown(len(uncommitted), partial(self.prepare, runner, end))
         for when_committed in uncommitted:
-            when_committed(on_write_finished)
+            when_committed(writes.finish_one)
 
     @abstractmethod
     def prepare(self, runner: TransactionRunner, end: End) -> None:
@@ -161,13 +154,28 @@ def _decide(
     append_markers: AppendMarkers | None = None,
 ) -> None:
     """Decide the outcomes. See `ShardRunner.decide` and `TransactionShard.end` for the arguments."""
-
-    def end_all(shard: TransactionShard, now_ms: int) -> Decision:
-        for _ in ends:
-            END_BEFORE_PREPARE.reach()
-        return shard.end(ends, append_markers=append_markers, now_ms=now_ms, outcome_ms=outcome_ms)
-
+    end_all = partial(_end_all, ends, append_markers, outcome_ms)
     runner.decide(end_all, waiters=(waiter for _, waiter in ends), on_effect_now=on_effect_now)
+
+
+def _end_all(
+    ends: Sequence[End], append_markers: AppendMarkers | None, outcome_ms: int, shard: TransactionShard, now_ms: int
+) -> Decision:
+    for _ in ends:
+        END_BEFORE_PREPARE.reach()
+    return shard.end(ends, append_markers=append_markers, now_ms=now_ms, outcome_ms=outcome_ms)
+
+
+class _Countdown(Struct, eq=False):
+    """Calls back when a number of writes have finished."""
+
+    _missing: int
+    _then: Callable[[], None]
+
+    def finish_one(self, _error: ErrorCode) -> None:
+        self._missing -= 1
+        if not self._missing:
+            self._then()
 
 
 class _QueuedEnd(Struct, eq=False):

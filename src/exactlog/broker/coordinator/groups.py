@@ -3,7 +3,8 @@
 import asyncio
 import logging
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 from uuid import UUID
 
@@ -113,12 +114,12 @@ class GroupCoordinator(Shards[GroupShard]):
         self._expire_regularly(runner)
 
     def _expire_regularly(self, runner: Runner) -> None:
-        def expire() -> None:
-            if runner.is_usable:
-                _clean_up(runner, lambda shard, groups, now_ms: shard.expire_offsets(groups, now_ms=now_ms))
-                self._timers.set((_EXPIRY, runner), self._expiry_interval_ms, expire)
+        self._timers.set((_EXPIRY, runner), self._expiry_interval_ms, partial(self._expire, runner))
 
-        self._timers.set((_EXPIRY, runner), self._expiry_interval_ms, expire)
+    def _expire(self, runner: Runner) -> None:
+        if runner.is_usable:
+            _clean_up(runner, lambda shard, groups, now_ms: shard.expire_offsets(groups, now_ms=now_ms))
+            self._expire_regularly(runner)
 
     def _on_any_topic_deleted(self, topic: Topic) -> None:
         """Delete the committed offsets for the topic in all groups, including those that are not loaded yet."""
@@ -134,33 +135,37 @@ class GroupCoordinator(Shards[GroupShard]):
                 "%s-%d: cannot remove offsets of deleted topic %s: %s", CONSUMER_OFFSETS, index, topic, error.name
             )
         for runner in loaded.runners:
-            if runner.machine.shares is not None:
-                runner.decide(lambda shard, _: shard.open_shares().delete_topic(topic_id))
-            _clean_up(
-                runner,
-                lambda shard, groups, now_ms: shard.delete_topic(topic, groups, topic_id=topic_id, now_ms=now_ms),
-            )
+            _delete_topic(runner, topic, topic_id)
 
     def count_groups(self) -> int:
         """Count the groups of all loaded shards."""
         return sum(runner.machine.group_count for runner in self.runners())
 
 
-def _clean_up(runner: Runner, work: Callable[[GroupShard, list[str], int], Decision]) -> None:
+def _delete_topic(runner: Runner, topic: str, topic_id: UUID) -> None:
+    if runner.machine.shares is not None:
+        runner.decide(lambda shard, _: shard.open_shares().delete_topic(topic_id))
+    _clean_up(runner, lambda shard, groups, now_ms: shard.delete_topic(topic, groups, topic_id=topic_id, now_ms=now_ms))
+
+
+_Cleanup = Callable[[GroupShard, list[str], int], Decision]
+
+
+def _clean_up(runner: Runner, work: _Cleanup) -> None:
     """Apply a cleanup to all groups of a shard, a slice at a time. Other requests are served between the slices."""
-    loop, slices = asyncio.get_running_loop(), runner.machine.group_slices(offsets_max=_CLEANUP_OFFSETS_MAX)
+    _clean_next(runner, work, runner.machine.group_slices(offsets_max=_CLEANUP_OFFSETS_MAX))
 
-    def clean_next() -> None:
-        groups = next(slices, None)
-        if groups is not None and runner.is_usable:
-            runner.decide(lambda shard, now_ms: work(shard, groups, now_ms))
-            runner.when_committed(continue_soon)
 
-    def continue_soon(error: ErrorCode) -> None:
-        if error is ErrorCode.NONE:  # Otherwise the disk is failing, and the offsets stay until they expire.
-            loop.call_soon(clean_next)
+def _clean_next(runner: Runner, work: _Cleanup, slices: Iterator[list[str]]) -> None:
+    groups = next(slices, None)
+    if groups is not None and runner.is_usable:
+        runner.decide(lambda shard, now_ms: work(shard, groups, now_ms))
+        runner.when_committed(partial(_clean_next_soon, runner, work, slices))
 
-    clean_next()
+
+def _clean_next_soon(runner: Runner, work: _Cleanup, slices: Iterator[list[str]], error: ErrorCode) -> None:
+    if error is ErrorCode.NONE:  # Otherwise the disk is failing, and the offsets stay until they expire.
+        asyncio.get_running_loop().call_soon(_clean_next, runner, work, slices)
 
 
 def _limits(config: BrokerConfig) -> GroupLimits:

@@ -398,17 +398,15 @@ class ShardRunner(Generic[AnyMachine]):
 
     def _await_commit(self, then: Callable[[], None]) -> None:
         """Call `then` when the last append is committed, or roll back if it fails."""
-        term = self._term
+        self._partition.when_committed(partial(self._on_append_finished, self._term, then))
 
-        def when_committed(error: ErrorCode) -> None:
-            if term != self._term:
-                return
-            if error is NO_ERROR:
-                then()
-            else:
-                self._roll_back(error)
-
-        self._partition.when_committed(when_committed)
+    def _on_append_finished(self, term: int, then: Callable[[], None], error: ErrorCode) -> None:
+        if term != self._term:
+            return
+        if error is NO_ERROR:
+            then()
+        else:
+            self._roll_back(error)
 
     def _on_records_committed(self, records: list[DecidedRecord], producer_id: ProducerId | None, count: int) -> None:
         for record in records:
@@ -480,15 +478,15 @@ class ShardRunner(Generic[AnyMachine]):
 
     def _trim_soon(self, offset: int) -> None:
         """Delete the log before an offset, once the readers that follow the log have had time to pass it."""
-
-        def trim() -> None:
-            if not self._is_resigned:
-                self._partition.move_log_start(offset)
-
+        trim = partial(self._trim, offset)
         if self._trim_delay_ms:
             self._timers.set(trim, self._trim_delay_ms, trim)
         else:
             trim()
+
+    def _trim(self, offset: int) -> None:
+        if not self._is_resigned:
+            self._partition.move_log_start(offset)
 
     # --- stopping -----------------------------------------------------------------------------------------------
 

@@ -230,7 +230,7 @@ class Shards(Generic[AnyMachine]):
             return self._back_off(index)
         machine = self._make_machine(index)
         try:
-            size_bytes = await load_shard(partition, machine, is_wanted=lambda: not self._is_resigned)
+            size_bytes = await load_shard(partition, machine, is_wanted=self._is_coordinating)
         except (DecodeError, DamageError, InvariantError, OSError) as error:
             _logger.critical("%s: cannot load the coordinator state: %s", partition.topic_partition, error)
             return self._back_off(index)
@@ -257,6 +257,9 @@ class Shards(Generic[AnyMachine]):
         self._on_loaded(runner)
         return runner
 
+    def _is_coordinating(self) -> bool:
+        return not self._is_resigned
+
     def _back_off(self, index: int) -> ErrorCode:
         """Record a failed load, and return the error for its requests."""
         self._not_loaded.add(index)
@@ -266,13 +269,13 @@ class Shards(Generic[AnyMachine]):
 
     def _schedule_background_load(self, index: int) -> None:
         """Reload a shard after a delay, unless a request loads it first."""
-
-        def load() -> None:
-            is_there = self._topics.by_name(self._topic) is not None and not self._is_resigned
-            if is_there and index not in self._loading and self.find_index(index) is None:
-                _ = self._begin_load(index)
-
+        load = partial(self._load_in_background, index)
         self._timers.set((_BACKGROUND_LOAD, self, index), BACKGROUND_LOAD_DELAY_MS, load)
+
+    def _load_in_background(self, index: int) -> None:
+        exists = self._topics.by_name(self._topic) is not None and not self._is_resigned
+        if exists and index not in self._loading and self.find_index(index) is None:
+            _ = self._begin_load(index)
 
     # --- stopping -----------------------------------------------------------------------------------------------
 

@@ -292,19 +292,18 @@ class MarkerWriter:
         if _NOT_READY.isdisjoint(targets):
             self._append_all(job, targets)
             return
-
-        async def append_when_ready() -> None:
-            try:
-                await self.make_ready(job.partitions)
-            except Exception:
-                _logger.exception("cannot open the partitions for %s", job)
-            await job.wait_for_outcome()
-            if self._is_due(job):
-                self._append_all(job, list(map(self._find, job.partitions)))
-
-        task = asyncio.ensure_future(append_when_ready())
+        task = asyncio.ensure_future(self._append_when_ready(job))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+
+    async def _append_when_ready(self, job: _Job) -> None:
+        try:
+            await self.make_ready(job.partitions)
+        except Exception:
+            _logger.exception("cannot open the partitions for %s", job)
+        await job.wait_for_outcome()
+        if self._is_due(job):
+            self._append_all(job, list(map(self._find, job.partitions)))
 
     def _is_due(self, job: _Job) -> bool:
         """Return whether the markers must still be written. Drop the job if its outcome was not committed."""
@@ -379,14 +378,14 @@ class MarkerWriter:
                 self._retry_later(job, job.partitions)
 
     def _retry_later(self, job: _Job, partitions: tuple[TopicPartition, ...]) -> None:
-        def retry() -> None:
-            if self._is_due(job):
-                self._try(job)
-
         job.attempt += 1
         job.partitions = partitions
         job.failed = {}
-        self._timers.set((self, job.key), RETRY_MS, retry)
+        self._timers.set((self, job.key), RETRY_MS, partial(self._retry, job))
+
+    def _retry(self, job: _Job) -> None:
+        if self._is_due(job):
+            self._try(job)
 
 
 def _before_marker(position: int) -> None:

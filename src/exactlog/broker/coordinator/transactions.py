@@ -312,13 +312,15 @@ class TransactionCoordinator(Shards[TransactionShard]):
     def _on_shard_loaded(self, runner: TransactionRunner) -> None:
         runner.partition.is_leading = True  # A round must write an outcome before the markers that depend on it.
         self._orphans.recheck()
+        self._expire_regularly(runner)
 
-        def expire() -> None:
-            if runner.is_usable:
-                runner.decide(lambda shard, now_ms: shard.expire_ids(now_ms=now_ms))
-                self._timers.set((_EXPIRY, runner), _EXPIRY_CHECK_MS, expire)
+    def _expire_regularly(self, runner: TransactionRunner) -> None:
+        self._timers.set((_EXPIRY, runner), _EXPIRY_CHECK_MS, partial(self._expire, runner))
 
-        self._timers.set((_EXPIRY, runner), _EXPIRY_CHECK_MS, expire)
+    def _expire(self, runner: TransactionRunner) -> None:
+        if runner.is_usable:
+            runner.decide(lambda shard, now_ms: shard.expire_ids(now_ms=now_ms))
+            self._expire_regularly(runner)
 
     def resign(self) -> None:
         """Stop coordinating and fail all waiters.

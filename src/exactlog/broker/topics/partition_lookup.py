@@ -55,10 +55,10 @@ async def open_partitions(topics: TopicRegistry, keys: Iterable[TopicPartition])
     """Open partitions concurrently, waiting at most `OPENING_WAIT_S`. Query the registry for the results."""
     closed = list(keys)
     remaining = iter(closed)
-
-    async def open_remaining() -> None:
-        for key in remaining:
-            await topics.open(key.topic, key.partition)
-
-    tasks = [asyncio.ensure_future(open_remaining()) for _ in closed[:_OPENING_AT_ONCE_MAX]]
+    tasks = [asyncio.ensure_future(_open_each(topics, remaining)) for _ in closed[:_OPENING_AT_ONCE_MAX]]
     await asyncio.wait(tasks, timeout=OPENING_WAIT_S)
+
+
+async def _open_each(topics: TopicRegistry, keys: Iterable[TopicPartition]) -> None:
+    for key in keys:
+        await topics.open(key.topic, key.partition)

@@ -30,14 +30,15 @@ def encode_success(version: int, topic: TopicProduceData, result: PartitionProdu
 @lru_cache(maxsize=_TEMPLATES_MAX)
 def _template(version: int, name: str, topic_id: int, index: int) -> tuple[bytes, int, bytes]:
     """Return the bytes before the numbers, their size, and the bytes after them. Old versions lack the last number."""
-
-    def encode(number: int) -> bytes:
-        result = PartitionProduceResponse(
-            index=index, base_offset=number, log_append_time_ms=number, log_start_offset=number
-        )
-        topic = TopicProduceResponse(name=name, topic_id=UUID(int=topic_id), partition_responses=(result,))
-        return encode_bytes(ProduceResponse(responses=(topic,)), version)
-
-    zeros, ones = encode(0), encode(-1)
+    zeros = _encode(version, name, topic_id, index, number=0)
+    ones = _encode(version, name, topic_id, index, number=-1)
     differing = [position for position, byte in enumerate(zeros) if byte != ones[position]]
     return zeros[: differing[0]], len(differing), zeros[differing[-1] + 1 :]
+
+
+def _encode(version: int, name: str, topic_id: int, index: int, *, number: int) -> bytes:
+    result = PartitionProduceResponse(
+        index=index, base_offset=number, log_append_time_ms=number, log_start_offset=number
+    )
+    topic = TopicProduceResponse(name=name, topic_id=UUID(int=topic_id), partition_responses=(result,))
+    return encode_bytes(ProduceResponse(responses=(topic,)), version)

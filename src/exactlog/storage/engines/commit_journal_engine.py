@@ -16,6 +16,7 @@ Writes that need not be durable, and writes that only sync, are passed to the fi
 
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import partial
 
 import crc32c
 from msgspec import Struct
@@ -318,15 +319,15 @@ class CommitJournalEngine:
         Raises:
             SyncFailedError: it is unknown whether a large write is durable.
         """
-
-        def sync(directory: str) -> None:
-            for path in segments_by_directory[directory]:
-                self._sync_segment(path)
-            if directory in self._unsynced_names:  # An earlier round may have created the segment.
-                sync_names(self._filesystem, directory)
-
+        sync = partial(self._sync_partition, segments_by_directory)
         self._plain.run_concurrently(sync, list(segments_by_directory))
         self._unsynced_names.difference_update(segments_by_directory)
+
+    def _sync_partition(self, segments_by_directory: Mapping[str, Collection[str]], directory: str) -> None:
+        for path in segments_by_directory[directory]:
+            self._sync_segment(path)
+        if directory in self._unsynced_names:  # An earlier round may have created the segment.
+            sync_names(self._filesystem, directory)
 
     def _describe_commit(self, write: PartitionWrite, commit: CommitWrite) -> JournaledCommit:
         delta_log = delta_log_of(write)

@@ -6,6 +6,7 @@ writing checkpoints, and deleting the files of removed segments once two checkpo
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from msgspec import Struct
 
@@ -31,6 +32,7 @@ from exactlog.storage.segments.lookup import (
     read_batches,
 )
 from exactlog.storage.segments.segment import Segment, SegmentFiles
+from exactlog.storage.segments.segment_index import NewRows
 from exactlog.storage.segments.time_lookup import FoundRecord, find_by_time, find_latest_in_time
 
 
@@ -281,17 +283,16 @@ class CommittedLog:
 
     def _seal(self, segment: Segment) -> None:
         rows = segment.take_new_rows(is_last=True)
+        self._background.submit(partial(self._write_rows, rows), partial(self._on_rows_written, segment))
 
-        def work() -> bool:
-            for new_rows in rows:
-                new_rows.write(self._files.filesystem)
-            return True
+    def _write_rows(self, rows: Sequence[NewRows]) -> bool:
+        for new_rows in rows:
+            new_rows.write(self._files.filesystem)
+        return True
 
-        def then(is_written: bool | None) -> None:  # noqa: FBT001  the signature of a continuation
-            if is_written:
-                segment.drop_memory()
-
-        self._background.submit(work, then)
+    def _on_rows_written(self, segment: Segment, is_written: bool | None) -> None:  # noqa: FBT001  a continuation
+        if is_written:
+            segment.drop_memory()
 
     # --- removed files ------------------------------------------------------------------------------------------
 
