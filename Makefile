@@ -108,8 +108,8 @@ soak: ## half an hour of load: memory, descriptors and P99 stay flat (needs Go)
 	@$(MAKE) bench AMONG=soak
 
 # Each of these targets runs the rows whose name contains one of its texts.
-ROWS_broker := produce consume requests startup memory-idle
-ROWS_transactions := txn-many txn-commit txn-interpreted txn-one txn-workers memory-open cluster-open recovery
+ROWS_broker := produce consume end-to-end idle-partitions requests startup memory-idle memory-replay memory-share
+ROWS_transactions := txn-many txn-capacity txn-commit txn-interpreted txn-one txn-workers memory-open cluster-open recovery
 ROWS_pipeline := spark-
 ROWS_journal := saves projection replicate
 ROWS_journal-spark := replicate-spark

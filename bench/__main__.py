@@ -1,7 +1,7 @@
 """Compare every part of exactlog with a peer in alternating rounds, and print the ratios.
 
 Each result is saved in bench/results/ immediately, and joins the earlier results of the same source. A row that fails
-does not stop the others, and the exit code is then 1.
+does not stop the others, and the exit code is then 1. A published row keeps its figure until it is measured again.
 """
 
 import argparse
@@ -43,6 +43,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--among", nargs="+", default=[""], metavar="TEXT", help="ignore the rows whose name contains no TEXT")
     add("--missing", action="store_true", help="skip the rows that have figures for this source")
     add("--markdown", action="store_true", help=f"publish the saved results in {PAGE}, the chart and the README")
+    add("--no-run", action="store_true", help="measure nothing; only print or publish the saved results")
     add("--quick", action="store_true", help="run one round with the smallest sizes, as a smoke test")
     add("--no-peer", action="store_false", dest="has_peers", help="measure only exactlog's side")
     rounds = ("--repeat", "--repeats", "--rounds", "--kills")
@@ -97,6 +98,8 @@ def main(words: Sequence[str]) -> int:
     path = results_path(options)
     results = Results.load(path, options)
     pending = [row for row in rows if not (arguments.missing and results.has_figures(row.name))]
+    if arguments.no_run:
+        pending = []
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # unwind, so that the servers are stopped
     gc.freeze()  # otherwise the modules of all rows would slow the collections of the measured libraries
     unfinished = {row.name for row in pending}

@@ -64,7 +64,7 @@ ROWS: Final = (
         "ms",
         _timed(_on_exactlog),
         _timed(_on_mock),
-        "librdkafka's mock",
+        "librdkafka's mock, which delays each new group by 3 s",
     ),
     Row("fixture-reset", "Write a record and reset the test broker", "ms", _reset, _timed(_new_broker), "A new broker"),
 )

@@ -76,7 +76,7 @@ def _backups(session: Session) -> Backups:
     for size, count in (("small", quarter), ("large", 3 * quarter)):
         with new_broker(session, *UNSYNCED, data=folder / "data") as broker:
             shape = {"partitions": PARTITIONS, "size": RECORD_BYTES, "batch": 8 * RECORD_BYTES}
-            loadgen("produce", broker.address, topic="large", **shape, n=count)
+            loadgen("produce", broker.address, topic="large", **shape, batch=64 * KIB, n=count)
         peaks[f"create-{size}"] = _command("create", folder / size, "--data-dir", folder / "data")[1]
         peaks[f"restore-{size}"] = _restore(folder / size)[1]
     return Backups(folder / "data", folder / "large", peaks)
@@ -133,7 +133,7 @@ def _memory_row(command: str) -> Row:
 
 
 ROWS: Final = (
-    _rate_row("backup-many", "50 producers", FIFTY_PRODUCERS, is_default=True),
+    _rate_row("backup-many", "50 franz-go clients", FIFTY_PRODUCERS, is_default=True),
     _rate_row("backup-one", "one producer", ONE_CLIENT, is_default=False),
     Row("backup-restore", "Restore 1 GiB from a directory", "s", _restoring, _copying, "`cp` and `sync`", rounds_max=2),
     _memory_row("create"),

@@ -33,7 +33,7 @@ ROWS: Final = (
     *(
         Row(
             f"baseline-txn-{protocol}",
-            f"Transactions, 200 producers, protocol {protocol}",
+            f"Transactions, 200 franz-go clients, protocol {protocol}",
             "txn/s",
             on(exactlog(), load),
             on(_baseline, load),

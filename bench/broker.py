@@ -8,14 +8,16 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from statistics import median
 from typing import Final
 
 from bench.http import single_produce
-from bench.librdkafka import WORKERS, transform_exactly_once
+from bench.latency import EndToEnd
+from bench.librdkafka import WORKERS, produce_orders, transform_exactly_once
 from bench.loads import (
     COMMIT_P99,
+    ONE_CLIENT,
     PACED_RATE,
     Load,
     Transactions,
@@ -50,8 +52,7 @@ def _kafka(session: Session) -> str:
     quick_joins = dict.fromkeys(("group.share.heartbeat.interval.ms", "group.share.min.heartbeat.interval.ms"), "500")
     kafka = session.enter_context(new_kafka({"log.segment.delete.delay.ms": "0", **quick_joins}))
     session.callback(kafka.kill)  # a clean shutdown would only take time
-    for load in reversed(MANY_PRODUCERS.values()):
-        load(kafka.bootstrap_servers, session.options.warm_up_s / len(MANY_PRODUCERS))
+    MANY_PRODUCERS[2](kafka.bootstrap_servers, session.options.warm_up_s)
     return kafka.bootstrap_servers
 
 
@@ -66,7 +67,8 @@ def _warm_kafka(session: Session, load: Load, name: str) -> str:
     _set_syncs(address, is_synced=False)
     deadline = time.monotonic() + session.options.warm_up_s
     while not is_level(rates) and time.monotonic() < deadline:
-        rates.append(load(address, session.options.seconds / 2)[VALUE])
+        figure = load(address, session.options.seconds / 2)[VALUE]
+        rates.append(1000 / figure if isinstance(load, EndToEnd) else figure)  # a latency falls instead
     print(f"Kafka's warm-up for {name}: {', '.join(f'{rate:,.0f}' for rate in rates)}", file=sys.stderr)
     if not is_level(rates):
         session.remarks.append(f"Kafka's rate was not level at the end of its warm-up for `{name}`.")
@@ -96,26 +98,32 @@ def _rows(name: str, work: str, unit: str, load: Load, *, warmed_by: tuple[str, 
         yield Row(f"{name}-{suffix}", work, unit, ours, peer, peer_name)
 
 
-_MANY: Final = tuple(_rows("txn-many-2", "Transactions, 200 producers, protocol 2", "txn/s", MANY_PRODUCERS[2]))
-_PRODUCE: Final = tuple(_rows("produce", "Produce 1 KiB records", "records/s", produce))
+_MANY: Final = tuple(_rows("txn-many-2", "Transactions, 200 franz-go clients", "txn/s", MANY_PRODUCERS[2]))
+_PRODUCE: Final = tuple(_rows("produce", "Produce uncompressed 1 KiB records, franz-go", "records/s", produce))
 
 ROWS: Final = (
     *_MANY,
     replace(
         _MANY[0],
         name="txn-commit-p99",
-        work="Commit P99, 200 producers, protocol 2",
+        work="Commit P99, 200 franz-go clients",
         unit="ms",
         figures=(COMMIT_P99, COMMIT_P99),
     ),
     replace(
         _MANY[0],
         name="txn-interpreted",
-        work=f"{_MANY[0].work}, without the compiled request path",
+        work=f"{_MANY[0].work}, plain `pip install`",
         ours=on(plain_installation, MANY_PRODUCERS[2]),
     ),
-    *_rows("txn-many-1", "Transactions, 200 producers, protocol 1", "txn/s", MANY_PRODUCERS[1]),
-    *_rows("txn-one", "Transactions, one producer, protocol 1", "txn/s", Transactions(1, 1, protocol=1)),
+    Row(
+        "txn-capacity",
+        "The broker's capacity: bare transactions of 200 producers over four shared clients",
+        "txn/s",
+        on(exactlog(), Transactions(200, 50, is_raw=True)),
+    ),
+    *_rows("txn-many-1", "Transactions, 200 franz-go clients, protocol 1", "txn/s", MANY_PRODUCERS[1]),
+    *_rows("txn-one", "Transactions, one franz-go client", "txn/s", ONE_CLIENT),
     *_rows(
         "txn-workers",
         f"Consume, transform and produce, {WORKERS} confluent-kafka workers",
@@ -124,14 +132,26 @@ ROWS: Final = (
     ),
     *_rows(
         "produce-latency",
-        f"Produce P99 at {PACED_RATE:,} records/s",
+        f"Produce P99 at {PACED_RATE:,} records/s, franz-go without lingering",
         "ms",
         produce_paced,
         warmed_by=("produce", produce),
     ),
+    *_rows(
+        "end-to-end-groups",
+        "Median latency to 4 confluent-kafka groups, 100 partitions, 1,000 records/s",
+        "ms",
+        EndToEnd(partitions=100, rate=1_000, groups=4),
+    ),
+    *_rows(
+        "end-to-end-idempotent",
+        "Median latency, idempotent confluent-kafka, 100 partitions, 5,000 records/s",
+        "ms",
+        EndToEnd(partitions=100, rate=5_000, groups=1, is_idempotent=True),
+    ),
     Row(
         "consume",
-        "Consume 1 KiB records",
+        "Consume 1 KiB records, franz-go",
         "records/s",
         on(exactlog(), consume),
         _on_kafka("consume", consume, is_synced=False),
@@ -147,7 +167,7 @@ ROWS: Final = (
     ),
     Row(
         "requests",
-        "One-record Produce requests, 50 connections",
+        "Bare one-record Produce requests, 50 connections",
         "requests/s",
         on(exactlog(), single_produce),
         _on_kafka("requests", single_produce, is_synced=False),
@@ -155,11 +175,25 @@ ROWS: Final = (
         is_default=False,
     ),
     # These rows delete large topics. exactlog removes the files a minute later, which would disturb the other rows.
-    *_rows("share-workers", f"Consume and accept, {WORKERS} share consumers", "records/s", consume_shared),
+    *_rows(
+        "share-workers", f"Consume and accept, {WORKERS} share consumers, batches of 100", "records/s", consume_shared
+    ),
+    *_rows(
+        "produce-python",
+        "Produce 1 KiB of JSON, confluent-kafka",
+        "records/s",
+        partial(produce_orders, compression="none"),
+    ),
+    *_rows(
+        "produce-zstd",
+        "Produce 1 KiB of JSON, confluent-kafka with zstd",
+        "records/s",
+        partial(produce_orders, compression="zstd"),
+    ),
     *_PRODUCE,
     Row(
         "produce-unsynced",
-        "Produce 1 KiB records, `flush.mode=none`",
+        "Produce uncompressed 1 KiB records, franz-go, `flush.mode=none`",
         "records/s",
         on(exactlog(*UNSYNCED), produce),
         _PRODUCE[0].peer,

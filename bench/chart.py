@@ -7,7 +7,7 @@ from html import escape
 
 TICKS = (0.1, 0.3, 1, 3, 10)
 RATIO_MIN, RATIO_MAX = 0.05, 20
-WIDTH, AXIS_LEFT, AXIS_RIGHT, TOP, ROW_HEIGHT = 880, 460, 820, 34, 36
+WIDTH, AXIS_LEFT, AXIS_RIGHT, TOP, ROW_HEIGHT = 960, 540, 900, 34, 36
 TITLE = "Rate as a multiple of the peer's. A black line is the range of the rounds."
 STYLE = "font: 13px sans-serif"
 FASTER, SLOWER = "#2b7bba", "#d9822b"

@@ -27,6 +27,7 @@ CLIENTS = ("franz-go", "librdkafka", "Java", "aiokafka")
 OPEN_CLIENTS = ("franz-go", "librdkafka")
 SINGLE = "A single node"
 RECOVERY_SECONDS_MAX = 100
+CLIENT_AGE_S = 7  # a new franz-go client would not refresh its metadata for 5 s (MetadataMinAge)
 COMMITS_TO_RECOVER = 5  # the first commits that are reported after a fault may have been acknowledged before it
 
 
@@ -109,6 +110,7 @@ def _failover(how: signal.Signals, session: Session) -> Run:
     cluster, loops = _cluster(session), _clients(session)
 
     def run(_seconds: float) -> Figures:
+        time.sleep(session.size(CLIENT_AGE_S, quick=0))  # the previous failover also refreshed the metadata
         leader, now = cluster.members[cluster.wait_in_sync()], time.monotonic()
         for loop in loops.values():
             loop.seconds_to_recover(now)  # waits until the client commits on the healthy cluster
@@ -174,6 +176,7 @@ def _failover_with_open_transactions(session: Session, _seconds: float) -> Figur
         leader = cluster.members[cluster.wait_in_sync()]
         for loop in loops.values():
             loop.seconds_to_recover(time.monotonic())
+        time.sleep(session.size(CLIENT_AGE_S, quick=0))
         fault_at = time.monotonic()
         leader.kill()
         return {client: loop.seconds_to_recover(fault_at) for client, loop in loops.items()}
@@ -239,7 +242,7 @@ ROWS: Final = (
         rounds_max=2,
     ),
     *_open_rows(),
-    _throughput_row("many", "200 producers on ten partitions", Transactions(200, 10)),
+    _throughput_row("many", "200 franz-go clients on ten partitions", Transactions(200, 10)),
     _throughput_row("one", "one franz-go client", ONE_CLIENT),
     Row(
         "cluster-kafka",

@@ -88,7 +88,7 @@ ROWS: Final = (
     Row("memory-http", "Idle memory with HTTP", "MB", _WITH_HTTP, _OURS, "Without HTTP"),
     Row(
         "memory-open",
-        "Memory with 10,000 open transactions",
+        "Memory with 10,000 open transactions over four shared clients",
         "MB",
         *_sides(_with_open_transactions),
         KAFKA,

@@ -104,6 +104,13 @@ def _posts(route: str, session: Session) -> Run:
 _PEER: Final = on(exactlog(*WITH_HTTP), single_produce)
 
 ROWS: Final = tuple(
-    Row(f"http-{name}", f"`POST .../{name}`, one record", "appends/s", partial(_posts, route), _PEER, "Kafka protocol")
+    Row(
+        f"http-{name}",
+        f"`POST .../{name}`, one record",
+        "appends/s",
+        partial(_posts, route),
+        _PEER,
+        "Bare Produce requests",
+    )
     for name, route in (("records", "records"), ("batch", "partitions/0/batch"))
 )

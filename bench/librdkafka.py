@@ -1,21 +1,24 @@
 """Loads from confluent-kafka, the client that most Python applications use."""
 
+import json
 import multiprocessing
+import random
 import time
 from concurrent.futures import ProcessPoolExecutor
-from functools import partial
+from functools import cache, partial
 from threading import Barrier
 from typing import Final
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Message, Producer, TopicPartition
 
-from bench.loads import TIMEOUT_S, client_settings, create_topic, delete_topic
+from bench.loads import TIMEOUT_S, client_settings, create_topic, delete_topic, end_offset
 from bench.rows import VALUE, Figures, MeasurementError
 
 WORKERS: Final = 4
 RECORDS_PER_TRANSACTION: Final = 10
 _BACKLOG_PER_SECOND: Final = 10_000
 """The records for each worker. A worker that reaches their end stops early."""
+_QUEUED_MAX: Final = 100_000  # the default of queue.buffering.max.messages
 _IN_FLIGHT: Final = 200
 _RECORD: Final = b"x" * 100
 
@@ -39,6 +42,47 @@ def produce_singly(address: str, seconds: float) -> Figures:
     if producer.flush(TIMEOUT_S) or any(errors):
         raise MeasurementError(f"not all records were delivered: {next(filter(None, errors), 'a timeout')}")
     rate = len(errors) / (time.perf_counter() - began)
+    delete_topic(address, topic)
+    return {VALUE: rate}
+
+
+@cache
+def _orders() -> list[bytes]:
+    """Return JSON values of about 1 KiB. A batch holds each at most once, so they compress as real ones do."""
+    chance = random.Random(1)
+    orders = []
+    for number in range(2_000):
+        items = [
+            {
+                "sku": f"sku-{chance.randrange(10_000)}",
+                "quantity": chance.randrange(9),
+                "cents": chance.randrange(9_999),
+            }
+            for _ in range(19)
+        ]
+        orders.append(json.dumps({"order": number, "status": "placed", "items": items}).encode())
+    return orders
+
+
+def produce_orders(address: str, seconds: float, *, compression: str) -> Figures:
+    """Produce to one partition at full speed."""
+    topic, orders = create_topic(address), _orders()
+    end_offset(address, topic)  # waits until the partition has a leader
+    producer = Producer(client_settings(address) | {"compression.type": compression})
+    producer.list_topics(topic, TIMEOUT_S)
+    count = 0
+    began = time.perf_counter()
+    while time.perf_counter() - began < seconds:
+        for order in orders:
+            producer.produce(topic, order)
+        count += len(orders)
+        producer.poll(0)
+        while len(producer) + len(orders) > _QUEUED_MAX:
+            producer.poll(0.01)
+    producer.flush(TIMEOUT_S)
+    rate = count / (time.perf_counter() - began)
+    if (stored := end_offset(address, topic)) != count:
+        raise MeasurementError(f"{stored} of {count} records were stored")
     delete_topic(address, topic)
     return {VALUE: rate}
 

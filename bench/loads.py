@@ -74,25 +74,22 @@ class Transactions:
 
     Attributes:
         protocol: 1 for KIP-98, or 2 for KIP-890.
-        is_raw: send bare requests on four connections. Otherwise each producer is a franz-go client.
+        is_raw: send bare requests over four shared clients, instead of giving each producer a franz-go client. Never
+            compare that with Kafka, which serves one request of a connection at a time.
     """
 
     producers: int
     partitions: int
     protocol: int = 2
-    is_raw: bool = True
+    is_raw: bool = False
 
     @property
     def flags(self) -> dict[str, object]:
         """The flags of `loadgen txn`, except for its limits."""
         shape = {"topic": f"txn-{self.partitions}", "partitions": self.partitions, "size": 100}
-        client = {
-            "raw": self.is_raw,
-            "tv2": self.protocol == 2,
-            "conc": self.producers,
-            "conns": min(self.producers, 4),
-        }
-        return {**shape, **client}
+        if self.is_raw:
+            return {**shape, "conc": self.producers, "raw": True, "tv2": self.protocol == 2, "conns": 4}
+        return {**shape, "conc": self.producers, "maxver": "v3.9" if self.protocol == 1 else ""}
 
     def __call__(self, address: str, seconds: float, **flags: object) -> Figures:
         """Return the rate, the P99 of a whole transaction, and the P99 of its commit."""
@@ -102,7 +99,7 @@ class Transactions:
 
 
 FIFTY_PRODUCERS: Final = Transactions(50, 4)
-ONE_CLIENT: Final = Transactions(1, 1, is_raw=False)
+ONE_CLIENT: Final = Transactions(1, 1)
 
 
 def open_transactions(address: str, count: int, **flags: object) -> None:
@@ -116,7 +113,7 @@ def open_transactions(address: str, count: int, **flags: object) -> None:
 def produce(address: str, seconds: float) -> Figures:
     """Produce at full speed. The latency would only measure the client's queue, so it is left out."""
     topic = create_topic(address)
-    report = loadgen("produce", address, topic=topic, size=KIB, n=round(80_000 * seconds))
+    report = loadgen("produce", address, topic=topic, size=KIB, n=round(150_000 * seconds))
     delete_topic(address, topic)  # a warm-up alone would leave gigabytes
     return {VALUE: report["records_per_s"]}
 

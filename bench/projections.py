@@ -138,6 +138,6 @@ ROWS: Final = (
         "events/s",
         _on_exactlog,
         _on_sqlite,
-        "`eventsourcing` on SQLite",
+        "`eventsourcing` on SQLite, a commit for each event",
     ),
 )

@@ -1,12 +1,12 @@
 """Formats results for the terminal, and publishes them as bench/RESULTS.md, a chart and the README's headlines."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby
 from pathlib import Path
-from statistics import median
 from typing import Final, NamedTuple
 
 from bench.chart import Bar, bar_chart
+from bench.published import Entry, Origin, Summary, summarize, update
 from bench.results import Result, Results
 from bench.rows import Row, Section
 
@@ -15,10 +15,14 @@ CHART: Final = Path("docs", "images", "performance.svg")
 BEGIN: Final = "<!-- headlines: `make bench ARGS=--markdown` writes them -->"
 END: Final = "<!-- end of headlines -->"
 SMOKE_RUN: Final = "**These figures are from a smoke run, and say nothing about speed.**"
+WRITTEN_BY: Final = (
+    "`make bench ARGS=--markdown` writes this page. The last column of a row names the run that measured it."
+)
 LEGEND: Final = """\
 Each figure is the median of the rounds. A ratio above 1 means that exactlog is better: it is exactlog's figure divided
 by the peer's for a rate, and the peer's divided by exactlog's for every other unit. The range is that of the single
-rounds' ratios, or of the figure if there is no peer.
+rounds' ratios, or of the figure if there is no peer. Both sides of a row come from the same run, in which they
+alternate. Do not compare figures of different runs, because the speed of the machine differs.
 [Performance](../docs/performance.md) describes the work and explains the weak ratios."""
 
 
@@ -46,36 +50,25 @@ def number(value: float) -> str:
     return f"{value:,.{0 if value >= 100 else 1 if value >= 10 else 2}f}"
 
 
-def compare(row: Row, result: Result) -> Bar | None:
-    """Return the ratio of the medians and the range of the rounds' ratios, unless a side was not measured."""
-    if result.ours is None or result.peer is None:
-        return None
-    rounds = [_ratio(row, *pair) for pair in zip(result.ours.values, result.peer.values, strict=True)]
-    ratio = _ratio(row, median(result.ours.values), median(result.peer.values))
-    return Bar(row.work, row.peer_name, ratio, min(rounds), max(rounds))
-
-
-def _ratio(row: Row, ours: float, peer: float) -> float:
-    return ours / peer if row.is_rate else peer / ours
-
-
 def line(row: Row, result: Result) -> Line:
-    if result.ours is None:
+    summary = summarize(row, result)
+    if summary is None:
         return Line(row.name, row.work, row.peer_name, row.unit, "failed", "", "", "", "", "")
-    values = result.ours.values
-    bar = compare(row, result)
-    ranged = (bar.lowest, bar.highest) if bar else values
+    return _line(row, summary)
+
+
+def _line(row: Row, summary: Summary) -> Line:
     return Line(
         row.name,
         row.work,
         row.peer_name,
         row.unit,
-        ours=number(median(values)),
-        peer=number(median(result.peer.values)) if result.peer else "",
-        ratio=f"{number(bar.ratio)}x" if bar else "",
-        spread=f"{number(min(ranged))} to {number(max(ranged))}" if len(values) > 1 else "",
-        p99=" and ".join(number(median(side.p99_ms)) for side in (result.ours, result.peer) if side and side.p99_ms),
-        rounds=str(len(values)),
+        ours=number(summary.ours),
+        peer="" if summary.peer is None else number(summary.peer),
+        ratio="" if summary.ratio is None else f"{number(summary.ratio)}x",
+        spread=" to ".join(map(number, summary.spread)) if summary.rounds > 1 else "",
+        p99=" and ".join(map(number, summary.p99_ms)),
+        rounds=str(summary.rounds),
     )
 
 
@@ -86,11 +79,11 @@ def text_table(rows: Sequence[Row], results: Results) -> str:
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     lines = ["  ".join([name.ljust(widths[0]), *map(str.rjust, cells, widths[1:])]).rstrip() for name, *cells in table]
     failures = [f"{row.name} failed: {result.error}" for row, result in known if result.error]
-    return "\n".join([*lines, *_remarks(rows, results), *failures])
+    return "\n".join([*lines, *_remarks(result for _, result in known), *failures])
 
 
 def publish(project: Path, sections: Sequence[Section], headlines: Sequence[str], results: Results) -> None:
-    """Write the default rows' results into a checkout. A row without figures is named as such.
+    """Write the default rows' results into a checkout, beside the published figures of the rows that did not run.
 
     Raises:
         ValueError: the README lacks its markers.
@@ -100,42 +93,46 @@ def publish(project: Path, sections: Sequence[Section], headlines: Sequence[str]
     if not begin or not end:
         raise ValueError(f"README.md has no {BEGIN} ... {END}")
     rows = [row for section in sections for row in section.rows if row.is_default]
-    measured = {row.name: row for row in rows if results.has_figures(row.name)}
-    warning = [SMOKE_RUN] if results.is_quick else []
+    entries = update(project, rows, results)
+    lines = {row.name: _line(row, entries[row.name].summary) for row in rows if row.name in entries}
+    origins = sorted(dict.fromkeys(entry.origin for entry in entries.values()), key=lambda origin: origin.date)
+    runs = {name: str(origins.index(entry.origin) + 1) for name, entry in entries.items()}
+    warning = [SMOKE_RUN] if any(origin.is_quick for origin in origins) else []
 
-    lines = [line(measured[name], results.rows[name]) for name in headlines if name in measured]
-    table = _markdown([(each.work, each.peer_name, *each[3:7]) for each in [HEADING, *lines]], text_columns=3)
-    (project / "README.md").write_text("\n\n".join([before + begin, *warning, table, end + after]), encoding="utf-8")
+    shown = [name for name in headlines if name in entries]
+    table: list[Sequence[str]] = [(*HEADING[1:7], "Run"), *((*lines[name][1:7], runs[name]) for name in shown)]
+    blocks = [*warning, _markdown(table, text_columns=3), *_remarks(entries[name] for name in shown)]
+    (project / "README.md").write_text("\n\n".join([before + begin, *blocks, end + after]), encoding="utf-8")
 
-    blocks = ["# Benchmark results", *warning, _circumstances(rows, results), LEGEND]
+    blocks = ["# Benchmark results", *warning, WRITTEN_BY, _circumstances(origins, rows, entries, results), LEGEND]
     for title, joined in groupby(sections, lambda section: section.title):
-        shown = [row for section in joined for row in section.rows if row.name in measured]
-        lines = [line(row, results.rows[row.name])._replace(name=f"`{row.name}`") for row in shown]
-        if lines:
-            blocks += [f"## {title}", _markdown([HEADING, *lines], text_columns=4), *_remarks(shown, results)]
+        shown = [row.name for section in joined for row in section.rows if row.name in entries]
+        if shown:
+            table = [(*HEADING, "Run"), *((f"`{name}`", *lines[name][1:], runs[name]) for name in shown)]
+            blocks += [f"## {title}", _markdown(table, text_columns=4), *_remarks(entries[name] for name in shown)]
     (project / PAGE).write_text("\n\n".join(blocks) + "\n", encoding="utf-8")
 
-    rates = [compare(row, results.rows[row.name]) for row in measured.values() if row.is_rate]
-    bars = [bar for bar in rates if bar is not None]
+    rates = [(row, entries[row.name].summary) for row in rows if row.is_rate and row.name in entries]
+    bars = [Bar(row.work, row.peer_name, each.ratio, *each.spread) for row, each in rates if each.ratio is not None]
     (project / CHART).write_text(bar_chart(bars, warning=" ".join(warning).strip("*")), encoding="utf-8")
 
 
-def _circumstances(rows: Sequence[Row], results: Results) -> str:
-    known = {row.name: results.rows[row.name] for row in rows if row.name in results.rows}
-    lengths = sorted({result.round_s for result in known.values() if not result.error})
+def _circumstances(
+    origins: Sequence[Origin], rows: Sequence[Row], entries: Mapping[str, Entry], results: Results
+) -> str:
     facts = {
-        "Measured": f"on {results.date}, by `make bench ARGS=--markdown`, which writes this page",
-        "Source": results.source,
-        "Machine": results.machine,
-        "Rounds": f"the sides alternate, and a rate is timed for {' or '.join(f'{each:g}' for each in lengths)} s",
-        "Failed": ", ".join(f"`{name}`" for name, result in known.items() if result.error),
-        "Not run": ", ".join(f"`{row.name}`" for row in rows if row.name not in known),
+        f"Run {index}": f"on {origin.date}, {origin.source}. {origin.machine}. "
+        f"A rate is timed for {origin.round_s:g} s, and Kafka's first warm-up takes {origin.warm_up_s:g} s"
+        for index, origin in enumerate(origins, 1)
     }
+    missing = [row.name for row in rows if row.name not in entries]
+    facts["Failed"] = ", ".join(f"`{name}`" for name in missing if name in results.rows)
+    facts["Not run"] = ", ".join(f"`{name}`" for name in missing if name not in results.rows)
     return "\n".join(f"- **{name}:** {fact}." for name, fact in facts.items() if fact)
 
 
-def _remarks(rows: Sequence[Row], results: Results) -> list[str]:
-    return list(dict.fromkeys(remark for row in rows for remark in results.rows.get(row.name, Result()).remarks))
+def _remarks(measured: Iterable[Result | Entry]) -> list[str]:
+    return list(dict.fromkeys(remark for each in measured for remark in each.remarks))
 
 
 def _markdown(table: Sequence[Sequence[str]], *, text_columns: int) -> str:

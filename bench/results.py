@@ -35,6 +35,7 @@ class Result(Struct, frozen=True):
     round_s: float = 0
     remarks: tuple[str, ...] = ()
     error: str | None = None
+    warm_up_s: float = 0
 
 
 class Results(Struct):

@@ -80,6 +80,7 @@ class Row:
     name: str
     """The name that `--only` matches."""
     work: str
+    """Names every setting that is not a default. Changing it withdraws the published figure."""
     unit: str
     """A rate ends in `/s`. For every other unit, less is better."""
     ours: Side

@@ -93,7 +93,7 @@ def _measure_batch(rows: Sequence[Row], session: Session) -> list[Result]:
         peer = _series(rounds[row.peer], row.figures[1]) if row.peer in rounds and row.peer is not None else None
         if peer is not None and min(peer.values) <= 0:
             return Result(error="the peer's figure is zero")
-        return Result(ours, peer, options.seconds, tuple(session.remarks))
+        return Result(ours, peer, options.seconds, tuple(session.remarks), warm_up_s=options.warm_up_s)
 
     return [result(row) for row in rows]
 

@@ -61,6 +61,6 @@ def _row(name: str, producers: str, load: Transactions, *, is_default: bool) -> 
 
 
 ROWS: Final = (
-    _row("security-many", "50 producers", FIFTY_PRODUCERS, is_default=True),
+    _row("security-many", "50 franz-go clients", FIFTY_PRODUCERS, is_default=True),
     _row("security-one", "one producer", ONE_CLIENT, is_default=False),
 )

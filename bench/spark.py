@@ -47,7 +47,7 @@ CONFIG: Final = {
 }
 EXPORTED_COPIES: Final = 10
 READ_COPIES: Final = 100
-"""With fewer rows, the fixed cost of a Spark job would hide the differences between the decoders."""
+"""With fewer rows, the fixed cost of a Spark job would hide the differences between the decoders or writers."""
 
 Read = Callable[[Session, str], DataFrame]
 Export = Callable[[Session, str, Path], None]
@@ -225,10 +225,10 @@ ROWS: Final = (
     ),
     Row(
         "spark-export-rate",
-        "Typed export of JSON to Delta",
+        "Typed export of 2,000,000 JSON rows to Delta",
         "rows/s",
-        _EXPORT,
-        _exporting(_delta_writer, EXPORTED_COPIES),
+        _exporting(_export, READ_COPIES),
+        _exporting(_delta_writer, READ_COPIES),
         "Kafka source, `from_json` and Delta's writer",
         rounds_max=2,
     ),
@@ -243,7 +243,7 @@ ROWS: Final = (
     ),
     Row(
         "spark-typed",
-        "Typed read of JSON",
+        "Typed read of JSON in Spark",
         "rows/s",
         _JSON,
         _reading(_from_json, "JSON"),

@@ -215,7 +215,7 @@ ROWS: Final = (
     ),
     Row(
         "spark-upsert-rate",
-        "Upsert into Delta",
+        "Upsert of 600,000 rows into Delta, in two commits",
         "rows/s",
         _UPSERT,
         _upserting(_delta_merge),
@@ -234,7 +234,7 @@ ROWS: Final = (
     ),
     Row(
         "spark-load",
-        "Load of 16 CSV files on all cores",
+        "Load of 16 CSV files on all cores of a running Spark, `flush.mode=none`",
         "rows/s",
         _side(_loaded, is_parallel=True),
         _side(_loaded, is_parallel=False),
@@ -243,7 +243,7 @@ ROWS: Final = (
     ),
     Row(
         "spark-sink-rate",
-        "Exactly-once batch write",
+        "Exactly-once batch write, `flush.mode=none`",
         "rows/s",
         _side(_written, is_ours=True),
         _side(_written, is_ours=False),
@@ -251,7 +251,7 @@ ROWS: Final = (
     ),
     Row(
         "spark-sink-micro",
-        "Exactly-once micro-batch of 100 rows",
+        "Exactly-once micro-batch of 100 rows, `flush.mode=none`",
         "ms",
         _side(_micro_batches, is_ours=True),
         _side(_micro_batches, is_ours=False),

@@ -23,6 +23,11 @@ KAFKA_HEAP: Final = "1g"  # the default of Kafka's start script
 UNSYNCED: Final = ("--flush-mode", "none")
 WITH_HTTP: Final = ("--http-port", "0")
 WITH_REGISTRY: Final = (*WITH_HTTP, "--set", "schema.registry.enable=true")
+_WITHOUT_UVLOOP: Final = """
+import runpy, sys
+sys.modules["uvloop"] = None
+runpy.run_module("exactlog.cli.main", run_name="__main__")
+"""
 
 Server = Callable[[Session], str]
 """Returns the bootstrap address of a server that runs until the session ends."""
@@ -63,9 +68,12 @@ def exactlog(*options: str) -> Server:
 
 
 def plain_installation(session: Session) -> str:
-    """Start a broker as a plain `pip install` builds it, with only the record scanner compiled."""
+    """Start a broker as a plain `pip install` builds it: without uvloop, and with only the record scanner compiled."""
     folder = new_folder()
-    broker = ServedBroker(folder / "data", log=folder / "broker.log", environment={CHOOSE_BUILD: "scanners"})
+    command = (sys.executable, "-c", _WITHOUT_UVLOOP)
+    broker = ServedBroker(
+        folder / "data", log=folder / "broker.log", command=command, environment={CHOOSE_BUILD: "scanners"}
+    )
     return session.enter_context(broker).address
 
 

@@ -27,7 +27,7 @@ class Log(NamedTuple):
 
 def _region(session: Session, url: str) -> Log:
     region = session.enter_context(Wal.open_sync(url)).open_region(1, create=True)
-    return Log(region.write, lambda: sum(map(len, region.scan_batches())))
+    return Log(region.write, lambda: sum(1 for _ in region.scan()))
 
 
 def _embedded(session: Session) -> Log:
@@ -92,7 +92,7 @@ ROWS: Final = (
     Row("wal-served", "WAL, single 100-byte writes, served", "writes/s", partial(_writes, _served), _PEER_WRITES, PEER),
     Row(
         "wal-replay",
-        "WAL replay, written in batches of 1,000, embedded",
+        "WAL replay entry by entry, written in batches of 1,000, embedded",
         "entries/s",
         partial(_replays, _embedded),
         partial(_replays, _sqlite),

@@ -53,8 +53,32 @@ def test_pages_have_the_default_rows_and_name_those_without_figures(project):
     for fact in ("commit 1234", "2 cores", "timed for 2 s", "**Failed:** `fails`.", "**Not run:** `skipped`."):
         assert fact in page
     assert readme.startswith(f"before\n\n{BEGIN}\n\n| Work |")
-    assert readme.endswith(f"--: |\n| <b> | Kafka | txn/s | 600 | 200 | 3.00x |\n\n{END}\n\nafter\n")
+    assert readme.endswith(f"--: |\n| <b> | Kafka | txn/s | 600 | 200 | 3.00x | 1 |\n\n{END}\n\nafter\n")
     assert {"<a>", "<b>", "3.00x"} <= set(ET.fromstring((project / CHART).read_text()).itertext())
+
+
+def test_remeasured_row_is_published_beside_an_earlier_one_and_each_names_its_run(project):
+    sections = [Section("Broker", [row("a"), row("b")])]
+    unlevel = Result(Series([1]), Series([4]), remarks=("Not level.",))
+    publish(project, sections, [], Results("commit 1", "2 cores", "2026-01-02", False, {"a": unlevel, "b": unlevel}))
+
+    publish(project, sections, ["a", "b"], Results("commit 2", "4 cores", "2026-01-03", False, {"a": MEASURED}))
+
+    page, readme = (project / PAGE).read_text(), (project / "README.md").read_text()
+    assert "**Run 1:** on 2026-01-02, commit 1. 2 cores." in page
+    assert "**Run 2:** on 2026-01-03, commit 2. 4 cores." in page
+    assert "| 3.00x | 2 |\n| <b> | Kafka | txn/s | 1.00 | 4.00 | 0.25x | 1 |\n\nNot level." in readme
+
+
+@pytest.mark.parametrize(
+    ("later", "results"), [(replace(row("a"), work="Other work"), {}), (row("a"), {"a": Result(error="broken")})]
+)
+def test_figure_is_withdrawn_when_its_row_changes_or_fails(project, later, results):
+    publish(project, [Section("Broker", [row("a")])], ["a"], Results("", "", "", False, {"a": MEASURED}))
+
+    publish(project, [Section("Broker", [later])], ["a"], Results("", "", "", False, results))
+
+    assert not any("3.00x" in (project / name).read_text() for name in (PAGE, CHART, "README.md"))
 
 
 def test_smoke_run_is_marked_on_every_page(project):
