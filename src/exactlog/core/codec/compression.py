@@ -50,6 +50,7 @@ _SIZE: Final = struct.Struct(">i")
 # KiB block in four bytes.
 _EXPANSION_MAX: Final = {Compression.GZIP: 1_032, Compression.LZ4: 255, Compression.ZSTD: 32 * 1024}
 _CAPACITY_BYTES_MIN: Final = 4 * 1024
+_USUAL_BYTES_MAX: Final = 1024 * 1024  # producers limit a batch to this size before they compress it
 
 
 class TooLargeError(DecodeError):
@@ -112,7 +113,8 @@ def _decompress_within(
     # The output size is unknown, and cramjam raises the same exception for a short buffer as for malformed input. So
     # retry with a larger buffer until it would be large enough for any valid input of this length.
     capacity_max = min(bytes_max, len(compressed) * _EXPANSION_MAX[codec])
-    capacity = min(capacity_max, max(_CAPACITY_BYTES_MIN, 8 * len(compressed)))
+    usual = min(_USUAL_BYTES_MAX, 64 * len(compressed))  # JSON often shrinks more than eightfold
+    capacity = min(capacity_max, max(_CAPACITY_BYTES_MIN, usual, 8 * len(compressed)))
     while True:
         content = bytearray(capacity)
         try:
