@@ -186,8 +186,9 @@ class FrameReceiver:
         self._position, self._end = 0, len(self._source)
 
     def clear(self) -> None:
-        """Discard all received bytes."""
+        """Discard all received bytes, because the connection is closing."""
         self._partial_frames.remove(self._evict)
+        self._evict = _already_closed  # the callback and its connection would stay in a reference cycle
         self._frame = None
         self._returned = None
         self._source = _EMPTY
@@ -216,3 +217,7 @@ class FrameReceiver:
         self._position = self._end
         self.detach()
         self._partial_frames.set_size(self._evict, len(self._frame))
+
+
+def _already_closed() -> None:
+    pass

@@ -85,9 +85,13 @@ class OutcomeCollector:
         self._missing = count
         self._context = context
         self._respond = respond
-        self.slots = [Slot(self, index) for index in range(count)]
         if not count:
             context.respond(respond(()))
+
+    @property
+    def slots(self) -> "list[Slot]":
+        """A waiter for each outcome. Storing them here would keep the request in a reference cycle."""
+        return [Slot(self, index) for index in range(len(self._outcomes))]
 
     def put(self, index: int, outcome: Outcome | ErrorCode) -> None:
         """Store one outcome, and respond if it was the last."""
