@@ -45,6 +45,8 @@ TURN_S = 0.05
 """After this long, the remaining requests of one socket read wait until other connections have had a turn."""
 LARGE_REQUEST_BYTES = 16 * 1024
 """A larger request without records may have thousands of entries."""
+LARGE_FETCH_BYTES = 64 * 1024
+"""The same for a Fetch, whose entries are larger. A consumer without a session lists its partitions every time."""
 _FEW_BATCHES_BYTES = 256 * 1024
 """A smaller Produce request is cheap whatever it repeats, and too frequent to pay for that check."""
 _VERSION_COUNT = 1 << 16
@@ -169,7 +171,7 @@ class Dispatcher:
         if route.latency is not None:
             slot = _TimedSlot(slot, route.latency, perf_counter())
         context = RequestContext(self._broker, header.api_version, header, connection, slot, route.response_format)
-        is_large = len(frame) > LARGE_REQUEST_BYTES and not route.has_records
+        is_large = len(frame) > LARGE_REQUEST_BYTES and _has_many_entries(route, header, len(frame))
         response = _handle_large(route, request, context, slot, header) if is_large else route.handler(request, context)
         if response is not None:  # otherwise the handler responds later
             if not isinstance(response, Message):
@@ -243,6 +245,11 @@ class Dispatcher:
             task.cancel()
         if self._tasks:
             await asyncio.wait(self._tasks)
+
+
+def _has_many_entries(route: _Route, header: RequestHeader, size: int) -> bool:
+    """Return whether a request above `LARGE_REQUEST_BYTES` needs several turns of the event loop."""
+    return size > LARGE_FETCH_BYTES if header.api_key == ApiKey.FETCH else not route.has_records
 
 
 def _close_malformed(connection: RequestSource, frame: bytearray, error: DecodeError) -> None:

@@ -76,6 +76,7 @@ class _OneRequest:
         "has_follower_reads",
         "has_token",
         "id",
+        "implicit_session",
         "is_closing",
         "listener",
         "peer",
@@ -91,6 +92,7 @@ class _OneRequest:
         self.listener = listener
         self.client_software = ""
         self.has_follower_reads = False
+        self.implicit_session: object = None
         self.session: Any = None
         self.is_closing = False
         self.finished = finished

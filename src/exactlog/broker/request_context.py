@@ -133,6 +133,15 @@ class RequestContext(Struct, eq=False):
         self._connection.has_follower_reads = True
 
     @property
+    def implicit_session(self) -> object:
+        """The connection's `ImplicitSession`, or None."""
+        return self._connection.implicit_session
+
+    @implicit_session.setter
+    def implicit_session(self, session: object) -> None:
+        self._connection.implicit_session = session
+
+    @property
     def principal(self) -> str:
         return self._connection.principal
 
@@ -152,9 +161,11 @@ class RequestContext(Struct, eq=False):
 
     def respond(self, response: Message) -> None:
         """Send the response after those of all earlier requests on the connection."""
-        form = self._form
-        parts = form.encode(response)
-        parts[0] = form.header.pack(self._header.correlation_id) + parts[0]
+        self.respond_in_parts(self._form.encode(response))
+
+    def respond_in_parts(self, parts: list[Buffer]) -> None:
+        """Like `respond_encoded`, for a response whose records must not be copied."""
+        parts[0] = self._form.header.pack(self._header.correlation_id) + parts[0]
         self._reply.send(parts)
 
     def respond_encoded(self, body: bytes) -> None:
@@ -245,5 +256,7 @@ def _encode_watched(form: ResponseFormat, callback: Callable[[Message], None], r
 
 def abandon_requests(connection: RequestSource) -> None:
     """Run the `when_abandoned` callbacks of a closed connection."""
-    for callback in list(connection.session or ()):
+    callbacks = list(connection.session or ())
+    connection.session = {}  # the callbacks may refer back to the connection
+    for callback in callbacks:
         callback()

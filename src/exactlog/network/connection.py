@@ -57,6 +57,7 @@ class RequestSource(Protocol):
     listener: str
     client_software: str
     has_follower_reads: bool
+    implicit_session: object
     session: Any
     is_closing: bool
 
@@ -144,6 +145,7 @@ class Connection(asyncio.BufferedProtocol):
         listener: the name of the listener that accepted the connection.
         client_software: the name of the client's library, once the handler knows it.
         has_follower_reads: whether the client has fetched on it while this cluster member was a follower.
+        implicit_session: what the handler keeps of the previous Fetch request.
         session: per-connection state that belongs to the handler.
         is_closing: whether closing has begun. No more frames are read and later responses are ignored.
     """
@@ -176,6 +178,7 @@ class Connection(asyncio.BufferedProtocol):
         "has_follower_reads",
         "has_token",
         "id",
+        "implicit_session",
         "is_closing",
         "is_noted_unwritten",
         "listener",
@@ -192,6 +195,7 @@ class Connection(asyncio.BufferedProtocol):
         self.listener = ""
         self.client_software = ""
         self.has_follower_reads = False
+        self.implicit_session: object = None
         self._login: Login | None = None
         self._login_deadline_ms: int | None = None
         self._is_revoked: Callable[[], bool] | None = None

@@ -579,6 +579,17 @@ class _Parts:
         self.durability.watch_versions(topics)
         return topics
 
+    def _new_fetch_budget(self) -> FetchBudget:
+        budget = FetchBudget(
+            self._node.config.fetch_bytes_in_flight_max, bytes_in_flight=lambda: self.server.pending_bytes
+        )
+        self._node.metrics_registry.gauge(
+            "exactlog_fetch_prefetched_bytes",
+            "Memory of the records that were read in advance for lagging consumers.",
+            read=lambda: budget.prefetches.size_bytes,
+        )
+        return budget
+
     def _assemble_services(self, leader_epoch: int) -> BrokerServices:
         node, config = self._node, self._node.config
         services = BrokerServices(
@@ -592,9 +603,7 @@ class _Parts:
             direct_appends=DirectAppends(self.transactions, id_expiration_ms=config.transactional_id_expiration_ms),
             scheduler=self.scheduler,
             producer_ids=self.producer_ids,
-            fetch_budget=FetchBudget(
-                config.fetch_bytes_in_flight_max, bytes_in_flight=lambda: self.server.pending_bytes
-            ),
+            fetch_budget=self._new_fetch_budget(),
             fetch_sessions=Sessions(
                 self.topics, node.clock, node.metrics_registry, sessions_max=config.fetch_session_slots_max
             ),

@@ -3,7 +3,7 @@
 Returns whole batches below the high watermark, starting with the batch that contains the fetch offset. It waits up to
 `max_wait_ms` for `min_bytes`. The first batch of a response may exceed the size limits, so that every consumer makes
 progress (KIP-74). In a fetch session, requests and responses carry only changes (KIP-227), and the
-broker reads only the partitions that have changed.
+broker reads only the partitions that have changed. A client without a session gets an implicit one for that purpose.
 
 A fetch waits only for records that do not exist yet. A response that a size limit or the end of a segment cuts short is
 sent immediately. Threads load the records that are not in the page cache, so other clients do not wait for the disk.
@@ -35,6 +35,7 @@ A follower that takes over does not fence the consumers that it was serving, bec
 An error sends librdkafka 2.16 back to the previous leader, and it stays there if it learns of the new one meanwhile.
 """
 
+from asyncio import get_running_loop
 from asyncio.tasks import sleep
 from collections.abc import Callable, Coroutine, Hashable, Sequence
 from functools import partial
@@ -51,6 +52,7 @@ from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.state.fetch_sessions import FetchScope, Partition, Read, needs_attention
 from exactlog.broker.state.idle_partitions import Watched
+from exactlog.broker.state.implicit_sessions import ImplicitSession, take_implicit
 from exactlog.broker.topics.partition_lookup import find_partition, open_partitions
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.codec.wire_types import Buffer
@@ -87,6 +89,10 @@ VERIFIED_PER_TURN_MAX = 50_000
 """The batches that one turn verifies. A response ends there, even if its byte limit allows more."""
 UNCACHED_RESPONSE_BYTES_MAX = 8 * 1024 * 1024
 """The size of a response that needs the disk. It bounds the memory that the fetch holds while it waits."""
+PREFETCH_BYTES_MIN = 256 * 1024
+"""A consumer that gets this much of one partition is probably lagging, so its next batches are prefetched."""
+PREFETCH_BYTES_MAX = 4 * 1024 * 1024
+"""The prefetches after one response. They delay the part of it that the socket has not accepted yet."""
 SELF_VERIFYING_CLIENT = "exactlog"
 READ_COMMITTED = IsolationLevel.READ_COMMITTED.value
 ISOLATION_LEVELS = frozenset(IsolationLevel)
@@ -108,6 +114,15 @@ class _Resolved(Struct, frozen=True, eq=False):
     topic: Topic | None
 
 
+class _Behind(Struct, frozen=True, eq=False):
+    """A partition that has records for the consumer, those that were read, and its delta version at that time."""
+
+    partition: PartitionLog
+    request: FetchPartition
+    records: Buffer
+    version: int
+
+
 _Idle = dict[_Resolved, PartitionData]
 """The results of the partitions whose consumer has all of their records."""
 
@@ -118,7 +133,9 @@ def handle(
     """Respond immediately if there is enough data, and otherwise wait for it."""
     if request.isolation_level not in ISOLATION_LEVELS:
         return _reject_isolation_level(request, context)
-    scope = context.broker.fetch_sessions.take(request, takes_ids=context.api_version >= TOPIC_IDS_SINCE)
+    takes_ids = context.api_version >= TOPIC_IDS_SINCE
+    implicit = take_implicit(request, context, takes_ids=takes_ids)
+    scope = context.broker.fetch_sessions.take(request, takes_ids=takes_ids) if implicit is None else implicit
     if isinstance(scope, ErrorCode):
         return FetchResponse(error_code=scope)
     fetch = _Fetch(request, context, scope)
@@ -241,28 +258,38 @@ class _Fetch:
 
     def _execute_and_respond(self) -> None:
         requested = self.resolve()
-        if (response := self.execute(requested, self._read(requested))) is not None:
+        self._send(self.execute(requested, self._read(requested)))
+
+    def _send(self, response: FetchResponse | None) -> None:
+        if response is not None:
             self.context.respond(response)
 
     def execute(self, requested: Sequence[_Resolved], found: "_ReadResult") -> FetchResponse | None:
-        """Return the response, or return None and respond once there is enough data or the wait has expired."""
+        """Return the response, or None if it is sent from here: now, or after waiting for enough data."""
         request = self.request
         bytes_wanted = min(request.min_bytes, request.max_bytes)
         if found.bytes_read >= bytes_wanted or found.is_urgent or request.max_wait_ms <= 0:
             return self._response(found)
+        if isinstance(self.scope, ImplicitSession):  # it watches the idle partitions from now on
+            requested = [part for part in requested if part not in found.idle]
         watched = [_watched(part.partition, part.request) for part in requested if _is_open(part.partition)]
         if not watched and not self.scope.idle:
             return self._response(found)
+        respond = partial(self._respond_after_wait, requested, found.idle, self.context.broker.topics.version)
         DelayedFetch(
             watched,
             idle=self.scope.idle,
             bytes_wanted=bytes_wanted - found.bytes_read,
             wait_ms=request.max_wait_ms,
             is_committed_only=self.is_committed_only,
-            then=partial(self._respond_after_wait, requested, found.idle, self.context.broker.topics.version),
+            then=partial(self._after_group_commit, respond) if self.scope.idle or len(watched) > 1 else respond,
             context=self.context,
         )
         return None
+
+    def _after_group_commit(self, respond: Callable[[], None]) -> None:
+        """Respond when all partitions have applied the group commit, so that one response has all of its records."""
+        get_running_loop().call_soon(self.context.finish, respond)
 
     def _respond_after_wait(self, requested: Sequence[_Resolved], idle: _Idle, topics_version: int) -> None:
         """Read again. Without a session, keep the first result of each partition that is still idle."""
@@ -271,10 +298,10 @@ class _Fetch:
             requested, idle = self.resolve(), {}
         found = self._read_or_defer(requested, idle, then=self._respond_now)
         if found is not None:
-            self.context.respond(self._response(found))
+            self._send(self._response(found))
 
     def _respond_now(self) -> None:
-        self.context.respond(self._response(self._read(self.resolve())))
+        self._send(self._response(self._read(self.resolve())))
 
     def _read_or_defer(
         self, requested: Sequence[_Resolved], idle: _Idle, *, then: Callable[[], None]
@@ -344,7 +371,7 @@ class _Fetch:
         read: list[Read] = []
         unknown: list[Read] = []
         idle: _Idle = {}
-        behind: list[tuple[CommittedLog, int, Buffer]] = []
+        behind: list[_Behind] = []
         for part in requested:
             partition = part.partition
             if isinstance(partition, ErrorCode):
@@ -371,17 +398,27 @@ class _Fetch:
             elif part.request.fetch_offset >= end_offset:
                 idle[part] = data
             else:
-                behind.append((partition.committed, part.request.fetch_offset, data.records or b""))
+                behind.append(_Behind(partition, part.request, data.records or b"", partition.committed.table.version))
             read.append((part.key, data))
         if not is_urgent and 0 < bytes_read < self.request.min_bytes:
-            is_urgent = any(self._has_more(committed, offset, records) for committed, offset, records in behind)
-        return _ReadResult(read + unknown, idle, bytes_read, is_urgent)
+            is_urgent = any(self._has_more(each) for each in behind)
+        self._rest_implicitly(idle)
+        return _ReadResult(read + unknown, idle, behind, bytes_read, is_urgent)
 
-    def _has_more(self, committed: CommittedLog, offset: int, records: Buffer) -> bool:
-        """Return whether readable batches follow those that were just read at `offset`."""
+    def _rest_implicitly(self, idle: _Idle) -> None:
+        """Hand idle partitions to an implicit session. A client's own session takes them only with a response."""
+        scope = self.scope
+        if isinstance(scope, ImplicitSession):
+            for part, data in idle.items():
+                if _is_open(part.partition):
+                    scope.rest(part.key, data, _watched(part.partition, part.request))
+
+    def _has_more(self, read: _Behind) -> bool:
+        """Return whether readable batches follow those that were just read."""
+        committed = read.partition.committed
         end_offset = committed.last_stable_offset if self.is_committed_only else committed.end_offset
         try:
-            return committed.end_of_batches(offset, records) < end_offset
+            return committed.end_of_batches(read.request.fetch_offset, read.records) < end_offset
         except (DamageError, OSError):  # the next fetch reaches that batch, and reports the error
             return True
 
@@ -408,22 +445,33 @@ class _Fetch:
                 log_start_offset=log_start_offset,
                 preferred_read_replica=self.nearer[part.partition % len(self.nearer)],
             )
-        is_committed_only = self.is_committed_only
+        return self._read_records(partition, part, offset, bytes_left=bytes_left, is_first=is_first)
+
+    def _read_records(
+        self, partition: PartitionLog, part: FetchPartition, offset: int, *, bytes_left: int, is_first: bool
+    ) -> PartitionData:
+        committed = partition.committed
+        end_offset = committed.last_stable_offset if self.is_committed_only else committed.end_offset
+        bytes_max = min(bytes_left, part.partition_max_bytes) if self.batches_left else 0
+        prefetches = self.context.broker.fetch_budget.prefetches
+        ready = None
+        if prefetches.size_bytes:
+            ready = prefetches.take(committed, offset, bytes_max=bytes_max, count_max=self.batches_left)
         aborted = None
         count = 0
         try:
-            records: Buffer = committed.read(
-                offset,
-                end_offset=stable_offset if is_committed_only else high_watermark,
-                bytes_max=min(bytes_left, part.partition_max_bytes) if self.batches_left else 0,
-                at_least_one_batch=is_first,
-            )
-            if len(records) and self.context.client_software != SELF_VERIFYING_CLIENT:
+            if ready is None:
+                records = committed.read(
+                    offset, end_offset=end_offset, bytes_max=bytes_max, at_least_one_batch=is_first
+                )
+            else:
+                records, count = ready.records, ready.batch_count
+            if ready is None and len(records) and self.context.client_software != SELF_VERIFYING_CLIENT:
                 try:
                     records, count = verify_batches(committed.segments, offset, records, count_max=self.batches_left)
                 except DamageError as damage:
                     return self._corrupt(part, damage)
-            if is_committed_only:
+            if self.is_committed_only:
                 is_clean = not committed.has_aborted_transactions or not len(records)
                 aborted = () if is_clean else _aborted_in(committed, Offset(offset), records)
         except (DamageError, OSError) as fault:
@@ -433,9 +481,9 @@ class _Fetch:
         self.batches_left -= count
         return PartitionData(
             partition_index=part.partition,
-            high_watermark=high_watermark,
-            last_stable_offset=stable_offset,
-            log_start_offset=log_start_offset,
+            high_watermark=committed.end_offset,
+            last_stable_offset=committed.last_stable_offset,
+            log_start_offset=partition.log_start_offset,
             aborted_transactions=aborted,
             records=records,
         )
@@ -486,8 +534,20 @@ class _Fetch:
             records=b"",
         )
 
-    def _response(self, found: "_ReadResult") -> FetchResponse:
-        response = self.scope.respond(found.partitions)
+    # --- responding ---
+
+    def _response(self, found: "_ReadResult") -> FetchResponse | None:
+        """Return the response, or send it and return None if an implicit session has it encoded."""
+        if found.bytes_read >= PREFETCH_BYTES_MIN and self.context.client_software != SELF_VERIFYING_CLIENT:
+            get_running_loop().call_soon(self.context.finish, partial(self._prefetch, found.behind))
+        scope = self.scope
+        partitions = found.partitions
+        if isinstance(scope, ImplicitSession):
+            if not any(data.error_code for _, data in partitions):
+                self.context.respond_in_parts(scope.encode(partitions))
+                return None
+            partitions = sorted(scope.complete(partitions), key=_is_listed_last)
+        response = scope.respond(partitions)
         if (idle := self.scope.idle) is not None and response.error_code == ErrorCode.NONE:
             idle.assume(self.conditions)
             for part in found.idle:
@@ -504,6 +564,22 @@ class _Fetch:
             )
             return replace(response, node_endpoints=(endpoint,))
         return response
+
+    def _prefetch(self, behind: list[_Behind]) -> None:
+        budget = self.context.broker.fetch_budget
+        bytes_left = PREFETCH_BYTES_MAX
+        for sent in behind:
+            committed = sent.partition.committed
+            size = min(sent.request.partition_max_bytes, self.request.max_bytes)
+            is_unchanged = sent.partition.failure is None and sent.version == committed.table.version
+            is_wanted = len(sent.records) >= PREFETCH_BYTES_MIN and 0 < size <= bytes_left
+            if is_unchanged and is_wanted and budget.may_prefetch(size):
+                budget.prefetches.read_after(committed, sent.request.fetch_offset, sent.records, bytes_max=size)
+                bytes_left -= size
+
+
+def _is_listed_last(read: Read) -> bool:
+    return read[1].error_code in NON_URGENT_ERRORS
 
 
 def _is_open(partition: PartitionLog | ErrorCode) -> TypeGuard[PartitionLog]:
@@ -557,5 +633,6 @@ class _ReadResult(Struct, frozen=True):
 
     partitions: list[Read]
     idle: _Idle
+    behind: list[_Behind]
     bytes_read: int
     is_urgent: bool

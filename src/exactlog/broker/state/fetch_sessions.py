@@ -33,6 +33,8 @@ from exactlog.core.protocol.messages.fetch import (
 )
 
 NO_EPOCH_END = -1
+IMPLICIT_PARTITION_WEIGHT = 2
+"""A partition of an implicit session also keeps its result, so it counts twice against the limit."""
 
 Partition: TypeAlias = SessionPartition[FetchPartition]
 Partitions: TypeAlias = dict[PartitionKey, Partition]
@@ -41,11 +43,16 @@ Read: TypeAlias = tuple[PartitionKey, PartitionData]
 
 
 class Sessions:
-    """The fetch sessions of one broker."""
+    """The fetch sessions of one broker.
+
+    Attributes:
+        implicit_partitions: the partitions of all implicit sessions.
+    """
 
     def __init__(self, topics: TopicRegistry, clock: Clock, metrics: Registry, *, sessions_max: int) -> None:
         self._topics = topics
         self._clock = clock
+        self.implicit_partitions = 0
         self._cache: FetchSessions[FetchPartition] = FetchSessions(
             sessions_max=sessions_max,
             partitions_max=FETCH_SESSION_PARTITIONS_MAX,
@@ -64,10 +71,21 @@ class Sessions:
             read=lambda: self._cache.partition_count,
         )
         metrics.gauge(
+            "exactlog_fetch_implicit_partitions",
+            "Partitions that are tracked for consumers without a fetch session.",
+            read=lambda: self.implicit_partitions,
+        )
+        metrics.gauge(
             "exactlog_fetch_session_evictions",
             "Fetch sessions evicted to make room for others.",
             read=lambda: self._cache.evictions,
         )
+
+    @property
+    def is_within_limit(self) -> bool:
+        """Whether the implicit sessions fit into the room that the clients' own sessions leave."""
+        implicit = IMPLICIT_PARTITION_WEIGHT * self.implicit_partitions
+        return self._cache.partition_count + implicit <= FETCH_SESSION_PARTITIONS_MAX
 
     def take(self, request: FetchRequest, *, takes_ids: bool) -> "FetchScope | ErrorCode":
         """Apply a request to its session, and return the partitions to read or a session error."""

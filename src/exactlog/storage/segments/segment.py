@@ -44,6 +44,7 @@ _logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
+_RECENT_APPENDS_MAX = 8
 _STRIDES_MAX = 8
 """If a lookup scans more than this many index intervals, the index lacks rows and is rebuilt."""
 
@@ -122,6 +123,7 @@ class Segment:
         "_indexed_position",
         "_lacks_timestamps",
         "_newest_batch",
+        "_recent_positions",
         "aborted",
         "base_offset",
         "data_max_timestamp",
@@ -149,6 +151,9 @@ class Segment:
         self._newest_batch: BatchHeader | None = None  # the batch with `data_max_timestamp`, if it has been seen
         self._lacks_timestamps: bool | None = False  # None until an attached segment has been read
         self._indexed_position: int | None = None  # the position in the last index row; None until it is read
+        # The positions of the latest appends by their first offset, which save a consumer at the end two index reads.
+        # None until the segment is read.
+        self._recent_positions: dict[int, int] | None = None
         self.index = SegmentIndex(files.open_files, directory, name)
         self.aborted = AbortedIndex(files.open_files, directory, name)
 
@@ -161,6 +166,7 @@ class Segment:
         if self._indexed_position is None:
             self._indexed_position = self._last_indexed_position()
         indexed_from = self._indexed_position + self._files.index_interval_bytes
+        self._note_append(headers, position)
         for header in headers:
             timestamp = header.max_timestamp
             if timestamp > self.data_max_timestamp:
@@ -177,6 +183,13 @@ class Segment:
             position += header.batch_length + LENGTH_OVERHEAD
         if headers:
             self.size, self.next_offset = position, headers[-1].next_offset
+
+    def _note_append(self, headers: Sequence[BatchHeader], position: int) -> None:
+        recent = self._recent_positions
+        if recent is not None and headers:
+            recent[headers[0].base_offset] = position
+            if len(recent) > _RECENT_APPENDS_MAX:
+                del recent[next(iter(recent))]
 
     def _add_to_index(self, header: BatchHeader, position: int) -> None:
         """Add an offset row for a batch, and a time row for the batch with the greatest timestamp so far."""
@@ -206,6 +219,13 @@ class Segment:
             end_position: the exclusive end, which must be a batch boundary.
             at_least_one_batch: return the first batch even if it exceeds `bytes_max`.
         """
+        if self._recent_positions is None:
+            self._recent_positions = {}
+        position = self._recent_positions.get(offset, end_position)
+        if 0 < end_position - position <= bytes_max:
+            content = self._read_at(end_position - position, position)
+            if len(content) == end_position - position and _starts_at(content, offset):
+                return content
         position, first = self.locate(offset)
         size = min(bytes_max, end_position - position)
         if size < first.size_bytes:
@@ -357,6 +377,7 @@ class Segment:
 
     def drop_memory(self) -> None:
         """Drop the index rows from memory. The segment must be sealed and its index files complete."""
+        self._recent_positions = None
         self.index.drop_memory()
         self.aborted.drop_memory()
 
@@ -459,3 +480,12 @@ class Segment:
         self.size, self._newest_batch, self._indexed_position = 0, None, None
         self.max_timestamp = self.data_max_timestamp = NO_TIMESTAMP
         self.on_appended(headers, 0)
+
+
+def _starts_at(content: bytes, offset: int) -> bool:
+    """Return whether the first batch has this offset. If not, a lookup reports the corruption."""
+    try:
+        header = decode_header(content)
+    except DecodeError:
+        return False
+    return header.base_offset == offset and header.size_bytes <= len(content)
