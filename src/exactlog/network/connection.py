@@ -9,7 +9,6 @@ Reading pauses while any of the reasons below applies. Bytes that were already r
 
 import asyncio
 import logging
-from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol, cast
 
@@ -153,6 +152,8 @@ class Connection(asyncio.BufferedProtocol):
     # BufferedProtocol must be the only base: if Protocol were one too, uvloop would call data_received.
     __slots__ = (
         "_deferred_bytes",
+        "_frame_order",
+        "_frames_max",
         "_has_read",
         "_has_turn",
         "_is_admitted",
@@ -203,11 +204,13 @@ class Connection(asyncio.BufferedProtocol):
         self.is_closing = False
         self.is_noted_unwritten = False  # maintained by the server
         self._owner = owner
+        self._frames_max = owner.limits.requests_in_flight_max
+        self._frame_order = owner.limits.frame_order
         self._transport: asyncio.Transport | None = None
         self._receiver = FrameReceiver(
             owner.receive_buffer, owner.partial_frames, self._evict, frame_bytes_max=owner.limits.frame_bytes_max
         )
-        self._replies: deque[Reply] = deque()  # one per frame whose response is not yet collected, oldest first
+        self._replies: list[Reply] = []  # one per frame whose response is not yet collected, oldest first
         self._kinds_in_flight = 0  # of all frames since `_replies` was last empty; see `FrameOrder`
         self._outgoing: list[Part] = []  # collected responses, to be written together
         self._outgoing_bytes = 0
@@ -411,9 +414,9 @@ class Connection(asyncio.BufferedProtocol):
     def _handle_frames(self) -> bool:
         """Deliver complete frames and write ready responses. Return whether all complete frames were delivered."""
         owner, replies, receiver = self._owner, self._replies, self._receiver
-        frame_received, frames_received = (self._login or owner.handler).frame_received, owner.metrics.frames_received
-        frames_max = owner.limits.requests_in_flight_max
-        frame_order = owner.limits.frame_order
+        handler = owner.handler if self._login is None else self._login
+        frames_received = owner.metrics.frames_received
+        frame_order = self._frame_order
         has_stopped = True
         self._is_parsing = True
         try:
@@ -429,8 +432,8 @@ class Connection(asyncio.BufferedProtocol):
                 frames_received.value += 1
                 reply = Reply(self)
                 replies.append(reply)
-                frame_received(self, frame, reply)
-                if len(replies) >= frames_max:
+                handler.frame_received(self, frame, reply)
+                if len(replies) >= self._frames_max:
                     self._check_in_flight()
         except FrameSizeError as error:
             self._reject_frame(error)
@@ -468,7 +471,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def _check_in_flight(self) -> None:
         self._collect()
-        if len(self._replies) >= self._owner.limits.requests_in_flight_max:
+        if len(self._replies) >= self._frames_max:
             self._pauses |= _IN_FLIGHT
 
     def _write_backlog(self) -> None:
@@ -494,15 +497,21 @@ class Connection(asyncio.BufferedProtocol):
 
     def _collect(self) -> None:
         """Move the finished responses at the front of the queue to the outgoing list."""
-        replies, outgoing = self._replies, self._outgoing
-        response_count = byte_count = 0
-        while replies and (parts := replies[0].parts) is not None:
-            size = replies.popleft().size
-            if size != SKIPPED:
-                outgoing.append(pack_size(size))
-                outgoing += parts
-                byte_count += size
+        outgoing = self._outgoing
+        finished_count = response_count = byte_count = 0
+        for reply in self._replies:
+            if reply.parts is None:
+                break
+            finished_count += 1
+            if reply.size != SKIPPED:
+                outgoing.append(pack_size(reply.size))
+                outgoing.extend(reply.parts)
+                byte_count += reply.size
                 response_count += 1
+        if finished_count == len(self._replies):
+            self._replies.clear()
+        elif finished_count:
+            del self._replies[:finished_count]
         if response_count:
             self._outgoing_bytes += byte_count + response_count * SIZE_BYTES
             self._owner.metrics.responses_sent.value += response_count
@@ -535,7 +544,7 @@ class Connection(asyncio.BufferedProtocol):
         if not self._replies:
             self._unpause(_ORDER)
         limits = self._owner.limits
-        if pauses & _IN_FLIGHT and len(self._replies) <= limits.requests_in_flight_max // 2:
+        if pauses & _IN_FLIGHT and len(self._replies) <= self._frames_max // 2:
             self._unpause(_IN_FLIGHT)
         if pauses & _WAITING_BYTES and self._unsent_bytes <= limits.pending_bytes_max // 2:
             self._unpause(_WAITING_BYTES)

@@ -99,7 +99,7 @@ class TopicRegistry:
         self._defaults = topic_defaults
         self._clock = clock
         self._by_name: dict[str, Topic] = {}
-        self._by_id: dict[UUID, Topic] = {}
+        self._by_id: dict[int, Topic] = {}  # by `UUID.int`, because a UUID is hashed and compared in Python
         self.version = 0
         """Increases whenever a topic is created, changed or deleted."""
         self._names_taken: dict[str, str] = {}
@@ -175,7 +175,7 @@ class TopicRegistry:
         return self._by_name.get(name)
 
     def by_id(self, topic_id: UUID) -> Topic | None:
-        return self._by_id.get(topic_id)
+        return self._by_id.get(topic_id.int)
 
     def check_is_free(self, name: str) -> None:
         """Check that a topic name is unused.
@@ -371,7 +371,7 @@ class TopicRegistry:
 
     def _current(self, topic: Topic) -> Topic:
         """Return the topic's current state, or raise `KafkaError` if it was deleted."""
-        now = self._by_id.get(topic.topic_id)
+        now = self.by_id(topic.topic_id)
         if now is None:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
         return now
@@ -392,7 +392,7 @@ class TopicRegistry:
                 raise logged_error(
                     "DeleteTopics", ErrorCode.KAFKA_STORAGE_ERROR, f"topic {topic.name} could not be deleted: {error}"
                 ) from error
-            del self._by_name[topic.name], self._by_id[topic.topic_id], self._names_taken[collision_key(topic.name)]
+            del self._by_name[topic.name], self._by_id[topic.topic_id.int], self._names_taken[collision_key(topic.name)]
             self.version += 1
             for index in range(topic.partition_count):
                 key = TopicPartition(topic.name, index)
@@ -482,7 +482,7 @@ class TopicRegistry:
     def _register(self, topic: Topic) -> None:
         self.version += 1
         self._by_name[topic.name] = topic
-        self._by_id[topic.topic_id] = topic
+        self._by_id[topic.topic_id.int] = topic
         self._names_taken[collision_key(topic.name)] = topic.name
 
     def _topic_of(self, entry: CatalogTopic) -> Topic:

@@ -59,7 +59,7 @@ class FollowedTopics(TopicRegistry):
         """Switch to the topics of a newer catalog."""
         live = {entry.topic_id: self._topic_of(entry) for entry in entries if entry.state is TopicState.LIVE}
         for topic in [topic for topic in self._by_id.values() if topic.topic_id not in live]:
-            del self._by_name[topic.name], self._by_id[topic.topic_id], self._names_taken[collision_key(topic.name)]
+            del self._by_name[topic.name], self._by_id[topic.topic_id.int], self._names_taken[collision_key(topic.name)]
         for topic in live.values():
             self._register(topic)
         for name, feed in list(self._feeds.items()):
@@ -136,7 +136,7 @@ class FollowedTopics(TopicRegistry):
 
     async def _load(self, feed: _Feed, *, since: int | None) -> tuple[PublishedLog, int]:
         """Load the newest version. Return it with the size of its batches from the offset `since` on."""
-        config = self._by_id[feed.topic.topic_id].config
+        config = self._by_id[feed.topic.topic_id.int].config
 
         def load() -> tuple[PublishedLog, int]:
             self._store.close_files(feed.key)  # the cache may hold files of a deleted topic with the same name

@@ -7,10 +7,10 @@ from msgspec import Struct
 from exactlog.core.model.decisions import CancelTimer, Decision, Outcome, PendingResponse, SetTimer, Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import ProducerId
-from exactlog.core.transaction.entry import TransactionEntry, complete
+from exactlog.core.transaction.entry import TransactionEntry, check_transition, complete
 from exactlog.core.transaction.limits import TransactionLimits
 from exactlog.core.transaction.requests import WriteMarkers
-from exactlog.core.transaction.states import DEAD, PREPARE_COMMIT, check_transition
+from exactlog.core.transaction.states import DEAD, PREPARE_COMMIT
 from exactlog.core.transaction.transaction_record import TransactionRecord
 from exactlog.core.transaction.transaction_table import DecidedTransactions
 

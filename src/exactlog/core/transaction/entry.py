@@ -8,6 +8,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, ProducerEpoch, ProducerId, TopicPartition
 from exactlog.core.transaction.states import (
     COMPLETE_ABORT,
@@ -17,8 +18,8 @@ from exactlog.core.transaction.states import (
     PREPARE_ABORT,
     PREPARE_COMMIT,
     PREPARE_EPOCH_FENCE,
+    TRANSITIONS,
     TransactionState,
-    check_transition,
 )
 
 EPOCH_MAX: Final = ProducerEpoch(32_767)
@@ -84,6 +85,17 @@ class TransactionEntry(Struct, frozen=True, kw_only=True, gc=False):
         if self.state is ONGOING:
             return producer_epoch == self.producer_epoch
         return producer_epoch < self.producer_epoch or not self.has_epoch_per_transaction
+
+
+def check_transition(before: TransactionState, after: TransactionState) -> TransactionState:
+    """Return `after` if the transition is legal.
+
+    Raises:
+        InvariantError: the transition is not in the table.
+    """
+    if after not in TRANSITIONS[before]:
+        raise InvariantError(f"illegal transaction state transition from {before.kafka_name} to {after.kafka_name}")
+    return after
 
 
 def create(transactional_id: str, *, producer_id: ProducerId, timeout_ms: int, now_ms: int) -> TransactionEntry:

@@ -10,8 +10,6 @@ from functools import cached_property
 from types import MappingProxyType
 from typing import Final, Self
 
-from exactlog.core.model.errors import InvariantError
-
 _OPEN: Final = 1
 _PREPARED: Final = frozenset({2, 3})
 _COMPLETE: Final = frozenset({4, 5})
@@ -82,14 +80,3 @@ TRANSITIONS: Final[Mapping[TransactionState, frozenset[TransactionState]]] = Map
     }
 )
 """The states that may follow each state. docs/reference/transaction-states.md has the table."""
-
-
-def check_transition(before: TransactionState, after: TransactionState) -> TransactionState:
-    """Return `after` if the transition is legal.
-
-    Raises:
-        InvariantError: the transition is not in the table.
-    """
-    if after not in TRANSITIONS[before]:
-        raise InvariantError(f"illegal transaction state transition from {before.kafka_name} to {after.kafka_name}")
-    return after

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from exactlog.core.model.errors import InvariantError
-from exactlog.core.transaction.entry import add, complete, create, fence, initialise, prepare, rotate
-from exactlog.core.transaction.states import TRANSITIONS, TransactionState, check_transition
+from exactlog.core.transaction.entry import add, check_transition, complete, create, fence, initialise, prepare, rotate
+from exactlog.core.transaction.states import TRANSITIONS, TransactionState
 
 PAGE = Path(__file__).parents[4] / "docs" / "reference" / "transaction-states.md"
 S = TransactionState
