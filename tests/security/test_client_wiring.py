@@ -122,7 +122,9 @@ def test_tuning_keys_in_a_file_get_one_notice(broker, run, tmp_path):
     assert (code, output.count(", ".join(tuning))) == (0, 1)
 
 
-@pytest.mark.parametrize("name", ["isolation.level", "transactional.id", "ssl.protocol", "sasl.login.retry.backoff.ms"])
+@pytest.mark.parametrize(
+    "name", ["isolation.level", "transactional.id", "ssl.protocol", "sasl.oauthbearer.jwks.endpoint.refresh.ms"]
+)
 def test_other_keys_in_a_file_are_rejected(broker, run, tmp_path, name):
     file = config_file(tmp_path / "client.properties", broker.client_config() | {name: "1"})
     code, output = run(f"topic list --command-config {file}")

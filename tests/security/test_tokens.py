@@ -86,6 +86,11 @@ def test_subject_needs_no_stored_user_and_gets_its_acls(broker):
     assert http_status(broker, "static") == 200
 
 
+@pytest.mark.parametrize("audiences", [["exactlog", "account"], ["account", "exactlog"]])
+def test_token_with_two_audiences_logs_in(broker, audiences):
+    assert login_error(broker, broker.security.token(aud=audiences)) == 0
+
+
 @pytest.mark.parametrize(
     ("make", "reason"),
     [
@@ -191,6 +196,10 @@ def test_http_stream_ends_with_its_token(broker):
         ("sasl.oauthbearer.expected.issuer", ""),
         ("sasl.oauthbearer.expected.audience", ""),
         ("sasl.enabled.mechanisms", "PLAIN"),
+        ("sasl.oauthbearer.jwks.endpoint.token.file", "/missing/token"),
+        ("sasl.oauthbearer.jwks.endpoint.token.file", __file__),
+        ("sasl.oauthbearer.jwks.endpoint.ca.location", __file__),
+        ("sasl.oauthbearer.jwks.endpoint.proxy", "127.0.0.1:3128"),
     ],
 )
 def test_incomplete_settings_are_rejected(key, value):

@@ -12,7 +12,7 @@ from exactlog.core.text.properties import parse_properties
 
 Function = TypeVar("Function", bound=Callable[..., object])
 
-_MAY_BE_EMPTY: Final = "ssl.endpoint.identification.algorithm"
+_MAY_BE_EMPTY: Final = ("ssl.endpoint.identification.algorithm", "sasl.oauthbearer.scope")
 _NAME: Final = re.compile(r"[a-z]+|[A-Za-z]+(\.[\w-]+)+")
 # Common keys in files that are shared with Kafka's tools. None secures the broker link. `isolation.level` and
 # `transactional.id` are absent on purpose, because ignoring them would drop a guarantee.
@@ -22,6 +22,11 @@ _UNUSED: Final = re.compile(
     r"|max\.(request\.size|poll\.records|in\.flight\.requests\.per\.connection)|(key|value)\.(de)?serializer"
     r"|api\.version\.request|broker\.version\.fallback|socket\.keepalive\.enable|schema\.registry\.url"
     r"|basic\.auth\.(credentials\.source|user\.info)"
+)
+# Java's timing of logins, and the claims that its client reads for itself. The broker checks a token in any case.
+_UNUSED_FOR_LOGIN: Final = re.compile(
+    r"sasl\.login\.(connect|read|retry|refresh)\.[a-z.]+|sasl\.oauthbearer\.(sub|scope)\.claim\.name"
+    r"|sasl\.kerberos\.service\.name"
 )
 
 
@@ -56,13 +61,20 @@ def _read_file(file: str, say: Callable[[str], None]) -> dict[str, str]:
         entries = parse_properties(Path(file).read_bytes())
     except OSError as error:
         raise InvalidUsageError(f"cannot read the client properties in {file}: {error.strerror}") from error
-    unused = [name for name in entries if _UNUSED.fullmatch(name) and not name.startswith(("sasl.", "ssl."))]
+    unused = [name for name in entries if _is_unused(name)]
     used = {name: entry for name, entry in entries.items() if name not in unused}
     for name, entry in used.items():
-        if not _NAME.fullmatch(name) or (not entry.value and name != _MAY_BE_EMPTY):
+        if not _NAME.fullmatch(name) or (not entry.value and name not in _MAY_BE_EMPTY):
+            which = f" ({name})" if re.fullmatch(r"(sasl|ssl)(\.[a-z]+)+", name) else ""
             raise InvalidUsageError(
-                f"line {entry.line} of {file} is not a property with a value", hint="Write key=value on one line."
+                f"line {entry.line} of {file}{which} is not a property with a value",
+                hint="Write key=value on one line.",
             )
     if unused:
         say(f"these properties in {file} have no effect on exactlog's commands: {', '.join(unused)}")
     return {name: entry.value for name, entry in used.items()}
+
+
+def _is_unused(name: str) -> bool:
+    pattern = _UNUSED_FOR_LOGIN if name.startswith(("sasl.", "ssl.")) else _UNUSED
+    return pattern.fullmatch(name) is not None

@@ -53,10 +53,11 @@ def watch_certificate_expiry(config: BrokerConfig, metrics: Registry, *, now_ms:
         _logger.warning("the TLS certificate %s %s; replace the file", config.ssl_certificate_location, state)
 
 
-def watch_signing_keys(config: BrokerConfig, access: AccessControl, timers: Timers) -> None:
+def watch_signing_keys(config: BrokerConfig, access: AccessControl, timers: Timers, metrics: Registry) -> None:
     """If tokens are accepted, keep their keys current in the background."""
     if access.tokens is not None:
         access.tokens.keys.refresh_regularly(timers, config.sasl_oauthbearer_jwks_endpoint_refresh_ms)
+        metrics.gauge("exactlog_oauth_signing_keys", "Keys that can verify a token.", read=access.tokens.keys.count)
 
 
 def _uses_tls(config: BrokerConfig) -> bool:

@@ -202,7 +202,7 @@ class Node:
             services = self._parts.services
             self.cluster_id = services.cluster_id
             watch_certificate_expiry(self.config, services.metrics, now_ms=services.clock.now_ms())
-            watch_signing_keys(self.config, services.access, services.timers)
+            watch_signing_keys(self.config, services.access, services.timers, services.metrics)
             if self._parts.backup is not None and self.membership is None:  # a leader must serve in any case
                 await self._parts.backup.check()
             if self._inherited is None:

@@ -59,11 +59,13 @@ def handle(request: ApiVersionsRequest, context: RequestContext) -> ApiVersionsR
     if request.cluster_id is not None and expected != (context.broker.cluster_id, context.broker.node_id):
         return ApiVersionsResponse(error_code=ErrorCode.REBOOTSTRAP_REQUIRED)
     context.client_software = request.client_software_name
+    tokens = context.broker.access.tokens
     return ApiVersionsResponse(
         api_keys=context.broker.api_versions,
         supported_features=supported_features(context.broker.config, context.api_version),
         finalized_features_epoch=context.broker.leader_epoch,
         finalized_features=finalized_features(context.broker),
+        lacks_signing_keys=tokens is not None and tokens.keys.are_missing,
     )
 
 

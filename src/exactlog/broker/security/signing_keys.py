@@ -8,15 +8,15 @@ import json
 import logging
 import threading
 from concurrent.futures import Future
-from http import HTTPStatus
 from typing import Any, Final
 
 import msgspec
 from joserfc import jwk
 from joserfc.errors import JoseError
 
+from exactlog.broker.security.key_server import KeyServer
 from exactlog.broker.timers import Timers
-from exactlog.client.identity_provider import TIMEOUT_S, read_url
+from exactlog.client.identity_provider import TIMEOUT_S
 from exactlog.core.model.errors import ConfigError, UnavailableError
 from exactlog.storage.rate_limited_log import RateLimitedLog
 
@@ -53,19 +53,28 @@ class SigningKeys:
         ConfigError: the URL names a file without usable keys. A server may be down at startup.
     """
 
-    def __init__(self, url: str) -> None:
-        self._url = url
+    def __init__(self, server: KeyServer) -> None:
+        self._server = server
         self._keys: list[SigningKey] = []
         self._has_failed = False
         self._reading: asyncio.Future[None] | None = None
         self._next_read_at = 0.0
         self._warnings = RateLimitedLog(_logger, logging.WARNING)
-        if url.startswith("file:"):
+        if server.url.startswith("file:"):
             try:
-                self._keys = _read_keys(url)
+                self._keys = _read_keys(server)
             except OSError as error:
                 hint = "Set sasl.oauthbearer.jwks.endpoint.url to the identity provider's jwks_uri, or to a copy."
-                raise ConfigError(f"cannot read the signing keys at {url}: {error}", hint=hint) from error
+                raise ConfigError(f"cannot read the signing keys at {server.url}: {error}", hint=hint) from error
+
+    def count(self) -> int:
+        """Count the usable keys."""
+        return len(self._keys)
+
+    @property
+    def are_missing(self) -> bool:
+        """Whether every read so far has failed, so that no token can be verified."""
+        return self._has_failed and not self._keys
 
     def refresh_regularly(self, timers: Timers, interval_ms: int) -> None:
         """Read the keys now, at each interval, and sooner after a failure, until the timers stop."""
@@ -112,7 +121,7 @@ class SigningKeys:
 
         def read() -> None:
             try:
-                result.set_result(_read_keys(self._url))
+                result.set_result(_read_keys(self._server))
             except Exception as error:  # noqa: BLE001  `_finish_read` logs it
                 result.set_exception(error)
 
@@ -125,18 +134,17 @@ class SigningKeys:
         if error is None:
             self._keys = result.result()
         else:
-            message = f"cannot read the signing keys at {self._url}: {error}; {len(self._keys)} known keys stay in use"
-            self._warnings.log(self._url, message)
+            url = self._server.url
+            message = f"cannot read the signing keys at {url}: {error}; {len(self._keys)} known keys stay in use"
+            self._warnings.log(url, message)
         self._next_read_at = result.get_loop().time() + _READ_INTERVAL_S_MIN
         assert self._reading is not None
         self._reading.set_result(None)
         self._reading = None
 
 
-def _read_keys(url: str) -> list[SigningKey]:
-    status, content = read_url(url)
-    if status != HTTPStatus.OK:
-        raise OSError(f"the response has status {status}")
+def _read_keys(server: KeyServer) -> list[SigningKey]:
+    content = server.read()
     try:
         entries = msgspec.convert(json.loads(content), _KeySet).keys  # json also reads UTF-16 and byte order marks
     except (ValueError, msgspec.ValidationError) as error:

@@ -6,6 +6,7 @@ import msgspec
 from joserfc import jws
 from joserfc.errors import JoseError
 
+from exactlog.broker.security.key_server import KeyServer
 from exactlog.broker.security.signing_keys import SigningKey, SigningKeys
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.clock import Clock
@@ -23,7 +24,7 @@ class Tokens:
     """Trusts only the configured keys, and never a key or URL in a token's header."""
 
     def __init__(self, config: BrokerConfig, clock: Clock) -> None:
-        self.keys = SigningKeys(config.sasl_oauthbearer_jwks_endpoint_url)
+        self.keys = SigningKeys(KeyServer(config))
         self._clock = clock
         self._rules = ClaimRules(
             issuer=config.sasl_oauthbearer_expected_issuer,

@@ -5,6 +5,8 @@ import socket
 from collections.abc import AsyncIterator, Iterable, Iterator
 from typing import Final
 
+from msgspec.structs import replace
+
 from exactlog.cli.diagnostics.findings import Finding, fail, ok, warn
 from exactlog.client.ports import AuthenticationError, Client, ClientSettings, ClusterDescription
 from exactlog.client.wire.addresses import Address
@@ -15,6 +17,7 @@ from exactlog.core.model.errors import DecodeError, ExactlogError, KafkaError, U
 from exactlog.core.model.ids import BrokerId
 from exactlog.core.protocol.api_keys import APIS
 from exactlog.core.protocol.messages.describe_log_dirs import BackupHealth
+from exactlog.core.security.client_properties import ClientProperties
 from exactlog.storage.fs.disk_reserve import FULL_DISK_HINT
 
 _DISK_FREE_MIN: Final = 0.05
@@ -28,15 +31,43 @@ async def check_address(address: Address, settings: ClientSettings) -> AsyncIter
     except AuthenticationError as error:
         why = "commands and clients with these properties cannot connect"
         yield fail("security", str(error), why=why, hint=f"{error.hint} Pass them with -X or --command-config.".strip())
+        if await _lacks_signing_keys(address, settings):
+            yield _no_signing_keys(address)
         return
     except (UnavailableError, DecodeError) as error:
-        yield _no_broker_finding(address, error)
+        # A broker without keys closes the connection of a client with a token.
+        if ClientProperties(settings.properties).has_sasl and await _lacks_signing_keys(address, settings):
+            yield _no_signing_keys(address)
+        else:
+            yield _no_broker_finding(address, error)
         return
     try:
         yield ok("port", f"a broker responds at {address}")
         yield _protocol(connection.versions)
+        if connection.versions.lacks_signing_keys:
+            yield _no_signing_keys(address)
     finally:
         await connection.close()
+
+
+async def _lacks_signing_keys(address: Address, settings: ClientSettings) -> bool:
+    """Ask a broker without logging in."""
+    anonymous = replace(settings, properties=ClientProperties(settings.properties).without_login())
+    try:
+        connection = await WireConnection.open(address, anonymous)
+    except (AuthenticationError, UnavailableError, DecodeError):  # the caller reports why it cannot connect
+        return False
+    await connection.close()
+    return connection.versions.lacks_signing_keys
+
+
+def _no_signing_keys(address: Address) -> Finding:
+    return fail(
+        "signing keys",
+        f"the broker at {address} has no signing keys",
+        why="no client can log in with a token",
+        hint="The broker's log says why it cannot read sasl.oauthbearer.jwks.endpoint.url.",
+    )
 
 
 async def check_cluster(client: Client, bootstrap: Iterable[Address]) -> AsyncIterator[Finding]:

@@ -23,6 +23,7 @@ class BrokerVersions(msgspec.Struct, frozen=True):
     served: Mapping[int, Versions]
     features: Mapping[str, Versions] = {}
     finalized: Mapping[str, int] = {}
+    lacks_signing_keys: bool = False
 
     def serves(self, api_key: ApiKey) -> bool:
         """Return whether the broker and this client share a version of the API."""
@@ -62,4 +63,4 @@ def served_versions(broker: str, response: ApiVersionsResponse) -> BrokerVersion
         feature.name: Versions(feature.min_version, feature.max_version) for feature in response.supported_features
     }
     finalized = {feature.name: feature.max_version_level for feature in response.finalized_features}
-    return BrokerVersions(broker, served, features, finalized)
+    return BrokerVersions(broker, served, features, finalized, response.lacks_signing_keys)

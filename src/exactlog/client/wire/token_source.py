@@ -1,7 +1,6 @@
 """Gets a client's tokens: from a file, or from a token endpoint with the client credentials grant (RFC 6749)."""
 
 import asyncio
-import json
 import logging
 import re
 import ssl
@@ -14,11 +13,11 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from exactlog.client.identity_provider import read_url
+from exactlog.client.identity_provider import read_url, token_in, trusting
 from exactlog.client.ports import AuthenticationError
 from exactlog.core.model.errors import ConfigError, UnavailableError
 from exactlog.core.security.bearer_tokens import TOKEN_SYNTAX
-from exactlog.core.security.client_properties import CLIENT_ID, CLIENT_SECRET, SCOPE, TOKEN_URL, ClientProperties
+from exactlog.core.security.client_properties import CLIENT_ID, CLIENT_SECRET, PROXY, SCOPE, TOKEN_URL, ClientProperties
 
 _log = logging.getLogger(__name__)
 
@@ -84,8 +83,8 @@ class TokenSource:
             raise AuthenticationError(f"cannot read the token at {self._url}: {error}") from error
         if not content:  # a program may be rewriting it
             raise UnavailableError(f"the token file {self._url} is empty")
-        token = content.decode(json.detect_encoding(content), errors="replace").strip()
-        if not re.fullmatch(TOKEN_SYNTAX, token):
+        token = token_in(content)
+        if token is None:
             raise AuthenticationError(f"{self._url} does not hold a token", hint="Save only the access token in it.")
         return token
 
@@ -118,7 +117,7 @@ class TokenSource:
         headers = {"Authorization": f"Basic {login}", "Content-Type": "application/x-www-form-urlencoded"}
         tls = self._tls_context()
         try:
-            return read_url(self._url, body=urlencode(form), headers=headers, tls=tls)
+            return read_url(self._url, body=urlencode(form), headers=headers, tls=tls, proxy=properties.get(PROXY, ""))
         except ssl.SSLCertVerificationError as error:
             hint = "Set https.ca.location to the PEM file of its authority."
             raise AuthenticationError(f"the certificate of {self._url} is not trusted: {error}", hint=hint) from error
@@ -130,7 +129,7 @@ class TokenSource:
         if ca_file == "probe":  # librdkafka's word for the system's authorities
             return None
         try:
-            return ssl.create_default_context(cafile=ca_file)
+            return trusting(ca_file)
         except OSError as error:
             raise ConfigError(f"cannot load https.ca.location {ca_file}: {error}") from error
 

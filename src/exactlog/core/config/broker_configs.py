@@ -29,7 +29,7 @@ from exactlog.core.config.kafka_settings import FLUSH_KEYS, TRANSLATED, find_kaf
 from exactlog.core.config.listeners import Listener, SecurityProtocol, format_address, parse_listeners
 from exactlog.core.config.topic_configs import KAFKA_TOPIC_DEFAULTS, TOPIC_CONFIG_KEYS, TopicConfig
 from exactlog.core.model.errors import ConfigError
-from exactlog.core.model.provider_url import PROVIDER_URL_HINT, is_provider_url
+from exactlog.core.model.provider_url import PROVIDER_URL_HINT, PROXY_URL_HINT, is_provider_url, is_proxy_url
 
 _KEYS_BY_NAME: Final = index_config_keys(BROKER_CONFIG_KEYS)
 _TOPIC_DEFAULTS: Final = {
@@ -310,6 +310,9 @@ def _find_token_conflict(config: BrokerConfig) -> InvalidConfig | None:
         return InvalidConfig(
             f"OAUTHBEARER needs a valid {url_key}", (url_key, "sasl.enabled.mechanisms"), PROVIDER_URL_HINT
         )
+    if config.sasl_oauthbearer_jwks_endpoint_proxy and not is_proxy_url(config.sasl_oauthbearer_jwks_endpoint_proxy):
+        proxy_key = "sasl.oauthbearer.jwks.endpoint.proxy"
+        return InvalidConfig(f"{proxy_key} is not a proxy's URL", (proxy_key,), PROXY_URL_HINT)
     for claim, expected, is_optional in (
         ("issuer", config.sasl_oauthbearer_expected_issuer, config.sasl_oauthbearer_allow_unverified_issuer),
         ("audience", config.sasl_oauthbearer_expected_audience, config.sasl_oauthbearer_allow_unverified_audience),

@@ -107,6 +107,13 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     sasl_oauthbearer_jwks_endpoint_refresh_ms: Long = setting(
         3_600_000, "The time between reads of those keys.", Between(1_000)
     )
+    sasl_oauthbearer_jwks_endpoint_token_file: str = setting("", "A file with a bearer token for the key server.")
+    sasl_oauthbearer_jwks_endpoint_ca_location: str = setting(
+        "", "A PEM file with the key server's authority. The default is the system's."
+    )
+    sasl_oauthbearer_jwks_endpoint_proxy: Password = setting(
+        "", "The http://HOST:PORT of a proxy to the key server. The default is a direct connection."
+    )
     sasl_oauthbearer_expected_issuer: str = setting("", "The `iss` that a token must have.")
     sasl_oauthbearer_expected_audience: tuple[str, ...] = setting((), "A token's `aud` must include one of these.")
     sasl_oauthbearer_allow_unverified_issuer: bool = setting(False, "Allow an empty expected issuer.")

@@ -9,8 +9,9 @@ from difflib import get_close_matches
 from typing import Final
 
 from exactlog.core.model.errors import ConfigError
-from exactlog.core.model.provider_url import PROVIDER_URL_HINT, is_provider_url
+from exactlog.core.model.provider_url import PROVIDER_URL_HINT, PROXY_URL_HINT, is_provider_url, is_proxy_url
 from exactlog.core.security.credentials import SCRAM_MECHANISMS
+from exactlog.core.security.jaas import parse_jaas
 from exactlog.core.security.sasl import OAUTHBEARER, PLAIN
 
 TOKEN_URL: Final = "sasl.oauthbearer.token.endpoint.url"  # noqa: S105  a name
@@ -18,10 +19,20 @@ CLIENT_ID: Final = "sasl.oauthbearer.client.id"
 CLIENT_SECRET: Final = "sasl.oauthbearer.client.secret"  # noqa: S105  a name
 SCOPE: Final = "sasl.oauthbearer.scope"
 EXTENSIONS: Final = "sasl.oauthbearer.extensions"
+PROXY: Final = "sasl.oauthbearer.token.endpoint.proxy"
 JAAS_TOKEN_OPTIONS: Final = {"clientId": CLIENT_ID, "clientSecret": CLIENT_SECRET, "scope": SCOPE}
 
 _PASSWORD: Final = ("sasl.username", "sasl.password")
-_TOKEN: Final = (TOKEN_URL, CLIENT_ID, CLIENT_SECRET, SCOPE, EXTENSIONS, "sasl.oauthbearer.method", "https.ca.location")
+_TOKEN: Final = (
+    TOKEN_URL,
+    CLIENT_ID,
+    CLIENT_SECRET,
+    SCOPE,
+    EXTENSIONS,
+    PROXY,
+    "sasl.oauthbearer.method",
+    "https.ca.location",
+)
 _SASL: Final = ("sasl.mechanism", *_PASSWORD, *_TOKEN)
 _TLS: Final = (
     "ssl.ca.location",
@@ -52,10 +63,14 @@ _CHOICES: Final = {
     "enable.ssl.certificate.verification": ("true", "false"),
 }
 _JAVA_STORES: Final = ("ssl.truststore.", "ssl.keystore.")
-_JAAS_OPTION: Final = r"""\s++(\w++)\s*+=\s*+("(?:[^"\\]|\\.)*+"|'(?:[^'\\]|\\.)*+'|[^\s"';]++)"""
-_JAAS: Final = re.compile(
-    rf"\s*+[\w.]*\.(Plain|Scram|OAuthBearer)LoginModule\s++required((?:{_JAAS_OPTION})*+)\s*+;?\s*+"
-)
+_JAVA_DEFAULTS: Final = {
+    "ssl.protocol": r"TLS(v1\.[23])?",  # the highest version, and not the only one
+    "ssl.enabled.protocols": r".*\bTLSv1\.2\b.*",
+    "sasl.oauthbearer.header.urlencode": r"(?i:false)",
+    "sasl.oauthbearer.jwt.retriever.class": r"org\.apache\.kafka\..*\.(Default|ClientCredentials|File)JwtRetriever",
+    "sasl.oauthbearer.jwt.validator.class": r"org\.apache\.kafka\..*\.(Default|Client)JwtValidator",
+}
+"""Java's properties, with the values that ask for what this client does anyway."""
 
 
 class ClientProperties(Mapping[str, str]):
@@ -87,8 +102,13 @@ class ClientProperties(Mapping[str, str]):
         return hash(frozenset(self.items()))
 
     def __repr__(self) -> str:
-        hidden = ("password", "secret", "pem")
+        hidden = ("password", "secret", "pem", "proxy")
         return repr({name: "..." if name.endswith(hidden) else value for name, value in self.items()})
+
+    def without_login(self) -> "ClientProperties":
+        """Return the properties for a connection to the same listener that stops before SASL."""
+        kept = {name: value for name, value in self.items() if name not in _SASL}
+        return ClientProperties(kept | {"security.protocol": "SSL" if self.has_tls else "PLAINTEXT"})
 
     def _check_combination(self, protocol: str) -> None:
         for names, is_used, choices in (
@@ -125,6 +145,8 @@ class ClientProperties(Mapping[str, str]):
                 )
         if has_token and not is_provider_url(self[TOKEN_URL]):
             raise ConfigError(f"the value of {TOKEN_URL} is not supported", hint=f"{PROVIDER_URL_HINT}.")
+        if self.get(PROXY) and not is_proxy_url(self[PROXY]):
+            raise ConfigError(f"the value of {PROXY} is not supported", hint=f"{PROXY_URL_HINT}.")
         if not all(re.fullmatch(r"(?!auth=)[A-Za-z]+=[ -~]+", each) for each in self.extensions):
             raise ConfigError(f"{EXTENSIONS} is malformed", hint="Write it as key=value,key=value.")
 
@@ -139,15 +161,11 @@ def _translate(properties: Mapping[str, object]) -> Iterator[tuple[str, str]]:
         raise ConfigError(f"client properties must be a mapping, not {type(properties).__name__}")
     for given, raw in properties.items():
         name, value = _ALIASES.get(given, given), _text(given, raw)
+        if _is_java_default(given, value):
+            continue
         if given.startswith(_JAVA_STORES):
-            store, _, field = given.rpartition(".")
-            if field == "password" or str(properties.get(f"{store}.type")).strip().upper() != "PEM":
-                raise ConfigError(
-                    f"{given} is not supported: the client reads PEM files, not Java key stores",
-                    hint=f"Set {store}.type=PEM, or use ssl.ca.location and ssl.certificate.location. "
-                    "`keytool -exportcert -rfc` and `openssl pkcs12` convert a store.",
-                )
-            if field == "type":
+            _check_is_pem(given, properties)
+            if given.endswith(".type"):
                 continue
         if name == "sasl.jaas.config":
             yield from _jaas_login(value)
@@ -163,6 +181,20 @@ def _translate(properties: Mapping[str, object]) -> Iterator[tuple[str, str]]:
                 f"the client property {name} is not supported",
                 hint=f"Did you mean {close[0]}?" if close else f"Remove it. The client supports {', '.join(_NAMES)}.",
             )
+
+
+def _is_java_default(name: str, value: str) -> bool:
+    return name in _JAVA_DEFAULTS and re.fullmatch(_JAVA_DEFAULTS[name], value.strip()) is not None
+
+
+def _check_is_pem(name: str, properties: Mapping[str, object]) -> None:
+    store, _, field = name.rpartition(".")
+    if field == "password" or str(properties.get(f"{store}.type")).strip().upper() != "PEM":
+        raise ConfigError(
+            f"{name} is not supported: the client reads PEM files, not Java key stores",
+            hint=f"Set {store}.type=PEM, or use ssl.ca.location and ssl.certificate.location. "
+            "`keytool -exportcert -rfc` and `openssl pkcs12` convert a store.",
+        )
 
 
 def _text(name: str, value: object) -> str:
@@ -185,34 +217,38 @@ def _choice(name: str, value: str) -> str:
 
 
 def _jaas_login(text: str) -> Iterator[tuple[str, str]]:
-    match = _JAAS.fullmatch(text)
-    options = {name: _unquote(value) for name, value in re.findall(_JAAS_OPTION, match[2] if match else "")}
-    if match and match[1] == "OAuthBearer":
+    module, options = parse_jaas(text)
+    options.pop("serviceName", None)  # Java reads it only for Kerberos
+    if module == "OAuthBearerLoginModule":
         yield from _jaas_token_options(options)
         return
-    if options.keys() != {"username", "password"}:
-        raise ConfigError(
-            "sasl.jaas.config must have a PlainLoginModule or ScramLoginModule with only a username and a password, "
-            "or an OAuthBearerLoginModule",
-            hint="Set sasl.username and sasl.password instead.",
-        )
+    if module not in ("PlainLoginModule", "ScramLoginModule"):
+        hint = "Use PlainLoginModule, ScramLoginModule or OAuthBearerLoginModule."
+        raise ConfigError(f"the login module {module} in sasl.jaas.config is not supported", hint=hint)
     for name, value in options.items():
+        if name not in ("username", "password"):
+            raise _unsupported_option(name, "Use only username and password.")
         yield f"sasl.{name}", value
 
 
 def _jaas_token_options(options: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """Translate the options. Those that start with `ssl.` concern the token endpoint, and not the broker."""
     extensions = []
+    has_pem = options.get("ssl.truststore.type", "").upper() == "PEM"
     for name, value in options.items():
         if name in JAAS_TOKEN_OPTIONS:
             yield JAAS_TOKEN_OPTIONS[name], value
         elif name.startswith("extension_"):
             extensions.append(f"{name.removeprefix('extension_')}={value}")
-        else:
-            hint = f"Use {', '.join(JAAS_TOKEN_OPTIONS)} and extension_NAME."
-            raise ConfigError(f"the option {name} in sasl.jaas.config is not supported", hint=hint)
+        elif name == "ssl.truststore.location" and has_pem:
+            yield "https.ca.location", value
+        elif not (name == "ssl.truststore.type" and has_pem) and not _is_java_default(name, value):
+            names = ", ".join(JAAS_TOKEN_OPTIONS)
+            hint = f"Use {names}, extension_NAME, and ssl.truststore.location with ssl.truststore.type=PEM."
+            raise _unsupported_option(name, hint)
     if extensions:
         yield EXTENSIONS, ",".join(extensions)
 
 
-def _unquote(value: str) -> str:
-    return re.sub(r"\\(.)", r"\1", value[1:-1]) if value[0] in "\"'" else value
+def _unsupported_option(name: str, hint: str) -> ConfigError:
+    return ConfigError(f"the option {name} in sasl.jaas.config is not supported", hint=hint)

@@ -15,6 +15,7 @@ from exactlog.core.security.client_properties import (
     EXTENSIONS,
     JAAS_TOKEN_OPTIONS,
     JAVA_STORE_NAMES,
+    PROXY,
     TOKEN_URL,
     ClientProperties,
 )
@@ -119,6 +120,9 @@ def java_properties(connection: Connection) -> dict[str, str]:
 
 
 def _translate_token_login(found: dict[str, str], extensions: Iterable[str]) -> None:
+    if found.pop(PROXY, ""):
+        hint = "Use exactlog's source, or remove it and set the JVM's https.proxyHost."
+        raise InvalidOptionError(f"Spark's source for Kafka does not have {PROXY}", hint=hint)
     options = {option: found.pop(name) for option, name in JAAS_TOKEN_OPTIONS.items() if name in found}
     for extension in extensions:
         key, _, value = extension.partition("=")

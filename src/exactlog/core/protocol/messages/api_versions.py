@@ -13,6 +13,7 @@ from typing import Annotated
 
 from exactlog.core.codec.message_schema import Message, Structure
 from exactlog.core.codec.wire_types import Bool, Field, Int16, Int32, Int64, String
+from exactlog.core.protocol.messages.produce import FIRST_TAG_OF_OUR_OWN
 
 
 class ApiVersionsRequest(Message):
@@ -60,3 +61,5 @@ class ApiVersionsResponse(Message):
     finalized_features_epoch: Annotated[Int64, Field("3+", tag=1, ignorable=True)] = -1
     finalized_features: Annotated[tuple[FinalizedFeatureKey, ...], Field("3+", tag=2, ignorable=True)] = ()
     zk_migration_ready: Annotated[Bool, Field("3+", tag=3, ignorable=True)] = False
+    lacks_signing_keys: Annotated[Bool, Field("3+", tag=FIRST_TAG_OF_OUR_OWN, ignorable=True)] = False
+    """exactlog's own field. It is in this response because a client with a token can then get no other."""
