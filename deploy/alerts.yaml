@@ -31,6 +31,24 @@ groups:
         expr: exactlog_transaction_age_seconds_max > 300
         labels: {severity: warning}
         annotations: {summary: An open transaction has held read_committed consumers back for five minutes.}
+      - alert: ExactlogJobsFail
+        expr: increase(exactlog_share_rejected_total[1h]) + increase(exactlog_share_exhausted_total[1h]) > 0
+        labels: {severity: warning}
+        annotations: {summary: A share group's jobs were rejected or used up their attempts. The broker's log names them.}
+      - alert: ExactlogJobsExpired
+        expr: increase(exactlog_share_expired_total[1h]) > 0
+        labels: {severity: critical}
+        annotations: {summary: Jobs were deleted before their share group finished them. The broker's log names them.}
+      - alert: ExactlogDeadLettersBlocked
+        expr: exactlog_share_dead_letters_blocked > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: Failed jobs wait because their dead letters cannot be written. The broker's log has the reason.}
+      - alert: ExactlogNoSigningKeys
+        expr: exactlog_oauth_signing_keys == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: No client can log in with a token. The broker's log has the reason.}
       - alert: ExactlogCompactionFails
         expr: increase(exactlog_compaction_failures_total[1h]) > 0
         labels: {severity: warning}

@@ -4,11 +4,14 @@ import json
 from pathlib import Path
 from uuid import UUID
 
+from exactlog.core.group.share.failures import FailedRange, FailureCause
 from exactlog.core.group.share.share_group_format import (
     AssignedTopic,
     ShareKey,
     StoredGroup,
+    StoredIntent,
     StoredMember,
+    StoredOwner,
     StoredRun,
     StoredSetting,
     StoredSettings,
@@ -49,14 +52,46 @@ RECORDS = (
 )
 
 
-def test_records_of_version_0_load_and_are_written_the_same():
-    stored = json.loads(Path(__file__).with_name("share_group_0.json").read_text())
+OWNER = StoredOwner(principal="User:ops", host="127.0.0.1", client_id="admin")
+INTENT = StoredIntent(topic_id=UUID(int=8), partition=1, offset=40)
+DEAD_LETTER_RECORDS = (
+    (
+        ShareKey(kind=0, group_id="workers"),
+        StoredSettings(settings=(StoredSetting(name="errors.deadletterqueue.topic.name", value="dlq.a"),), owner=OWNER),
+    ),
+    (
+        ShareKey(kind=3, group_id="workers", topic_id=TOPIC_ID),
+        StoredWindow(start_offset=10, runs=(StoredRun(end_offset=12, delivery_count=5, failure=2),), intent=INTENT),
+    ),
+    (
+        ShareKey(kind=3, group_id="workers", topic_id=TOPIC_ID, partition=1),
+        StoredWindow(start_offset=10, rejected=1, exhausted=2, expired=3),
+    ),
+)
+
+
+def load(name):
+    stored = json.loads(Path(__file__).with_name(name).read_text())
     records = [UnknownRecord(bytes.fromhex(key), bytes.fromhex(value)) for key, value in stored]
     state = ShareState()
     for record in records:
         state.replay(record)
+    return records, state
 
+
+def test_records_of_version_0_load_and_are_written_the_same():
+    records, state = load("share_group_0.json")
     assert records == [encode_share_record(*each) for each in RECORDS]
     assert state.overrides == {"workers": {"share.delivery.count.limit": "3"}}
     group = state.groups["workers"]
     assert (group.epoch, list(group.members), group.windows[TOPIC_ID][1].lag(0, 20)) == (4, ["one"], 7)
+
+
+def test_only_records_with_dead_letters_have_version_1():
+    records, state = load("share_group_1.json")
+    assert records == [encode_share_record(*each) for each in DEAD_LETTER_RECORDS]
+    assert [int.from_bytes(record.value[:2]) for record in records] == [1, 1, 0]
+    waiting, counted = state.groups["workers"].windows[TOPIC_ID].values()
+    assert (state.owners["workers"], waiting.intent) == (OWNER, INTENT)
+    assert waiting.failed() == [FailedRange(range(10, 12), FailureCause.EXHAUSTED, 5)]
+    assert list(counted.totals.values()) == [1, 2, 3]

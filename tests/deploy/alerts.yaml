@@ -15,6 +15,13 @@ tests:
       - {series: 'exactlog_disk_reserve_bytes{job="small"}', values: 25x40}
       - {series: 'exactlog_disk_full{job="exactlog"}', values: 0x20 1x19}
       - {series: 'exactlog_transaction_age_seconds_max{job="exactlog"}', values: 60x20 400x19}
+      - {series: 'exactlog_share_rejected_total{job="exactlog"}', values: 0x20 1x19}
+      - {series: 'exactlog_share_exhausted_total{job="exactlog"}', values: 0x40}
+      - {series: 'exactlog_share_rejected_total{job="small"}', values: 0x40}
+      - {series: 'exactlog_share_exhausted_total{job="small"}', values: 0x20 1x19}
+      - {series: 'exactlog_share_expired_total{job="exactlog"}', values: 0x20 1x19}
+      - {series: 'exactlog_share_dead_letters_blocked{job="exactlog"}', values: 0x20 1x19}
+      - {series: 'exactlog_oauth_signing_keys{job="exactlog"}', values: 2x20 0x19}
       - {series: 'exactlog_compaction_failures_total{job="exactlog"}', values: 0x20 1x19}
       - {series: 'exactlog_backup_age_seconds{job="exactlog"}', values: 10x20 1000x19}
       - {series: 'exactlog_tls_certificate_expiry_timestamp_seconds{job="exactlog"}', values: 9000000x20 90000x19}
@@ -33,6 +40,10 @@ tests:
           - {labels: '{alertname="ExactlogDiskNearlyFull"}', value: 2}
           - {labels: '{alertname="ExactlogDiskFull"}', value: 1}
           - {labels: '{alertname="ExactlogTransactionStuck"}', value: 1}
+          - {labels: '{alertname="ExactlogJobsFail"}', value: 2}
+          - {labels: '{alertname="ExactlogJobsExpired"}', value: 1}
+          - {labels: '{alertname="ExactlogDeadLettersBlocked"}', value: 1}
+          - {labels: '{alertname="ExactlogNoSigningKeys"}', value: 1}
           - {labels: '{alertname="ExactlogCompactionFails"}', value: 1}
           - {labels: '{alertname="ExactlogBackupOld"}', value: 1}
           - {labels: '{alertname="ExactlogCertificateExpires"}', value: 1}

@@ -68,7 +68,7 @@ def test_every_metric_of_an_alert_occurs_in_a_scrape(tmp_path):
     expressions = " ".join(re.findall(r"expr: (.*)", (DEPLOY / "alerts.yaml").read_text()))
     with Broker(tmp_path / "data", config={"backup.url": (tmp_path / "backup").as_uri()}, http=True) as broker:
         scraped = Http(broker.http_url).get("/metrics").body.decode()
-    with Broker(security=True) as secured:
+    with Broker(security=Security(token_lifetime_s=60)) as secured:
         scraped += "".join(f"{name} {value}\n" for name, value in secured.metrics().items())
     with Cluster(http=True) as cluster:
         scraped += Http(cluster.http_url(cluster.leader)).get("/metrics").body.decode()

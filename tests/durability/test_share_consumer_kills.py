@@ -1,18 +1,23 @@
 """Real share consumers finish every record while workers, the broker or a cluster's leader are killed."""
 
+import json
 import signal
 import subprocess
 import sys
 from collections import Counter
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
 from demo.served_broker import ServedBroker
+from exactlog.cli.main import main
 from exactlog.testing import Cluster
 from tests.peers.apache_kafka import KAFKA_VERSION
 from tests.peers.gate import skip_without_peer
+from tests.peers.go_programs import build_go_program
 from tests.peers.java_programs import java_share_worker
+from tests.support.job_queues import JobQueue
 from tests.support.raw_client import RawClient, batch_of
 from tests.support.raw_shares import ShareMember, alter_share_offsets
 from tests.support.waiting import wait_until
@@ -108,3 +113,92 @@ def check(events):
             confirmed.add(offset)
     assert {int(offset) for event, offset, _ in events if event == "done"} == set(range(RECORDS))
     assert Counter(event for event, *_ in events)["got"] > RECORDS, "no kill interrupted a delivery"
+
+
+JOBS = 10_000
+KINDS = {5_000: "fatal"} | {
+    number: kind
+    for first, kind in ((7, "slow"), (33, "invalid"), (61, "failing"))
+    for number in range(first, JOBS, 100)
+}
+POISONED = {number for number, kind in KINDS.items() if kind != "slow"}
+
+
+@pytest.fixture(
+    params=["confluent-kafka", *(pytest.param(name, marks=pytest.mark.peer) for name in ("java", "franz-go"))]
+)
+def job_command(request):
+    if request.param == "confluent-kafka":
+        return [sys.executable, "-m", "tests.support.job_worker"]
+    with skip_without_peer():
+        if request.param == "java":
+            return java_share_worker(KAFKA_VERSION, "JobWorker")
+        return [build_go_program(Path(__file__).parents[1] / "peers" / "go" / "jobworker")]
+
+
+class Supervisor(ExitStack):
+    """Runs two workers, and replaces one that has ended whenever the test waits."""
+
+    def __init__(self, command, history):
+        super().__init__()
+        self._command = command
+        self._history = history
+        self.workers = [self._start(), self._start()]
+
+    def _start(self):
+        with self._history.open("ab") as output:
+            worker = self.enter_context(subprocess.Popen(self._command, stdout=output))
+        self.callback(worker.kill)
+        return worker
+
+    def done(self):
+        lines = self._history.read_text().split("\n")[:-1]
+        return {int(line.split()[1]) for line in lines}
+
+    def wait_until(self, condition):
+        def check():
+            self.workers = [each if each.poll() is None else self._start() for each in self.workers]
+            return condition()
+
+        wait_until(check)
+
+    def wait_for_jobs(self, count):
+        self.wait_until(lambda: len(self.done()) >= count)
+
+
+@pytest.mark.timeout(600)
+def test_each_job_is_done_or_has_one_dead_letter_and_a_redrive_finishes_the_rest(job_command, server, tmp_path, capsys):
+    bootstrap, address, kill_server = server
+    fixed = tmp_path / "fixed"
+
+    def connect():
+        return RawClient(int(address().rpartition(":")[2]))
+
+    def run(*arguments):
+        assert main([*arguments, "-b", bootstrap, "-o", "jsonl"]) == 0
+        return [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+
+    with connect() as raw:
+        settings = {"share.acquire.mode": "record_limit", "share.retry.backoff.ms": 50, "share.delivery.count.limit": 3}
+        queue = JobQueue(None, raw, settings)
+        for first in range(0, JOBS, 100):
+            queue.add(*[f"{KINDS.get(number, 'quick')} {number}".encode() for number in range(first, first + 100)])
+    with Supervisor([*job_command, bootstrap, queue.group, queue.topic.name, fixed], tmp_path / "history") as pool:
+        for thousands in range(1, 10):
+            pool.wait_for_jobs(thousands * 1_000)
+            if thousands in (1, 6):
+                pool.workers[0].kill()
+            elif thousands in (3, 8):
+                kill_server()
+        with connect() as queue.raw:
+            pool.wait_until(lambda: queue.progress() == (JOBS, 0))
+            dead = [int(row["value"].split()[1]) for row in run("consume", queue.letter_topic.name)]
+            totals = queue.details()
+            assert len(dead) == len(set(dead)) == totals.rejected + totals.exhausted
+            assert set(dead) >= POISONED
+            assert pool.done() | set(dead) == set(range(JOBS))
+
+            fixed.touch()
+            assert [run("group", "redrive", queue.group)[0]["resent"] for _ in range(2)] == [len(dead), 0]
+            pool.wait_until(lambda: queue.progress()[1] == 0)
+            assert pool.done() == set(range(JOBS))

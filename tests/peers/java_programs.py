@@ -31,9 +31,9 @@ def java_word_count(kafka_version: str) -> list[str]:
     return _program(SOURCES / "streams", "WordCount", kafka_version, jars=f"kafka-streams-{kafka_version}")
 
 
-def java_share_worker(kafka_version: str) -> list[str]:
+def java_share_worker(kafka_version: str, name: str = "ShareWorker") -> list[str]:
     """Return the command that runs a share consumer of this version. It raises what `java_client_cases` does."""
-    return _program(SOURCES / "share", "ShareWorker", kafka_version, jars=f"kafka-clients-{kafka_version}")
+    return _program(SOURCES / "share", name, kafka_version, jars=f"kafka-clients-{kafka_version}")
 
 
 def _program(folder: Path, name: str, kafka_version: str, *, jars: str) -> list[str]:

@@ -5,6 +5,7 @@ from itertools import pairwise
 
 import pytest
 
+from exactlog.core.group.share.failures import FailurePolicy
 from exactlog.core.group.share.share_group_format import StoredWindow
 from exactlog.core.group.share.window import (
     AcknowledgedRange,
@@ -28,11 +29,27 @@ def test_window_matches_a_model_of_single_records(seed):  # noqa: C901  the mode
     counts = {offset: 0 for batch in batches if batch.is_deliverable for offset in range(batch.first, batch.end)}
     holders = {}
     window = ShareWindow(StoredWindow())
+    policy = FailurePolicy(has_dead_letters=seed % 2 == 1, backoff_ms=seed % 3)
+    delayed = set()
+    failed = []
+    lettered = []
 
-    def end_attempt(offset, *, is_finished=False):
+    def end_attempt(offset, verdict=AcknowledgeType.RELEASE):
         del holders[offset]
-        if is_finished or counts[offset] == LIMIT:
-            del counts[offset]
+        if verdict is AcknowledgeType.RELEASE and counts[offset] < LIMIT:
+            delayed.update([offset] if policy.backoff_ms else [])
+            return
+        del counts[offset]
+        if verdict in (AcknowledgeType.RELEASE, AcknowledgeType.REJECT):
+            failed.append(offset)
+
+    def end_waits():
+        while window.new_delays:
+            window.end_delay(window.new_delays.pop())
+        delayed.clear()
+        some = [each.offsets[0] for each in window.failed()]
+        window.finish_failed(some)
+        lettered.extend(some)
 
     def acquire(lock):
         start = window.next_available(12)
@@ -43,7 +60,9 @@ def test_window_matches_a_model_of_single_records(seed):  # noqa: C901  the mode
         taken = {
             offset: each.delivery_count for each in ranges for offset in range(each.first_offset, each.last_offset + 1)
         }
-        assert taken == {offset: counts[offset] + 1 for offset in sorted(counts.keys() - holders)[: len(taken)]}
+        assert taken == {
+            offset: counts[offset] + 1 for offset in sorted(counts.keys() - holders - delayed)[: len(taken)]
+        }
         assert len(taken) <= demand.records_max or not demand.is_strict
         assert len(taken) == 1 or LIMIT not in taken.values()
         counts.update(taken)
@@ -58,11 +77,14 @@ def test_window_matches_a_model_of_single_records(seed):  # noqa: C901  the mode
         for offset in offsets if is_held else ():
             holders[offset] = lock
             if verdict is not AcknowledgeType.RENEW:
-                end_attempt(offset, is_finished=verdict is not AcknowledgeType.RELEASE)
+                end_attempt(offset, verdict)
 
     for _ in range(1_000):
         lock = RecordLock(None, rng.choice("ab"), LIMIT)
         choice = rng.random()
+        window.policy = policy
+        if rng.random() < 0.1:
+            end_waits()
         if choice < 0.3 or not holders:
             acquire(lock)
         elif choice < 0.85:
@@ -76,6 +98,9 @@ def test_window_matches_a_model_of_single_records(seed):  # noqa: C901  the mode
             window = ShareWindow(window.stored())
             counts.update({offset: counts[offset] - 1 for offset in holders})
             holders.clear()
+            delayed.clear()
         assert window.locks() == set(holders.values())
     assert counts == {}
-    assert window.stored() == StoredWindow(start_offset=edges[-1])
+    stored = window.stored()
+    assert (stored.start_offset, stored.runs, stored.rejected + stored.exhausted) == (edges[-1], (), len(failed))
+    assert sorted(lettered) == (sorted(failed) if policy.has_dead_letters else [])

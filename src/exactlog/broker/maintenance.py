@@ -8,6 +8,7 @@ from weakref import WeakKeyDictionary
 
 from exactlog.broker.log_cleaner import LogCleaner
 from exactlog.broker.services import BrokerServices, allows_format
+from exactlog.broker.shares.maintenance import ShareMaintenance
 from exactlog.broker.topics.topic_registry import NotOpenYet, Topic
 from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
 from exactlog.core.model.errors import DamageError
@@ -39,6 +40,7 @@ class TopicMaintenance:
         self._expiry_limits: WeakKeyDictionary[Lifetime, tuple[int, int]] = WeakKeyDictionary()
         """The limits of each partition's last expiry, which need not be repeated until they change."""
         self._expired = services.metrics.counter("exactlog_delta_versions_expired_total", "Expired delta versions.")
+        self.shares = ShareMaintenance(services)
         self.cleaner = LogCleaner(services, on_compacted=self._retain, on_sync_failed=on_sync_failed)
 
     def start_retention(self) -> None:
@@ -60,6 +62,7 @@ class TopicMaintenance:
     def stop(self) -> None:
         """Cancel the running tasks."""
         self.cleaner.stop()
+        self.shares.stop()
         for task in (self._retaining, self._sweeping):
             if task is not None:
                 task.cancel()

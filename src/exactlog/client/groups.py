@@ -54,15 +54,32 @@ class CommittedOffset(msgspec.Struct, frozen=True):
 
 
 class ShareOffset(CommittedOffset, frozen=True):
-    """A share group's first unfinished offset in a partition. `lag` counts all unfinished offsets, if that is known."""
+    """A share group's first unfinished offset in a partition. `lag` counts all unfinished offsets, if that is known.
+
+    If `is_started` is false, no member has fetched the partition, and these are the values if one did so now.
+    """
 
     lag: int | None
+    is_started: bool = True
+
+
+class FailedJobs(msgspec.Struct, frozen=True, kw_only=True):
+    """The totals of a share group's records that were rejected, reached the delivery limit, or were deleted unfinished.
+
+    `dead_letters_waiting` of them have no dead letter yet. `dead_letter_problem` says why none can be written.
+    """
+
+    rejected: int
+    exhausted: int
+    expired: int
+    dead_letters_waiting: int
+    dead_letter_problem: str | None
 
 
 class GroupDescription(msgspec.Struct, frozen=True):
     """A group, with members sorted by id. `protocol` is the chosen assignor, or empty if there is none.
 
-    A share group has `share_offsets` instead of committed offsets.
+    A share group has `share_offsets` instead of committed offsets. Only exactlog reports its `failed_jobs`.
     """
 
     group_id: str
@@ -72,6 +89,7 @@ class GroupDescription(msgspec.Struct, frozen=True):
     coordinator: str
     members: tuple[GroupMember, ...]
     share_offsets: Mapping[TopicPartition, ShareOffset] | None = None
+    failed_jobs: FailedJobs | None = None
 
 
 class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,4 +1,4 @@
-"""Translates a consumer group's offsets from topics to their copies on another cluster.
+"""Translates a group's offsets from topics to their copies on another cluster.
 
 A copy holds the same committed records in the same order, but at other offsets, because markers and aborted records
 are not copied. Each partition and its copy are therefore read backwards from their ends, record by record, down to the
@@ -12,7 +12,8 @@ from typing import Final
 
 import msgspec
 
-from exactlog.client.groups import EMPTY
+from exactlog.client.groups import EMPTY, CommittedOffset, GroupDescription
+from exactlog.client.offset_reset import offsets_of
 from exactlog.client.ports import EARLIEST, LATEST, Client, IsolationLevel
 from exactlog.client.wire.group_admin import has_members
 from exactlog.core.model.errors import ExactlogError, NotFoundError
@@ -36,7 +37,7 @@ class TranslatedOffset(msgspec.Struct, frozen=True):
 
 
 async def translate_group(
-    source: Client, target: Client, group_id: str, topics: Collection[str] = ()
+    source: Client, target: Client, group: GroupDescription, topics: Collection[str] = ()
 ) -> dict[TopicPartition, TranslatedOffset]:
     """Return the offsets at which a group continues on the target. This writes nothing.
 
@@ -48,9 +49,10 @@ async def translate_group(
         KafkaError: NON_EMPTY_GROUP, if the group has members on the source.
         CopyDiffersError: the records differ, a transaction is open, or the group has other offsets on the target.
     """
-    if (await source.describe_group(group_id)).state != EMPTY:
+    group_id = group.group_id
+    if group.state != EMPTY:
         raise has_members(f"copy the offsets of group {group_id}")
-    committed = await source.list_committed_offsets(group_id)
+    committed = await offsets_of(source, group)
     if unknown := sorted(set(topics) - {each.topic for each in committed}):
         with suppress(NotFoundError):  # the offsets of a topic that the user may not see are omitted too
             await source.partition_count(unknown[0])
@@ -63,21 +65,36 @@ async def translate_group(
         for partition in sorted(committed)
         if not topics or partition.topic in topics
     }
-    await _check_no_other_offsets(target, group_id, translated)
+    await _check_no_other_offsets(target, group, translated)
     return translated
 
 
 async def _check_no_other_offsets(
-    target: Client, group_id: str, translated: Mapping[TopicPartition, TranslatedOffset]
+    target: Client, group: GroupDescription, translated: Mapping[TopicPartition, TranslatedOffset]
 ) -> None:
     """Reject a group that may already run on the target, because it would then read records again."""
-    for partition, present in (await target.list_committed_offsets(group_id)).items():
+    for partition, present in (await _stored_offsets(target, group)).items():
         if partition in translated and present.offset != translated[partition].target:
             raise CopyDiffersError(
-                f"group {group_id} already has offset {present.offset} in {partition} on the target, and the "
+                f"group {group.group_id} already has offset {present.offset} in {partition} on the target, and the "
                 f"translated offset is {translated[partition].target}",
                 hint="If the group has not run on the target yet, delete it there and repeat the command.",
             )
+
+
+async def _stored_offsets(target: Client, group: GroupDescription) -> Mapping[TopicPartition, CommittedOffset]:
+    if group.share_offsets is None:
+        return await target.list_committed_offsets(group.group_id)
+    try:
+        present = (await target.describe_group(group.group_id)).share_offsets
+    except NotFoundError:
+        return {}
+    if present is None:
+        raise CopyDiffersError(
+            f"{group.group_id} is a share group on the source, but a consumer group on the target",
+            hint="If that group is not in use, delete it there and repeat the command.",
+        )
+    return {partition: each for partition, each in present.items() if each.is_started}
 
 
 async def _translate(source: Client, target: Client, partition: TopicPartition, offset: Offset) -> TranslatedOffset:

@@ -395,8 +395,8 @@ class GroupAdmin(Protocol):
     async def describe_group(self, group_id: str) -> GroupDescription:
         """Return a group and its members. Raise `NotFoundError` if it does not exist."""
 
-    async def describe_group_configs(self, group_id: str) -> dict[str, str | None]:
-        """Return a group's effective settings. The group need not exist."""
+    async def describe_group_configs(self, group_id: str, *, include_defaults: bool = True) -> dict[str, str | None]:
+        """Return a group's effective settings, or only those that it overrides. The group need not exist."""
 
     async def alter_group_configs(self, group_id: str, changes: Mapping[str, str | None]) -> None:
         """Change a group's settings. The value None restores a key's default."""
@@ -420,6 +420,9 @@ class GroupAdmin(Protocol):
         A new group becomes a consumer group. With `detect_type`, it becomes a share group if it has `share.*` settings
         that the user may describe.
         """
+
+    async def alter_share_offsets(self, group_id: str, offsets: Mapping[TopicPartition, Offset]) -> None:
+        """Set the start offsets of an empty share group, or create a share group with them."""
 
     async def delete_offsets(self, group_id: str, places: Collection[TopicPartition]) -> None:
         """Delete a group's offsets. Raise `KafkaError` with GROUP_SUBSCRIBED_TO_TOPIC if a member reads them."""

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType, field
 
+from exactlog.client.groups import FailedJobs
 from exactlog.core.config.definition import INT_MAX, LONG_MAX
 from exactlog.core.deltalog.timestamps import TIMESTAMP_MS_MAX
 from exactlog.core.log.positions import ORIGIN_PATTERN
@@ -427,6 +428,7 @@ class GroupDetail(Struct, frozen=True, kw_only=True):
     lag: int | None
     members: list[Member]
     offsets: list[GroupOffset]
+    failed_jobs: FailedJobs | UnsetType = UNSET
 
 
 class ResetOffset(PartitionName, frozen=True):

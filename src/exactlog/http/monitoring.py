@@ -196,6 +196,11 @@ def _add_groups(scrape: Scrape, groups: Iterable[GroupDetail]) -> None:
         scrape.gauge(
             "kafka_consumergroup_members", "Members of the group.", len(group.members), consumergroup=group.group
         )
+        for cause in ("rejected", "exhausted", "expired") if group.failed_jobs else ():
+            name, count = "exactlog_share_group_failed_total", getattr(group.failed_jobs, cause)
+            scrape.counter(
+                name, "Jobs that the share group did not accept.", count, consumergroup=group.group, cause=cause
+            )
         sums: Totals[str] = Totals()
         for offset in group.offsets:
             labels = {"consumergroup": group.group, "topic": offset.topic, "partition": str(offset.partition)}

@@ -524,6 +524,7 @@ class _Parts:
             on_sync_failed=self._node.on_sync_failed,
         )
         self.transactions.start()
+        self.upkeep.shares.start()
         if self.services.schemas is not None:
             self.services.schemas.start()
         if self.export is not None:
@@ -650,6 +651,7 @@ class _Parts:
             self._node.faults.release()  # release delayed responses, or the server would wait for them
         if self._http is not None:  # first, because its requests in flight still need the coordinators
             await self._http.stop(drain_ms=DRAIN_MS)
+        self.upkeep.shares.stop()
         self.groups.resign()
         self.transactions.resign()
         await self.server.stop(drain_ms=DRAIN_MS)

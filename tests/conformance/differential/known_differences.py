@@ -89,7 +89,7 @@ SYNONYMS = "a default's synonym is the topic key if the broker has no such key"
 UNKNOWN_VERSION = "ApiVersions in an unknown version lists all APIs"
 VALIDATED_ID = "a validate-only CreateTopics returns no topic id"
 ASSIGNED_AT_JOIN = "a share consumer's first heartbeat has its partitions"
-NO_DEAD_LETTERS = "the share version is 1, because there are no dead-letter topics"
+OWN_HEADERS = "a copied dead letter keeps its record's own headers"
 NOT_ACQUIRED = "an acknowledgement of offsets that were never acquired gets INVALID_RECORD_STATE"
 BAD_OFFSETS = "share groups reject negative offsets and repeated acknowledgements"
 EMPTY_ENTRY = "an empty entry of a request is returned"
@@ -214,7 +214,7 @@ CONFIGS = (
 )
 
 SHARE_GROUPS = (
-    _known("ApiVersions", NO_DEAD_LETTERS, "*", "*_features/share.version/*", theirs="2", ours="1", versions="3+"),
+    _known("ShareGroupHeartbeat", OWN_HEADERS, "*copy=true*", "*/trace", theirs="missing"),
     *(
         _known(api, MESSAGES, "*", "*/error_message", theirs="None", ours="<text>")
         for api in ("ShareGroupHeartbeat", "ShareGroupDescribe", "ShareFetch", "ShareAcknowledge")

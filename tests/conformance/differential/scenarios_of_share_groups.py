@@ -4,14 +4,19 @@ from msgspec.structs import replace
 
 from exactlog.core.config.group_configs import GroupConfig
 from exactlog.core.protocol.api_keys import APIS, ApiKey
+from exactlog.core.protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest
 from exactlog.core.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
 from exactlog.core.protocol.messages.list_groups import ListGroupsRequest
 from exactlog.core.protocol.messages.share_group_describe import ShareGroupDescribeRequest
+from exactlog.core.record.batch_builder import NewRecord, build_batch
+from exactlog.core.record.batch_format import iter_headers
+from exactlog.core.record.record_format import decode_records
 from tests.conformance.differential.scenario import scenario
 from tests.conformance.differential.scenarios_of_consumer_groups import assignable_topic
 from tests.conformance.differential.valid import valid
-from tests.support.raw_client import batch_of
+from tests.support.job_queues import COPY, ENABLE, LETTER_TOPIC, settings_request
+from tests.support.raw_client import batch_of, fetch_request
 from tests.support.raw_shares import (
     ACCEPT,
     GAP,
@@ -27,6 +32,7 @@ from tests.support.raw_shares import (
 )
 from tests.support.valid_requests import VALID_REQUESTS
 
+OWN_SETTINGS = ("share.acquire.mode", "share.retry.backoff.ms", "share.retry.backoff.max.ms")
 WAIT_MS = 3_000
 """Kafka loads a share partition in the background, so a fetch that expects records must be able to wait."""
 
@@ -137,7 +143,7 @@ def _a_group_has_one_type(peer):
 def _group_settings(peer):
     group = peer.name("group")
     _configure(peer, group, "auto_offset_reset", "by_duration:P1DT2H")
-    peer.ask(_settings_of(group, *(key.name for key in GroupConfig.declared_keys)))
+    peer.ask(_settings_of(group, *(key.name for key in GroupConfig.declared_keys if key.name not in OWN_SETTINGS)))
     for name, value in (
         ("auto_offset_reset", "none"),
         ("auto_offset_reset", "by_duration:1h"),
@@ -148,6 +154,46 @@ def _group_settings(peer):
         ("no_such_key", 1),
     ):
         peer.ask(group_settings_request(group, **{name: value}))
+
+
+@scenario(ApiKey.SHARE_GROUP_HEARTBEAT)
+def _dead_letter_settings(peer):
+    group = peer.name("group")
+    for name in ("dlq.missing", "no-prefix", "dlq.not a name", "__internal", ""):
+        peer.ask(settings_request(group, {LETTER_TOPIC: name}))
+    for value in ("TRUE", "yes", ""):
+        peer.ask(settings_request(group, {COPY: value}))
+
+
+@scenario(ApiKey.SHARE_GROUP_HEARTBEAT)
+def _dead_letters(peer):
+    for copy in ("true", "false"):
+        peer.begin(f"dead letters with copy={copy}")
+        _compare_dead_letters(peer, copy)
+
+
+def _compare_dead_letters(peer, copy):
+    def read():
+        content = peer.quietly(fetch_request(topic, 0), 12).responses[0].partitions[0].records or b""
+        return [record for position, _ in iter_headers(content) for record in decode_records(content, position)]
+
+    member = _ready_member(peer)
+    enabled = CreatableTopicConfig(name=ENABLE, value="true")
+    wanted = CreatableTopic(name=f"dlq.{member.topic.name}", num_partitions=1, configs=(enabled,))
+    (topic,) = peer.quietly(CreateTopicsRequest(topics=(wanted,), timeout_ms=30_000)).topics
+    peer.wait_for_partitions(topic, 1)
+    peer.ask(settings_request(member.group, {LETTER_TOPIC: topic.name, COPY: copy}))
+    _configure(peer, member.group, "delivery_count_limit", "2")
+    jobs = [NewRecord(value, b"key", (("trace", b"7"),), 1_700_000_000_000) for value in (b"invalid", b"failing")]
+    peer.produce(member.topic, build_batch(jobs))
+    for acknowledgement in (0, 1, REJECT, RELEASE), (1, 1, RELEASE):
+        peer.until(lambda: acquired_in(peer.quietly(member.fetch_request(max_wait_ms=WAIT_MS))))
+        peer.ask(member.acknowledge_request(acknowledgement))
+    peer.until(lambda: len(read()) == 2)
+    for letter in sorted(read(), key=lambda each: dict(each.headers)["__dlq.errors.offset"]):
+        order = " ".join(name for name, _ in letter.headers if name != "trace")
+        peer.take_down("letter", {"key": letter.key, "value": letter.value, "order": order, **dict(letter.headers)})
+    peer.delete_topic(topic)
 
 
 @scenario(ApiKey.SHARE_FETCH, "2+")

@@ -92,7 +92,7 @@ def test_feature_with_minimum_level_0_is_listed_only_from_version_4(raw, version
     appends = SupportedFeatureKey(name="exactlog.append", min_version=1, max_version=2)
     transactions = SupportedFeatureKey(name="transaction.version", min_version=0, max_version=2)
     groups = SupportedFeatureKey(name="group.version", min_version=0, max_version=1)
-    shares = SupportedFeatureKey(name="share.version", min_version=0, max_version=1)
+    shares = SupportedFeatureKey(name="share.version", min_version=0, max_version=2)
     always = appends, SupportedFeatureKey(name="metadata.version", min_version=25, max_version=25)
     assert response.supported_features == ((*always, transactions, groups, shares) if version >= 4 else always)
 
@@ -104,6 +104,6 @@ def test_finalized_features_list_the_metadata_transaction_and_group_versions(raw
     in_force = FinalizedFeatureKey(name="transaction.version", max_version_level=2, min_version_level=2)
     groups = FinalizedFeatureKey(name="group.version", max_version_level=1, min_version_level=1)
     metadata = FinalizedFeatureKey(name="metadata.version", max_version_level=25, min_version_level=25)
-    shares = FinalizedFeatureKey(name="share.version", max_version_level=1, min_version_level=1)
+    shares = FinalizedFeatureKey(name="share.version", max_version_level=2, min_version_level=2)
     assert response.finalized_features == (metadata, in_force, groups, shares)
     assert response.finalized_features_epoch >= 0

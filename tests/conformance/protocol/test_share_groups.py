@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from exactlog.broker.coordinator.groups import READER_GRACE_MS
+from exactlog.broker.shares.maintenance import CHECK_INTERVAL_MS
 from exactlog.client import adapters
 from exactlog.client.offset_reset import ResetTarget, reset_offsets
 from exactlog.cluster.admin import update_state, upgrade_cluster
@@ -233,6 +234,73 @@ def test_first_fetch_sets_the_start_offset(broker, raw, topic, join, *, reset, s
     assert member.progress() == (-1, -1)
     member.fetch()
     assert member.progress() == (start, 2 - start)
+
+
+@pytest.mark.parametrize(("level", "expected"), [("read_committed", [(1, 1, 1)]), ("read_uncommitted", [])])
+def test_new_group_starts_before_an_open_transaction_only_with_read_committed(raw, topic, join, level, expected):
+    raw.produce(topic, jobs(1))
+    producer = TransactionalProducer(raw, "writer")
+    producer.init()
+    producer.produce((topic, 0, b"open"))
+    member = join(auto_offset_reset="latest", isolation_level=level)
+    assert member.fetch() == []
+    producer.end()
+    assert member.fetch(max_wait_ms=10_000 if expected else 0) == expected
+
+
+def test_record_limit_of_the_group_divides_a_batch_among_unchanged_clients(raw, topic, join):
+    raw.produce(topic, jobs(5))
+    members = [join(acquire_mode="record_limit") for _ in range(3)]
+    assert [member.fetch(max_records=2) for member in members] == [[(0, 1, 1)], [(2, 3, 1)], [(4, 4, 1)]]
+
+
+def test_retry_delay_doubles_up_to_its_limit_and_holds_up_no_other_job(broker, raw, topic, join):
+    raw.produce(topic, jobs(1))
+    member = join(retry_backoff_ms=100_000, retry_backoff_max_ms=500_000)
+    member.fetch()
+    for attempt, delay_ms in enumerate([100_000, 200_000, 400_000, 500_000], 1):
+        member.acknowledge((0, 0, RELEASE))
+        broker.clock.advance_ms(delay_ms - 40_000)
+        raw.produce(topic, jobs(1))
+        assert member.fetch() == [(attempt, attempt, 1)]
+        start_waiting(broker, member, (attempt, attempt, ACCEPT))
+        broker.clock.advance_ms(40_000)
+        assert acquired_in(member.raw.receive()) == [(0, 0, attempt + 1)]
+
+
+def test_retry_delay_follows_an_expired_lock_and_outlasts_a_restart(broker, raw, topic, join):
+    raw.produce(topic, jobs(1))
+    member = join(retry_backoff_ms=200_000)
+    member.fetch()
+    broker.clock.advance_ms(30_000)
+    assert member.fetch() == []
+    broker.kill()
+    broker.restart()
+    member = join()
+    assert member.fetch() == []
+    broker.clock.advance_ms(200_000)
+    assert member.fetch() == [(0, 0, 2)]
+
+
+async def test_rejected_and_expired_jobs_are_logged_without_a_fetch_and_counted_across_a_restart(
+    broker, raw, topic, join, caplog
+):
+    raw.produce(topic, jobs(3))
+    member = join()
+    member.fetch()
+    member.acknowledge((0, 2, REJECT, RELEASE, ACCEPT))
+    raw.produce(topic, jobs(3))
+    raw.delete_records(topic, 5)
+    broker.clock.advance_ms(CHECK_INTERVAL_MS)
+    wait_until(lambda: broker.metrics()["exactlog_share_expired_total"] == 3)
+
+    assert broker.metrics()["exactlog_share_rejected_total"] == 1
+    assert re.findall(r"skips offsets? ([\d to]+) of", caplog.text) == ["0", "1", "3 to 4"]
+    broker.kill()
+    broker.restart()
+    async with adapters.connect(f"kafka://{broker.bootstrap_servers}") as client:
+        failed = (await client.describe_group(member.group)).failed_jobs
+    assert (failed.rejected, failed.exhausted, failed.expired) == (1, 0, 3)
 
 
 def test_added_partition_is_assigned_and_read_from_its_start(raw, topic, join):

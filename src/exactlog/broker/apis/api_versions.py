@@ -11,7 +11,7 @@ id), REBOOTSTRAP_REQUIRED (the client expects another cluster or node, KIP-1242)
 import re
 
 from exactlog.broker.request_context import RequestContext
-from exactlog.broker.services import BrokerServices
+from exactlog.broker.services import BrokerServices, allows_format
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.api_versions import (
@@ -42,7 +42,7 @@ TRANSACTION_FEATURE_LEVELS = SupportedFeatureKey(name=TRANSACTION_FEATURE, min_v
 GROUP_FEATURE = "group.version"
 GROUP_FEATURE_LEVELS = SupportedFeatureKey(name=GROUP_FEATURE, min_version=0, max_version=1)
 SHARE_FEATURE = "share.version"
-SHARE_FEATURE_LEVELS = SupportedFeatureKey(name=SHARE_FEATURE, min_version=0, max_version=1)
+SHARE_FEATURE_LEVELS = SupportedFeatureKey(name=SHARE_FEATURE, min_version=0, max_version=2)
 FEATURES_FROM_ZERO_SINCE = 4
 """Older clients treat a feature with minimum level 0 as malformed (KAFKA-17011)."""
 
@@ -84,7 +84,7 @@ def finalized_features(broker: BrokerServices) -> tuple[FinalizedFeatureKey, ...
         METADATA_FEATURE: METADATA_LEVEL,
         TRANSACTION_FEATURE: config.transaction_version if config.transactions_enabled else 0,
         GROUP_FEATURE: int(config.has_consumer_protocol),
-        SHARE_FEATURE: int(broker.has_share_groups),
+        SHARE_FEATURE: 2 if allows_format(broker.cluster, 4) else int(broker.has_share_groups),  # 2 has dead letters
     }
     return tuple(
         FinalizedFeatureKey(name=name, max_version_level=level, min_version_level=level)

@@ -17,7 +17,6 @@ import asyncio
 from asyncio.tasks import sleep
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import ExitStack
-from functools import partial
 from typing import Final
 
 from exactlog.broker.handling.share_reads import read_for_share
@@ -29,16 +28,14 @@ from exactlog.broker.handling.share_requests import (
     leader_after,
     partition_error,
 )
+from exactlog.broker.handling.share_starts import deliverable_end, start_window
 from exactlog.broker.handling.turns import CHEAP_ENTRIES_PER_TURN, in_turns
-from exactlog.broker.rejection_log import logged_error
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.partition_lookup import find_partition, open_partitions
-from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.codec.wire_types import Buffer
-from exactlog.core.group.share.share_group_format import StoredWindow
-from exactlog.core.group.share.window import Demand, SharePartition, ShareWindow, is_last_attempt
+from exactlog.core.group.share.window import Demand, ShareWindow, is_last_attempt
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import DamageError, DecodeError, KafkaError
+from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.protocol.messages.share_fetch import (
     AcquiredRecords,
@@ -82,6 +79,9 @@ class _Fetch:
         self._broker = member.context.broker
         self._sessions = self._broker.groups.share_sessions
         self._is_committed_only = member.config.share_isolation_level == "read_committed"
+        self._is_strict = (
+            request.share_acquire_mode == _RECORD_LIMIT or member.config.share_acquire_mode == "record_limit"
+        )
         self._records_left = min(request.max_records, _RECORDS_MAX)
         self._bytes_left = request.max_bytes
         self._logs: dict[PartitionId, PartitionLog] = {}
@@ -148,38 +148,8 @@ class _Fetch:
             raise KafkaError(log)
         share_partition = self._member.share_partition(partition_id)
         if self._member.shard.machine.window(share_partition) is None:
-            await self._start_window(share_partition, topic, log)
+            await start_window(self._member.shard, topic, log)
         self._logs[partition_id] = log
-
-    async def _start_window(self, share_partition: SharePartition, topic: Topic, log: PartitionLog) -> None:
-        shard = self._member.shard
-        first_count = shard.machine.first_partition_count(share_partition, topic.partition_count)
-        offset: int = log.log_start_offset
-        if share_partition.partition < first_count:  # all records of an added partition are newer than the group
-            offset = await self._reset_offset(log)
-        if shard.group_id not in shard.machine.groups or log.failure is not None:
-            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-        if shard.machine.window(share_partition) is None:  # another member may have been quicker
-            stored = StoredWindow(start_offset=offset, first_partition_count=first_count)
-            shard.decide(partial(shard.machine.start_windows, {share_partition: stored}))
-
-    async def _reset_offset(self, log: PartitionLog) -> int:
-        config = self._member.config
-        if config.share_auto_offset_reset == "earliest":
-            return log.log_start_offset
-        end_offset = self._end_offset(log)
-        if config.reset_age_ms is None:
-            return end_offset
-        time_ms = max(0, self._broker.clock.now_ms() - config.reset_age_ms)
-        try:
-            found = await self._broker.long_work.run(log.committed.find_by_time(time_ms, end_offset=end_offset))
-        except (DamageError, DecodeError, OSError) as error:
-            reason = f"cannot search {log.topic_partition} by time: {error}"
-            raise logged_error("ShareFetch", ErrorCode.KAFKA_STORAGE_ERROR, reason) from error
-        return end_offset if found is None else found.offset
-
-    def _end_offset(self, log: PartitionLog) -> int:
-        return log.last_stable_offset if self._is_committed_only else log.high_watermark
 
     # --- records ---
 
@@ -200,19 +170,20 @@ class _Fetch:
         window = self._window(partition_id, log)
         window_max = self._member.config.share_partition_max_record_locks
         offset = window.next_available(window_max)
-        if offset is None or offset >= self._end_offset(log):
+        end_offset = deliverable_end(log, self._member.config)
+        if offset is None or offset >= end_offset:
             return False
         self._member.find_topic(partition_id)  # the permission may have been revoked during the wait
         demand = Demand(
             records_max=self._records_left,
             window_max=window_max,
-            is_strict=self._request.share_acquire_mode == _RECORD_LIMIT,
+            is_strict=self._is_strict,
             is_first=not self._acquired,
         )
         with reads:
             found = read_for_share(
                 log.committed,
-                range(offset, min(offset + self._records_left, self._end_offset(log))),
+                range(offset, min(offset + self._records_left, end_offset)),
                 bytes_max=self._broker.fetch_budget.clip(self._bytes_left),
                 is_first=demand.is_first,
                 skips_aborted=self._is_committed_only,

@@ -1,27 +1,19 @@
 """The share sessions of a broker, and the fetches that wait in them. None of this is stored."""
 
 import asyncio
-import logging
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from itertools import cycle
-from typing import Final
 from uuid import UUID
 
 from msgspec import Struct
 
+from exactlog.broker.coordinator.share_failures import ShareFailures
 from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.group.share.effects import WindowChanged
 from exactlog.core.model.decisions import Effect
 from exactlog.core.model.metrics import Registry
 from exactlog.storage.partition.committed_log import CommittedLog
-from exactlog.storage.rate_limited_log import RateLimitedLog
-
-_logger = logging.getLogger(__name__)
-
-_SKIP_WARNINGS_MAX: Final = 1000
-"""For each interval of the log. It is high because only the log identifies a skipped record."""
 
 
 class ShareSession(Struct, eq=False):
@@ -49,10 +41,7 @@ class ShareSessions:
         self.by_member: dict[tuple[str, str], ShareSession] = {}
         self.delivered = metrics.counter("exactlog_share_deliveries_total", "Records delivered to share consumers.")
         self.redelivered = metrics.counter("exactlog_share_redeliveries_total", "Deliveries after a record's first.")
-        self._exhausted = metrics.counter("exactlog_share_exhausted_total", "Records skipped at the delivery limit.")
-        self._topics = topics
-        self._warnings = RateLimitedLog(_logger, logging.WARNING)
-        self._warning_keys = cycle(range(_SKIP_WARNINGS_MAX))
+        self.failures = ShareFailures(topics, metrics)
         self._queues: dict[Hashable, dict[asyncio.Event, None]] = {}
 
     def count_partitions(self) -> int:
@@ -79,16 +68,8 @@ class ShareSessions:
         """Execute the only effect that the group coordinator decides."""
         assert isinstance(effect, WindowChanged)
         self._wake(effect.share_partition)
-        group_id, topic_id, index = effect.share_partition
-        if effect.exhausted and (topic := self._topics.by_id(topic_id)) is not None:
-            for offsets in effect.exhausted:
-                self._report_skipped(offsets, group_id=group_id, partition=f"{topic.name}-{index}")
-
-    def _report_skipped(self, offsets: range, *, group_id: str, partition: str) -> None:
-        self._exhausted.inc(len(offsets))
-        which = f"offset {offsets[0]}" if len(offsets) == 1 else f"offsets {offsets[0]} to {offsets[-1]}"
-        message = f"share group {group_id!r} skips {which} of {partition} after share.delivery.count.limit attempts"
-        self._warnings.log(next(self._warning_keys), message)
+        if effect.failed:
+            self.failures.report(effect)
 
     def wake_all(self) -> None:
         """Wake the fetches, so that they notice that the coordinator has stopped."""

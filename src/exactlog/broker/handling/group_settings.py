@@ -3,12 +3,18 @@
 from collections.abc import Sequence
 from functools import partial
 
+from exactlog.broker.handling.dead_letter_rights import owner_after
 from exactlog.broker.handling.setting_formats import check_cluster_format
 from exactlog.broker.handling.share_shard import ShareShard, require_on_group
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.config.config_changes import ConfigChange
 from exactlog.core.config.definition import ConfigEntry
-from exactlog.core.config.group_configs import change_group_config, describe_group_config, find_group_config_key
+from exactlog.core.config.group_configs import (
+    change_group_config,
+    describe_group_config,
+    find_group_config_key,
+    overridden_config,
+)
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
@@ -28,8 +34,9 @@ async def alter_group(
     before = {} if is_replacing else shard.overrides
     overrides = change_group_config(before, changes, context.broker.config)
     check_cluster_format(context.broker, overrides, find_group_config_key)
+    owner = owner_after(changes, overridden_config(overrides), shard, context)
     if not validate_only:
-        await shard.commit(partial(shard.machine.configure, group_id, overrides))
+        await shard.commit(partial(shard.machine.configure, group_id, overrides, owner=owner))
 
 
 async def _load(operation: Operation, group_id: str, context: RequestContext) -> ShareShard:

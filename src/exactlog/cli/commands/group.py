@@ -16,6 +16,7 @@ from exactlog.cli.arguments.positions import AtOffset, AtTime, End, Position, St
 from exactlog.cli.arguments.targets import split_target
 from exactlog.cli.client import run_with_client
 from exactlog.cli.commands.group_copy import copy_offsets
+from exactlog.cli.commands.group_redrive import redrive
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import Row, write_line, write_object, write_rows
 from exactlog.cli.settings import Group, Settings
@@ -56,6 +57,7 @@ def group() -> None:
 
 
 group.add_command(copy_offsets)
+group.add_command(redrive)
 
 
 @group.command("list")
@@ -74,6 +76,7 @@ def describe(settings: Settings, /, *, group_id: str) -> None:
 
     The offset lag is the distance from the committed offset to the last stable offset. Unread counts the committed
     records in that range, by fetching them. It is an upper bound if there are too many, or you may not read them.
+    A share group also has the totals of its rejected, exhausted and expired jobs.
     """
     described = run_with_client(settings, lambda client: describe_group(client, group_id))
     _explain_sink_record(settings, group_id)
@@ -199,6 +202,8 @@ async def describe_group(client: Client, group_id: str) -> DescribedGroup:
     ]
     totals = {name: _total(offsets, name) for name in ("lag", "offset_lag", "unread")}
     totals["unread_is_exact"] = all(each.is_exact for each in unread.values())
+    if described.failed_jobs is not None:
+        totals.update(asdict(described.failed_jobs))
     members = [
         {
             "member_id": member.member_id,

@@ -1,5 +1,6 @@
-"""`exactlog group copy-offsets`: let a consumer group continue on a copy of its topics."""
+"""`exactlog group copy-offsets`: let a group continue on a copy of its topics."""
 
+from collections.abc import Mapping
 from typing import Final
 
 import click
@@ -9,8 +10,10 @@ from exactlog.cli.client import open_client, run_with_client, target_settings
 from exactlog.cli.client_properties import target_options
 from exactlog.cli.formats.output import Row, write_rows
 from exactlog.cli.settings import Command, Settings
-from exactlog.client.offset_translation import translate_group
+from exactlog.client.groups import ShareOffset
+from exactlog.client.offset_translation import TranslatedOffset, translate_group
 from exactlog.client.ports import Client
+from exactlog.core.model.ids import TopicPartition
 
 _COLUMNS: Final = ("topic", "partition", "source_offset", "target_offset", "unread", "applied")
 
@@ -36,16 +39,23 @@ def copy_offsets(
     """Translate the offsets of GROUP to topics that `pipeline copy` has copied, and commit them there.
 
     Stop the producers and the group, and finish the copy first. The command compares each unread record with its copy,
-    and commits nothing if one differs. Without TOPIC, it translates all offsets of the group.
+    and commits nothing if one differs. Without TOPIC, it translates all offsets of the group. A share group
+    also gets its settings.
     """
 
     async def copy(source: Client) -> list[Row]:
         async with open_client(target_settings(settings, to, to_config, to_assignments), option="--to") as target:
-            translated = await translate_group(source, target, group_id, topics)
-            if translated and not dry_run:
-                await target.commit_offsets(
-                    group_id, {partition: each.target for partition, each in translated.items()}
-                )
+            group = await source.describe_group(group_id)
+            translated = await translate_group(source, target, group, topics)
+            offsets = {partition: each.target for partition, each in translated.items()}
+            if group.share_offsets is not None:
+                await _copy_settings(settings, source, target, group_id, is_applied=not dry_run)
+                _report_repeats(settings, group.share_offsets, translated)
+            if not offsets:
+                settings.say(f"group {group_id} has no offsets to copy")
+            elif not dry_run:
+                commit = target.commit_offsets if group.share_offsets is None else target.alter_share_offsets
+                await commit(group_id, offsets)
         return [
             dict(
                 zip(_COLUMNS, (at.topic, at.partition, each.source, each.target, each.unread, not dry_run), strict=True)
@@ -54,3 +64,32 @@ def copy_offsets(
         ]
 
     write_rows(run_with_client(settings, copy), columns=_COLUMNS, output=settings.output_of_list())
+
+
+async def _copy_settings(
+    settings: Settings, source: Client, target: Client, group_id: str, *, is_applied: bool
+) -> None:
+    overrides = await source.describe_group_configs(group_id, include_defaults=False)
+    known = await target.describe_group_configs(group_id)
+    if unknown := sorted(overrides.keys() - known):
+        settings.say(f"the target does not have these settings, so they are left out: {', '.join(unknown)}")
+    copied = {name: value for name, value in overrides.items() if name in known}
+    if not copied:
+        return
+    if is_applied:
+        await target.alter_group_configs(group_id, copied)
+    settings.say(f"{'copied' if is_applied else 'would copy'} the settings {', '.join(sorted(copied))}")
+
+
+def _report_repeats(
+    settings: Settings,
+    offsets: Mapping[TopicPartition, ShareOffset],
+    translated: Mapping[TopicPartition, TranslatedOffset],
+) -> None:
+    """Warn about finished jobs above a start offset, which is all that Kafka's protocol can set."""
+    for partition, each in translated.items():
+        lag = offsets[partition].lag
+        if lag is not None and each.unread > lag:
+            settings.say(
+                f"{partition}: finished jobs that follow an unfinished one and will run again: {each.unread - lag}"
+            )

@@ -70,6 +70,7 @@ class WireClient:
         self.delete_group = group_admin.delete_group
         self.list_committed_offsets = group_admin.list_committed_offsets
         self.commit_offsets = group_admin.commit_offsets
+        self.alter_share_offsets = group_admin.alter_share_offsets
         self.delete_offsets = group_admin.delete_offsets
         transaction_admin = WireTransactionAdmin(self._cluster, self._transactions, settings)
         self.list_transactions = transaction_admin.list_transactions

@@ -131,10 +131,13 @@ class WireGroupAdmin:
             members=tuple(sorted(map(_consumer, group.members), key=lambda member: member.member_id)),
         )
 
-    async def describe_group_configs(self, group_id: str) -> dict[str, str | None]:
+    async def describe_group_configs(self, group_id: str, *, include_defaults: bool = True) -> dict[str, str | None]:
         """See `GroupAdmin`."""
+        check_flags(include_defaults=include_defaults)
         what = f"describe the settings of group {group_id}"
-        return await self._retry(what, lambda: read_group_settings(self._coordinators, group_id, what))
+        return await self._retry(
+            what, lambda: read_group_settings(self._coordinators, group_id, what, include_defaults=include_defaults)
+        )
 
     async def alter_group_configs(self, group_id: str, changes: Mapping[str, str | None]) -> None:
         """See `GroupAdmin`."""
@@ -201,6 +204,13 @@ class WireGroupAdmin:
                     self._coordinators.check(group_id, partition.error_code, what, str(topic_partition), needs=needs)
 
         await self._retry(what, attempt)
+
+    async def alter_share_offsets(self, group_id: str, offsets: Mapping[TopicPartition, Offset]) -> None:
+        """See `GroupAdmin`."""
+        check_text("group_id", group_id)
+        check_offsets(offsets)
+        what = f"set offsets of share group {group_id}"
+        await self._retry(what, lambda: set_start_offsets(self._coordinators, group_id, offsets, what))
 
     async def delete_offsets(self, group_id: str, places: Collection[TopicPartition]) -> None:
         """See `GroupAdmin`."""

@@ -1,9 +1,9 @@
 """Admin requests for share groups (KIP-932) and group settings. Each function makes one attempt."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final, TypeVar
 
-from exactlog.client.groups import GroupDescription, GroupMember, ShareOffset
+from exactlog.client.groups import FailedJobs, GroupDescription, GroupMember, ShareOffset
 from exactlog.client.wire.coordinators import Coordinators
 from exactlog.client.wire.rejections import as_error_code, single_result
 from exactlog.core.codec.message_schema import Message
@@ -27,6 +27,7 @@ from exactlog.core.protocol.messages.describe_share_group_offsets import (
     DescribeShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsResponse,
     RequestGroup,
+    ResponsePartition,
 )
 from exactlog.core.protocol.messages.incremental_alter_configs import (
     AlterableConfig,
@@ -67,6 +68,7 @@ async def describe_share_group(coordinators: Coordinators, group_id: str, what: 
     coordinators.check(
         group_id, group.error_code, what, group.error_message, needs=[on_group(Operation.DESCRIBE, group_id)]
     )
+    partitions = await _partitions(coordinators, group_id, what)
     return GroupDescription(
         group_id=group_id,
         state=group.group_state,
@@ -74,7 +76,8 @@ async def describe_share_group(coordinators: Coordinators, group_id: str, what: 
         protocol=group.assignor_name,
         coordinator=str(connection.address),
         members=tuple(sorted(map(_member, group.members), key=lambda member: member.member_id)),
-        share_offsets=await _offsets(coordinators, group_id, what),
+        share_offsets={key: _offset(each) for key, each in partitions.items()},
+        failed_jobs=_failed_jobs(partitions.values()),
     )
 
 
@@ -84,20 +87,39 @@ def _member(member: Member) -> GroupMember:
     return GroupMember(member.member_id, None, member.client_id, member.client_host, tuple(assigned), "share")
 
 
-async def _offsets(coordinators: Coordinators, group_id: str, what: str) -> dict[TopicPartition, ShareOffset]:
-    request = DescribeShareGroupOffsetsRequest(groups=(RequestGroup(group_id=group_id, topics=None),))
+async def _partitions(coordinators: Coordinators, group_id: str, what: str) -> dict[TopicPartition, ResponsePartition]:
+    request = DescribeShareGroupOffsetsRequest(
+        groups=(RequestGroup(group_id=group_id, topics=None),), wants_details=True
+    )
     response = await _send(coordinators, group_id, request, DescribeShareGroupOffsetsResponse)
     group = single_result(response.groups, what)
     coordinators.check(group_id, group.error_code, what, group.error_message)
-    offsets = {}
+    partitions = {}
     for topic in group.topics:
         for each in topic.partitions:
             coordinators.check(group_id, each.error_code, what, each.error_message)
             if each.start_offset >= 0:
-                key = TopicPartition(topic.topic_name, each.partition_index)
-                lag = None if each.lag < 0 else each.lag
-                offsets[key] = ShareOffset(Offset(each.start_offset), LeaderEpoch(each.leader_epoch), "", lag)
-    return offsets
+                partitions[TopicPartition(topic.topic_name, each.partition_index)] = each
+    return partitions
+
+
+def _offset(partition: ResponsePartition) -> ShareOffset:
+    lag = None if partition.lag < 0 else partition.lag
+    is_started = partition.details is None or partition.details.is_started
+    return ShareOffset(Offset(partition.start_offset), LeaderEpoch(partition.leader_epoch), "", lag, is_started)
+
+
+def _failed_jobs(partitions: Iterable[ResponsePartition]) -> FailedJobs | None:
+    details = [each.details for each in partitions if each.details is not None]
+    if not details:
+        return None
+    return FailedJobs(
+        rejected=sum(each.rejected for each in details),
+        exhausted=sum(each.exhausted for each in details),
+        expired=sum(each.expired for each in details),
+        dead_letters_waiting=sum(each.waiting for each in details),
+        dead_letter_problem=next((each.problem for each in details if each.problem), None),
+    )
 
 
 async def set_start_offsets(
@@ -128,7 +150,7 @@ async def _describe_settings(coordinators: Coordinators, group_id: str, what: st
 
 
 async def has_share_settings(coordinators: Coordinators, group_id: str, what: str) -> bool:
-    """Return whether the group overrides a `share.*` setting, as far as the user may know."""
+    """Return whether the group overrides a setting of share groups, as far as the user may know."""
     connection = await coordinators.connection(group_id)
     if ApiKey.ALTER_SHARE_GROUP_OFFSETS not in connection.versions.served:
         return False
@@ -137,14 +159,20 @@ async def has_share_settings(coordinators: Coordinators, group_id: str, what: st
         return False
     coordinators.check(group_id, result.error_code, what, result.error_message)
     overrides = [each.name for each in result.configs if each.config_source == _GROUP_OVERRIDE_SOURCE]
-    return any(name.startswith("share.") for name in overrides)
+    return any(name.startswith(("share.", "errors.deadletterqueue.")) for name in overrides)
 
 
-async def read_group_settings(coordinators: Coordinators, group_id: str, what: str) -> dict[str, str | None]:
+async def read_group_settings(
+    coordinators: Coordinators, group_id: str, what: str, *, include_defaults: bool
+) -> dict[str, str | None]:
     result = await _describe_settings(coordinators, group_id, what)
     needs = [on_group(Operation.DESCRIBE_CONFIGS, group_id)]
     coordinators.check(group_id, result.error_code, what, result.error_message, needs=needs)
-    return {each.name: each.value for each in result.configs}
+    return {
+        each.name: each.value
+        for each in result.configs
+        if include_defaults or each.config_source == _GROUP_OVERRIDE_SOURCE
+    }
 
 
 async def write_group_settings(

@@ -317,6 +317,12 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     group_share_max_heartbeat_interval_ms: int = setting(15_000, "A group's highest override.", Between(1))
     group_share_max_size: int = setting(200, "The members per share group.", Between(1))
     group_share_max_share_sessions: int = setting(2_000, "The share consumers per broker.", Between(1))
+    errors_deadletterqueue_auto_create_topics_enable: bool = setting(
+        False, "Create a share group's dead-letter topic if it is missing.", is_dynamic=True
+    )
+    errors_deadletterqueue_topic_name_prefix: str = setting(
+        "dlq.", "The start of every dead-letter topic's name. Empty allows any name.", is_dynamic=True
+    )
     offset_metadata_max_bytes: int = setting(
         4_096, "The maximum size of the metadata committed with an offset.", Between(0)
     )

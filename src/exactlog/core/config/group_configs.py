@@ -1,24 +1,26 @@
 """The settings of one group (resource type 32). All of them concern share groups.
 
-A numeric key `share.X` has the broker's `group.share.X` as its default, and must lie between the broker's
+If the broker has a key `group.share.X`, that is the default of `share.X`, which must lie between the broker's
 `group.share.min.X` and `group.share.max.X`.
 """
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
 from typing import Any, Final, Literal
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.config_changes import ConfigChange, apply_changes
 from exactlog.core.config.declaration import SettingsMeta, setting
 from exactlog.core.config.definition import (
+    Between,
     ConfigEntry,
     ConfigKey,
     ConfigSource,
     ConfigSynonym,
-    ConfigType,
     ConfigValue,
     InvalidConfig,
     format_config_value,
@@ -27,6 +29,9 @@ from exactlog.core.config.definition import (
 )
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
+
+DEAD_LETTER_TOPIC_KEY: Final = "errors.deadletterqueue.topic.name"
+DEAD_LETTER_COPY_KEY: Final = "errors.deadletterqueue.copy.record.enable"
 
 _DURATION: Final = re.compile(
     r"by_duration:(?i:P(?=.)(?:(\d{1,9})D)?(?:T(?=.)(?:(\d{1,9})H)?(?:(\d{1,9})M)?(?:(\d{1,12}(?:\.\d{1,9})?)S)?)?)",
@@ -44,10 +49,25 @@ class GroupConfig(Struct, frozen=True, kw_only=True, metaclass=SettingsMeta):
     )
     share_renew_acknowledge_enable: bool = setting(default=True, documentation="Whether members may renew their locks.")
     share_record_lock_duration_ms: int = setting(30_000, "How long a member has to acknowledge a record.")
-    share_delivery_count_limit: int = setting(5, "The deliveries after which a record is skipped.")
+    share_delivery_count_limit: int = setting(5, "The deliveries after which a record has failed.")
     share_partition_max_record_locks: int = setting(2_000, "How far deliveries may pass the oldest unfinished record.")
     share_session_timeout_ms: int = setting(45_000, "A member is removed after this long without a heartbeat.")
     share_heartbeat_interval_ms: int = setting(5_000, "The time between heartbeats.")
+    share_acquire_mode: Literal["batch_optimized", "record_limit"] = setting(
+        "batch_optimized", "With record_limit, no member gets more records than it asks for.", cluster_format=4
+    )
+    share_retry_backoff_ms: int = setting(
+        0, "The delay before a record's second delivery. It doubles for each later one.", Between(0), cluster_format=4
+    )
+    share_retry_backoff_max_ms: int = setting(
+        300_000, "The delay at which the doubling ends.", Between(0), cluster_format=4
+    )
+    errors_deadletterqueue_topic_name: str = setting(
+        "", "The topic that gets a dead letter for each rejected or exhausted record.", cluster_format=4
+    )
+    errors_deadletterqueue_copy_record_enable: bool = setting(
+        default=False, documentation="Whether a dead letter has the record's key, value and headers.", cluster_format=4
+    )
 
     @property
     def reset_age_ms(self) -> int | None:
@@ -59,14 +79,27 @@ class GroupConfig(Struct, frozen=True, kw_only=True, metaclass=SettingsMeta):
 
 
 _KEYS: Final = index_config_keys(GroupConfig.declared_keys)
-_NUMERIC: Final = tuple(key.attribute for key in _KEYS.values() if key.type is ConfigType.INT)
+_INHERITED: Final = {
+    name: key.attribute for name, key in _KEYS.items() if hasattr(BrokerConfig, f"group_{key.attribute}")
+}
 
 
 def group_config(overrides: Mapping[str, str], broker: BrokerConfig) -> GroupConfig:
     """Apply validated overrides to the broker's defaults. They stay valid if the broker's bounds change later."""
-    values: dict[str, Any] = {name: getattr(broker, f"group_{name}") for name in _NUMERIC}
-    for name, text in overrides.items():
-        values[_KEYS[name].attribute] = _parse(_KEYS[name], text)
+    inherited = {
+        field: getattr(broker, f"group_{field}") for name, field in _INHERITED.items() if name not in overrides
+    }
+    return replace(overridden_config(overrides), **inherited)
+
+
+def overridden_config(overrides: Mapping[str, str]) -> GroupConfig:
+    """Apply validated overrides to the built-in defaults, for a caller that reads no inherited key."""
+    return _parse_all(tuple(overrides.items()))
+
+
+@lru_cache(maxsize=1_000)  # every fetch and acknowledgement needs the result
+def _parse_all(overrides: tuple[tuple[str, str], ...]) -> GroupConfig:
+    values: dict[str, Any] = {_KEYS[name].attribute: _parse(_KEYS[name], text) for name, text in overrides}
     return GroupConfig(**values)
 
 
@@ -87,6 +120,8 @@ def change_group_config(
         raise _invalid("share.auto.offset.reset must be latest, earliest, or an ISO 8601 age such as by_duration:PT1H.")
     if config.share_heartbeat_interval_ms >= config.share_session_timeout_ms:
         raise _invalid("share.heartbeat.interval.ms must be below share.session.timeout.ms.")
+    if config.errors_deadletterqueue_topic_name.startswith("__"):
+        raise _invalid(f"{DEAD_LETTER_TOPIC_KEY} must not start with __, which marks internal topics.")
     return changed
 
 
@@ -122,7 +157,7 @@ def _check(name: str, text: str, broker: BrokerConfig) -> None:
         raise _invalid(f"Unknown group config name: {name:.200}. exactlog supports {', '.join(sorted(_KEYS))}.")
     key = _KEYS[name]
     value = _parse(key, text)
-    if key.attribute in _NUMERIC:
+    if name in _INHERITED:
         bounds = [f"group.share.{side}.{name.removeprefix('share.')}" for side in ("min", "max")]
         least, most = (getattr(broker, bound.replace(".", "_")) for bound in bounds)
         if not least <= value <= most:

@@ -64,8 +64,6 @@ INERT_BROKER_KEYS: Final[Mapping[str, Inert]] = {
     "delegation.token.max.lifetime.ms": Inert(_LONG, "604800000"),
     "delete.records.purgatory.purge.interval.requests": Inert(_INT, "1"),
     "early.start.listeners": Inert(_LIST, ""),
-    "errors.deadletterqueue.auto.create.topics.enable": Inert(_BOOLEAN, "false", is_dynamic=True),
-    "errors.deadletterqueue.topic.name.prefix": Inert(_STRING, "dlq.", is_dynamic=True),
     "fetch.max.bytes": Inert(_INT, "57671680"),
     "fetch.purgatory.purge.interval.requests": Inert(_INT, "1000"),
     "follower.fetch.last.tiered.offset.enable": Inert(_BOOLEAN, "false", is_dynamic=True),

@@ -84,7 +84,7 @@ class TopicConfig(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
         broker_key="log.cleaner.delete.retention.ms",
     )
     errors_deadletterqueue_group_enable: bool = setting(
-        False, "Allow share groups to use the topic as a dead-letter queue.", acts=False
+        False, "Allow share groups to use the topic as a dead-letter queue."
     )
     file_delete_delay_ms: Long = setting(
         60_000,

@@ -9,7 +9,7 @@ from exactlog.core.group.classic_group import NO_TIMESTAMP, ClassicGroup, GroupS
 from exactlog.core.group.consumer_group import ConsumerGroup
 from exactlog.core.group.draft import Draft
 from exactlog.core.group.group_record import GroupMetadataRecord, OffsetCommitRecord
-from exactlog.core.group.limits import SINK_PREFIX
+from exactlog.core.group.limits import REDRIVE_SUFFIX, SINK_PREFIX
 from exactlog.core.group.pending_offsets import pending_bytes
 from exactlog.core.group.rebalancing import restart_session
 from exactlog.core.group.requests import (
@@ -123,8 +123,10 @@ def expire_offsets(group: Group, offsets: Offsets, pending: Collection[TopicPart
     Retention counts from the time that the group became empty, or from the commit if that time is unknown. Offsets do
     not expire during a rebalance, in subscribed topics, or in partitions that have an offset in an open transaction.
     A sink's offsets stay until their topic or the group is deleted, because a repeated write would duplicate its rows.
+    So do those of a redrive.
     """
-    if not _may_expire(group) or (offsets and group.group_id.startswith(SINK_PREFIX)):
+    is_permanent = group.group_id.startswith(SINK_PREFIX) or group.group_id.endswith(REDRIVE_SUFFIX)
+    if not _may_expire(group) or (offsets and is_permanent):
         return
     in_use = group.topics_in_use(topic for topic, _ in offsets)
     expired = [

@@ -6,6 +6,8 @@ from msgspec import Struct
 
 SINK_PREFIX: Final = "exactlog-sink-"
 """The prefix of the groups whose offsets record what a Spark sink or a load has written. Those never expire."""
+REDRIVE_SUFFIX: Final = ".exactlog-redrive"
+"""After a share group's id, it names the group whose offsets record the redriven dead letters. Those never expire."""
 
 SINK_RECORD_NOTE: Final = (
     "This group is not a consumer and has no lag. It records what a Spark sink or a load has written. If you delete or "

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from time import monotonic
 from typing import Final
 
+from msgspec import UNSET
 from msgspec.structs import asdict
 
 from exactlog.broker.topics.partition_lookup import OPENING_WAIT_S
@@ -188,6 +189,7 @@ class _Describer:
             lag=unread,
             members=members,
             offsets=offsets,
+            failed_jobs=group.failed_jobs or UNSET,
         )
 
     async def _offset(

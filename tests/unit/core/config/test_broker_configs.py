@@ -149,6 +149,8 @@ def test_only_dynamic_keys_are_described_as_writable():
     entries = describe_broker_config(LayeredBrokerConfig(started_with=BrokerConfig()))
 
     assert {entry.name for entry in entries if not entry.is_read_only} == {
+        "errors.deadletterqueue.auto.create.topics.enable",
+        "errors.deadletterqueue.topic.name.prefix",
         "message.max.bytes",
         "segment.bytes",
         "retention.ms",

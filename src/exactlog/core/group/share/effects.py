@@ -4,14 +4,18 @@ from uuid import UUID
 
 from msgspec import Struct
 
+from exactlog.core.group.share.failures import FailedRange
+
 
 class WindowChanged(Struct, frozen=True):
     """Records were released or finished, so a waiting fetch may continue.
 
     Attributes:
         share_partition: the group id, the topic id and the partition index.
-        exhausted: the offsets that have reached the delivery limit.
+        failed: the offsets that have just failed.
+        has_dead_letters: whether the rejected and exhausted ones wait for their dead letters.
     """
 
     share_partition: tuple[str, UUID, int]
-    exhausted: tuple[range, ...]
+    failed: tuple[FailedRange, ...] = ()
+    has_dead_letters: bool = False

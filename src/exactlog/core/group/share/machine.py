@@ -8,19 +8,25 @@ from collections.abc import Callable, Hashable, Mapping
 from typing import Final, TypeVar
 from uuid import UUID
 
+from msgspec import Struct
+from msgspec.structs import replace
+
+from exactlog.core.config.group_configs import overridden_config
 from exactlog.core.group.draft import Draft
 from exactlog.core.group.requests import ErrorOutcome, GroupOverview
 from exactlog.core.group.share.effects import WindowChanged
+from exactlog.core.group.share.failures import FailurePolicy
 from exactlog.core.group.share.membership import ShareMemberTimer, remove_share_member
 from exactlog.core.group.share.share_group_format import (
     ShareKey,
     ShareKind,
+    StoredOwner,
     StoredSetting,
     StoredSettings,
     StoredWindow,
 )
 from exactlog.core.group.share.state import ShareDraft, ShareGroup, ShareState
-from exactlog.core.group.share.window import RecordLock, SharePartition, ShareWindow
+from exactlog.core.group.share.window import RecordLock, RetryDelay, SharePartition, ShareWindow
 from exactlog.core.model.decisions import CancelTimer, Decision, PendingResponse, SetTimer, Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
@@ -29,6 +35,11 @@ from exactlog.core.model.limits import SHARE_GROUPS_MAX, SHARE_PARTITIONS_MAX
 Result = TypeVar("Result")
 
 SHARE: Final = "share"
+
+
+class _RetryTimer(Struct, frozen=True):
+    share_partition: SharePartition
+    delay: RetryDelay
 
 
 class ShareMachine(ShareState):
@@ -69,14 +80,24 @@ class ShareMachine(ShareState):
     def overviews(self) -> list[GroupOverview]:
         return [GroupOverview(group.group_id, group.state, SHARE, SHARE) for group in self.groups.values()]
 
-    def configure(self, group_id: str, overrides: Mapping[str, str], draft: ShareDraft) -> None:
+    def configure(
+        self, group_id: str, overrides: Mapping[str, str], draft: ShareDraft, *, owner: StoredOwner | None = None
+    ) -> None:
         """Replace a group's settings with validated ones."""
         if overrides and group_id not in self.overrides and len(self.overrides) >= SHARE_GROUPS_MAX:
             message = f"{SHARE_GROUPS_MAX} groups already have settings. Delete the unused settings."
             raise KafkaError(ErrorCode.POLICY_VIOLATION, message)
         settings = tuple(StoredSetting(name=name, value=value.strip()) for name, value in overrides.items())
-        stored = StoredSettings(settings=settings) if settings else None
+        stored = StoredSettings(settings=settings, owner=owner) if settings else None
         draft.write(ShareKey(kind=ShareKind.SETTINGS, group_id=group_id), stored)
+
+    def _policy(self, group_id: str) -> FailurePolicy:
+        config = overridden_config(self.overrides.get(group_id, {}))
+        return FailurePolicy(
+            has_dead_letters=bool(config.errors_deadletterqueue_topic_name),
+            backoff_ms=config.share_retry_backoff_ms,
+            backoff_ms_max=config.share_retry_backoff_max_ms,
+        )
 
     def delete_group(self, group_id: str, waiter: Waiter) -> Decision:
         """Handle DeleteGroups for a group that exists. As in Kafka, its settings stay."""
@@ -107,14 +128,16 @@ class ShareMachine(ShareState):
         return next(iter(group.windows[share_partition.topic_id].values())).first_partition_count
 
     def start_windows(self, starts: Mapping[SharePartition, StoredWindow], draft: ShareDraft) -> None:
-        """Create or replace windows."""
+        """Create or replace windows. The totals of failed records stay."""
         added_count = sum(self.window(each) is None for each in starts)
         if self.window_count + added_count > SHARE_PARTITIONS_MAX:
             message = f"Share groups may read {SHARE_PARTITIONS_MAX} partitions in total. Delete the unused groups."
             raise KafkaError(ErrorCode.POLICY_VIOLATION, message)
-        for share_partition, stored in starts.items():
-            if self.window(share_partition) is not None:
+        for share_partition, start in starts.items():
+            stored = start
+            if (old := self.window(share_partition)) is not None:
                 draft.write_window(share_partition, None)  # which drops its locks, even if the start is the same
+                stored = replace(old.stored(), start_offset=start.start_offset, runs=(), intent=None)
             draft.write_window(share_partition, stored)
 
     def change_window(
@@ -131,15 +154,18 @@ class ShareMachine(ShareState):
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "The group has not read this partition.")
         stored_before = window.stored()
         locks_before = window.locks()
+        window.policy = self._policy(share_partition.group_id)
         result = change(window)
         locks = window.locks()
         draft.timers += [CancelTimer(lock) for lock in locks_before - locks]
         draft.timers += [SetTimer(lock, lock_duration_ms) for lock in locks - locks_before]
+        draft.timers += _take_retry_timers(share_partition, window)
         stored = window.stored()
         if stored != stored_before:
             draft.write_window(share_partition, stored)
-            draft.effects.append(WindowChanged(share_partition, tuple(window.exhausted)))
-            window.exhausted.clear()
+            failed = tuple(window.new_failures)
+            window.new_failures.clear()
+            draft.effects.append(WindowChanged(share_partition, failed, window.policy.has_dead_letters))
         return result
 
     def release_member(self, group_id: str, member_id: str) -> Decision:
@@ -160,18 +186,34 @@ class ShareMachine(ShareState):
     # --- timers ---
 
     def start_timers(self, draft: Draft) -> None:
-        """Start the members' session timers after a load or a reset."""
+        """Start the members' session timers and the records' delays after a load or a reset."""
         for group in self.groups.values():
             for member_id, member in group.members.items():
                 draft.set_timer(ShareMemberTimer(group.group_id, member_id), member.session_timeout_ms)
+            policy = self._policy(group.group_id)
+            for share_partition in group.share_partitions(group.windows):
+                window = group.windows[share_partition.topic_id][share_partition.partition]
+                window.policy = policy
+                window.restart_delays()
+                for timer in _take_retry_timers(share_partition, window):
+                    draft.set_timer(timer.key, timer.delay_ms)
 
     def time_out(self, key: Hashable) -> Decision:
-        """Handle an expired timer. Its lock or member may no longer exist."""
+        """Handle an expired timer. Its lock, delay or member may no longer exist."""
         draft = ShareDraft()
         if isinstance(key, RecordLock):
             self._release(key.share_partition, lambda lock: lock is key, draft)
+        elif isinstance(key, _RetryTimer) and (window := self.window(key.share_partition)) is not None:
+            window.end_delay(key.delay)
+            draft.effects.append(WindowChanged(key.share_partition))
         elif isinstance(key, ShareMemberTimer):
             group = self.groups.get(key.group_id)
             if group is not None and key.member_id in group.members:
                 remove_share_member(group, key.member_id, draft)
         return draft.decision()
+
+
+def _take_retry_timers(share_partition: SharePartition, window: ShareWindow) -> list[SetTimer]:
+    timers = [SetTimer(_RetryTimer(share_partition, delay), delay.duration_ms) for delay in window.new_delays]
+    window.new_delays.clear()
+    return timers

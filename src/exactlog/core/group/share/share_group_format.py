@@ -1,22 +1,23 @@
 """The `__consumer_offsets` records that store share groups and group settings.
 
     key: int16 type (10000), int8 kind, string group id, string member id, uuid topic id, int32 partition
-    value: int16 version (0), then flexible fields (KIP-482)
+    value: int16 version (0 or 1), then flexible fields (KIP-482)
 
 Kafka has no such type, so its tools and earlier releases skip these records. The shard's table keeps them as bytes.
+Version 1 is written only for values that concern a dead-letter topic, which needs cluster format 4.
 """
 
 from enum import IntEnum
-from typing import Final, TypeVar
+from typing import Annotated, Final, TypeVar
 
 from exactlog.core.codec.message_codec import decode, encode_bytes
 from exactlog.core.codec.message_schema import Message, Structure
-from exactlog.core.codec.wire_types import Int8, Int16, Int32, Int64, String, Uuid
+from exactlog.core.codec.wire_types import Field, Int8, Int16, Int32, Int64, String, Uuid
 from exactlog.core.group.group_record import SHARE_KEY_PREFIX
 from exactlog.core.model.decisions import UnknownRecord
 from exactlog.core.model.ids import ZERO_UUID
 
-_VERSION: Final = b"\x00\x00"
+_VERSION_BYTES: Final = 2
 
 Value = TypeVar("Value", bound=Message)
 
@@ -48,11 +49,20 @@ class StoredSetting(Structure):
     value: String = ""
 
 
+class StoredOwner(Structure):
+    """The client that last changed a group's dead-letter settings. Its permissions apply to every dead letter."""
+
+    principal: String = ""
+    host: String = ""
+    client_id: String | None = None
+
+
 class StoredSettings(Message):
-    versions = "0"
+    versions = "0-1"
     flexible = "0+"
 
     settings: tuple[StoredSetting, ...] = ()
+    owner: Annotated[StoredOwner | None, Field("1+")] = None
 
 
 class StoredGroup(Message):
@@ -82,27 +92,55 @@ class StoredMember(Message):
 
 
 class StoredRun(Structure):
-    """The offsets from the end of the previous run up to `end_offset`. A count of -1 means that they are finished."""
+    """The offsets from the end of the previous run up to `end_offset`. A count of -1 means that they are finished.
+
+    `failure` is a `FailureCause` while they wait for their dead letters, and otherwise 0.
+    """
 
     end_offset: Int64 = 0
     delivery_count: Int16 = 0
+    failure: Annotated[Int8, Field("1+")] = 0
+
+
+class StoredIntent(Structure):
+    """Announces an append of dead letters. If it has happened, the letters are at or after this position."""
+
+    topic_id: Uuid = ZERO_UUID
+    partition: Int32 = 0
+    offset: Int64 = 0
 
 
 class StoredWindow(Message):
-    """`first_partition_count` is the size that the topic had when the group began to read it."""
+    """`first_partition_count` is the size that the topic had when the group began to read it.
 
-    versions = "0"
+    The totals of failed records are tagged fields, which earlier releases skip.
+    """
+
+    versions = "0-1"
     flexible = "0+"
 
     start_offset: Int64 = 0
     first_partition_count: Int32 = 0
     runs: tuple[StoredRun, ...] = ()
+    intent: Annotated[StoredIntent | None, Field("1+")] = None
+    rejected: Annotated[Int64, Field("0+", tag=0)] = 0
+    exhausted: Annotated[Int64, Field("0+", tag=1)] = 0
+    expired: Annotated[Int64, Field("0+", tag=2)] = 0
 
 
 def encode_share_record(key: ShareKey, value: Message | None) -> UnknownRecord:
-    """Encode a record. The value None deletes the key."""
-    encoded = None if value is None else _VERSION + encode_bytes(value, 0)
+    """Encode a record in the lowest version that can hold it. The value None deletes the key."""
+    encoded = None
+    if value is not None:
+        version = 1 if _concerns_dead_letters(value) else 0
+        encoded = version.to_bytes(_VERSION_BYTES) + encode_bytes(value, version)
     return UnknownRecord(SHARE_KEY_PREFIX + encode_bytes(key, 0), encoded)
+
+
+def _concerns_dead_letters(value: Message) -> bool:
+    if isinstance(value, StoredWindow):
+        return value.intent is not None or any(run.failure for run in value.runs)
+    return isinstance(value, StoredSettings) and value.owner is not None
 
 
 def decode_share_key(key: bytes) -> ShareKey:
@@ -112,4 +150,4 @@ def decode_share_key(key: bytes) -> ShareKey:
 
 def decode_share_value(kind: type[Value], value: bytes) -> Value:
     """Decode a value, or raise `DecodeError`."""
-    return decode(kind, int.from_bytes(value[: len(_VERSION)]), value, len(_VERSION))
+    return decode(kind, int.from_bytes(value[:_VERSION_BYTES]), value, _VERSION_BYTES)

@@ -12,6 +12,7 @@ from exactlog.core.group.share.share_group_format import (
     ShareKind,
     StoredGroup,
     StoredMember,
+    StoredOwner,
     StoredSettings,
     StoredWindow,
     decode_share_key,
@@ -69,12 +70,14 @@ class ShareState:
 
     Attributes:
         overrides: the settings of each group that has any. They do not depend on the group's existence.
+        owners: for each group with a dead-letter topic, the client whose permissions apply to it.
         window_count: the number of windows in all groups.
     """
 
     def __init__(self) -> None:
         self.groups: dict[str, ShareGroup] = {}
         self.overrides: dict[str, dict[str, str]] = {}
+        self.owners: dict[str, StoredOwner | None] = {}
         self.window_count = 0
 
     def window(self, share_partition: SharePartition) -> ShareWindow | None:
@@ -98,8 +101,9 @@ class ShareState:
     def _put(self, key: ShareKey, value: bytes) -> None:
         match key.kind:
             case ShareKind.SETTINGS:
-                settings = decode_share_value(StoredSettings, value).settings
-                self.overrides[key.group_id] = {each.name: each.value for each in settings}
+                settings = decode_share_value(StoredSettings, value)
+                self.overrides[key.group_id] = {each.name: each.value for each in settings.settings}
+                self.owners[key.group_id] = settings.owner
             case ShareKind.GROUP:
                 self._group(key).epoch = decode_share_value(StoredGroup, value).epoch
             case ShareKind.MEMBER:
@@ -122,6 +126,7 @@ class ShareState:
         match key.kind:
             case ShareKind.SETTINGS:
                 self.overrides.pop(key.group_id, None)
+                self.owners.pop(key.group_id, None)
             case ShareKind.GROUP:
                 self.groups.pop(key.group_id, None)
             case ShareKind.MEMBER if group is not None:

@@ -1,10 +1,15 @@
 """The delivery state of one share group in one partition.
 
 All records below the start offset are finished, and none from the end offset on has been delivered. The window between
-them is a list of runs: adjacent offsets with the same state. A run is available, locked by a member, or finished. A
-finished record was accepted, was rejected, has reached the delivery limit, or is not meant for consumers.
+them is a list of runs: adjacent offsets with the same state. A run is in one of five states:
 
-Locks are not stored. After a restart a locked record is available again, and the interrupted attempt does not count.
+    available   a fetch may lock it
+    locked      a member is working on it
+    delayed     an attempt has failed, and the next one is not due yet
+    failed      it was rejected or has reached the delivery limit, and waits for its dead letters
+    finished    it was accepted, has its dead letters or needs none, or is not meant for consumers
+
+Locks and delays are not stored. After a restart the interrupted attempt does not count, and delays begin again.
 """
 
 from bisect import bisect_right
@@ -18,7 +23,8 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.core.group.share.share_group_format import StoredRun, StoredWindow
+from exactlog.core.group.share.failures import FailedRange, FailureCause, FailurePolicy
+from exactlog.core.group.share.share_group_format import StoredIntent, StoredRun, StoredWindow
 from exactlog.core.protocol.messages.share_acknowledge import AcknowledgementBatch
 from exactlog.core.protocol.messages.share_fetch import AcquiredRecords
 
@@ -26,6 +32,7 @@ BATCH_EXCESS_MAX: Final = 10_000
 """How many records a fetch may take beyond its limits, to complete a batch. librdkafka's batches have at most this."""
 
 _FINISHED: Final = -1
+_DEFAULT_POLICY: Final = FailurePolicy()
 
 
 class AcknowledgeType(IntEnum):
@@ -52,6 +59,12 @@ class RecordLock(Struct, frozen=True, eq=False):
     share_partition: SharePartition
     member_id: str
     delivery_count_limit: int
+
+
+class RetryDelay(Struct, frozen=True, eq=False):
+    """One wait of some records for their next attempt. Like a lock, it is compared by identity."""
+
+    duration_ms: int
 
 
 class AcknowledgedRange(NamedTuple):
@@ -87,14 +100,25 @@ class _Run(Struct):
     end: int
     delivery_count: int = 0
     lock: RecordLock | None = None
+    delay: RetryDelay | None = None
+    failure: FailureCause | None = None
 
     @property
     def is_available(self) -> bool:
-        return self.lock is None and self.delivery_count != _FINISHED
+        return self.lock is None and self.delivery_count != _FINISHED and self.delay is None and self.failure is None
+
+    def has_state_of(self, other: "_Run") -> bool:
+        return (
+            self.delivery_count == other.delivery_count
+            and self.lock is other.lock
+            and self.delay is other.delay
+            and self.failure is other.failure
+        )
 
     def finish(self) -> None:
         self.delivery_count = _FINISHED
         self.lock = None
+        self.failure = None
 
 
 def parse_acknowledgements(
@@ -129,38 +153,69 @@ class ShareWindow:
     """The runs of one share partition. They are contiguous from `start_offset`, and the first is never finished.
 
     Attributes:
-        exhausted: the offsets that have reached the delivery limit since the caller last cleared this.
+        policy: the group's current settings. The caller sets it before a change.
+        intent: the append of dead letters whose outcome the runs do not show yet.
+        totals: the number of records that have ever failed, by cause.
+        new_failures: the offsets that have failed since the caller last cleared this.
+        new_delays: the delays for which the caller has yet to set a timer.
     """
 
     def __init__(self, stored: StoredWindow) -> None:
         self.start_offset = stored.start_offset
         self.first_partition_count = stored.first_partition_count
-        self.exhausted: list[range] = []
+        self.policy = _DEFAULT_POLICY
+        self.intent = stored.intent
+        self.totals = dict(zip(FailureCause, (stored.rejected, stored.exhausted, stored.expired), strict=True))
+        self.new_failures: list[FailedRange] = []
+        self.new_delays: list[RetryDelay] = []
         self._runs: list[_Run] = []
         for run in stored.runs:
-            self._runs.append(_Run(self.end_offset, run.end_offset, run.delivery_count))
+            failure = FailureCause(run.failure) if run.failure else None
+            self._runs.append(_Run(self.end_offset, run.end_offset, run.delivery_count, failure=failure))
 
     @property
     def end_offset(self) -> int:
         return self._runs[-1].end if self._runs else self.start_offset
 
     def stored(self) -> StoredWindow:
-        """Return the state without its locks. Acquiring records does not change it."""
+        """Return the state without its locks and delays. Acquiring records does not change it."""
         runs: list[StoredRun] = []
         for run in self._runs:
             count = run.delivery_count if run.lock is None else run.delivery_count - 1
-            if runs and runs[-1].delivery_count == count:
+            failure = run.failure or 0
+            if runs and runs[-1].delivery_count == count and runs[-1].failure == failure:
                 runs.pop()
-            runs.append(StoredRun(end_offset=run.end, delivery_count=count))
+            runs.append(StoredRun(end_offset=run.end, delivery_count=count, failure=failure))
         if runs and runs[-1].delivery_count == 0:
             runs.pop()
+        rejected, exhausted, expired = self.totals.values()
         return StoredWindow(
-            start_offset=self.start_offset, first_partition_count=self.first_partition_count, runs=tuple(runs)
+            start_offset=self.start_offset,
+            first_partition_count=self.first_partition_count,
+            runs=tuple(runs),
+            intent=self.intent,
+            rejected=rejected,
+            exhausted=exhausted,
+            expired=expired,
         )
 
     def locks(self) -> set[RecordLock]:
         """Return the locks that still hold records."""
         return {run.lock for run in self._runs if run.lock is not None}
+
+    def failed(self) -> list[FailedRange]:
+        """Return the offsets that wait for their dead letters, in ascending order."""
+        return [
+            FailedRange(range(run.first, run.end), run.failure, run.delivery_count)
+            for run in self._runs
+            if run.failure is not None
+        ]
+
+    def unfinished_below(self, offset: int) -> list[range]:
+        """Return the unfinished offsets below an offset, including those that were never delivered."""
+        ranges = [range(run.first, min(run.end, offset)) for run in self._runs if run.delivery_count != _FINISHED]
+        ranges.append(range(self.end_offset, offset))
+        return [each for each in ranges if each]
 
     def lag(self, log_start: int, log_end: int) -> int:
         """Count the offsets of the log that are not finished."""
@@ -176,7 +231,9 @@ class ShareWindow:
         return self.end_offset if self.end_offset - self.start_offset < window_max else None
 
     def fit(self, log_start: int, log_end: int) -> None:
-        """Forget the offsets that the log does not have."""
+        """Forget the offsets that the log does not have. The unfinished ones below its start have expired."""
+        for offsets in self.unfinished_below(log_start):
+            self._count(FailedRange(offsets, FailureCause.EXPIRED))
         self._runs = self._isolate(log_start, log_end)
         self.start_offset = min(max(self.start_offset, log_start), log_end)
         self._tidy()
@@ -184,20 +241,34 @@ class ShareWindow:
     def acquire(
         self, offset: int, batches: Iterable[LogBatch], lock: RecordLock, demand: Demand
     ) -> list[AcquiredRecords]:
-        """Lock available records of the batches that the log has from `offset` on, which `next_available` returned."""
+        """Lock available records of the batches that the log has from `offset` on, which `next_available` returned.
+
+        Two limits apply. `records_max` is the number that the member asked for. `window_max` is the distance from the
+        start offset, whatever the state of the records in between. It bounds the stored state, at the price that one
+        unfinished record eventually stops the partition.
+
+        A batch is sent whole in any case. So unless the demand is strict, the limits decide only whether a batch is
+        begun, and the member then gets all of it, as on Kafka.
+        """
         taken = 0
         excess = 0 if demand.is_strict else BATCH_EXCESS_MAX
         for batch in batches:
+            # No member will ever acknowledge a marker, an aborted batch, or a gap that compaction left between batches.
             skipped_end = batch.first if batch.is_deliverable else batch.end
             if offset < skipped_end:
                 self._skip(offset, skipped_end)
                 offset = skipped_end
+            # This comes after the skip, which may have moved the start offset.
             window_end = self.start_offset + demand.window_max
+            # A whole batch or a lowered setting can leave `end_offset` beyond the limit. The records below it stay
+            # deliverable, because delivering them again does not enlarge the window.
             if taken >= demand.records_max or offset >= max(window_end, self.end_offset):
                 break
             window_end = max(window_end + excess, self.end_offset)
+            # The range may include unavailable records. The member then gets fewer than it asked for, never more.
             end = min(batch.end, offset + demand.records_max - taken + excess, window_end)
             count = self._lock(offset, end, lock, is_first=demand.is_first and not taken)
+            # After part of a batch, the next iteration would mistake the rest for a gap and finish it.
             if count is None or end < batch.end:
                 break
             taken += count
@@ -256,6 +327,8 @@ class ShareWindow:
                 run.lock = renewal
             elif verdict is AcknowledgeType.RELEASE:
                 self._release(run)
+            elif verdict is AcknowledgeType.REJECT:
+                self._fail(run, FailureCause.REJECTED)
             else:
                 run.finish()
         self._tidy()
@@ -271,9 +344,59 @@ class ShareWindow:
     def _release(self, run: _Run) -> None:
         assert run.lock is not None
         if run.delivery_count >= run.lock.delivery_count_limit:
-            self.exhausted.append(range(run.first, run.end))
+            self._fail(run, FailureCause.EXHAUSTED)
+        else:
+            run.lock = None
+            self._delay(run)
+
+    # --- delays ---
+
+    def _delay(self, run: _Run) -> None:
+        if self.policy.backoff_ms:
+            run.delay = RetryDelay(self.policy.delay_ms(run.delivery_count))
+            self.new_delays.append(run.delay)
+
+    def restart_delays(self) -> None:
+        """Delay each record that has a failed attempt, so that a restart never brings a retry forward."""
+        for run in self._runs:
+            if run.is_available and run.delivery_count:
+                self._delay(run)
+
+    def end_delay(self, delay: RetryDelay) -> None:
+        """Make the records of a delay available. They may have left the window."""
+        for run in self._runs:
+            if run.delay is delay:
+                run.delay = None
+        self._tidy()
+
+    # --- failures ---
+
+    def _fail(self, run: _Run, cause: FailureCause) -> None:
+        self._count(FailedRange(range(run.first, run.end), cause, run.delivery_count))
+        if self.policy.has_dead_letters:
+            run.lock = None
+            run.failure = cause
+        else:
             run.finish()
-        run.lock = None
+
+    def _count(self, failed: FailedRange) -> None:
+        self.totals[failed.cause] += len(failed.offsets)
+        self.new_failures.append(failed)
+
+    def announce_letters(self, intent: StoredIntent) -> None:
+        """Store where the next dead letters will be appended."""
+        self.intent = intent
+
+    def finish_failed(self, offsets: Iterable[int]) -> None:
+        """Finish the failed records among these offsets, and end the intent."""
+        for offset in offsets:
+            for run in self._isolate(offset, offset + 1):
+                if run.failure is not None:
+                    run.finish()
+        self.intent = None
+        self._tidy()
+
+    # --- runs ---
 
     def _extend(self, end: int) -> None:
         if end > self.end_offset:
@@ -299,7 +422,7 @@ class ShareWindow:
         for run in self._runs:
             if not runs and run.delivery_count == _FINISHED:
                 self.start_offset = run.end
-            elif runs and runs[-1].delivery_count == run.delivery_count and runs[-1].lock is run.lock:
+            elif runs and runs[-1].has_state_of(run):
                 runs[-1].end = run.end
             else:
                 runs.append(run)

@@ -1,0 +1,1 @@
+"""The background work of share groups: dead letters, and the detection of expired records."""

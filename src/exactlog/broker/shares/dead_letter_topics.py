@@ -1,0 +1,104 @@
+"""Decides whether a share group may write to its dead-letter topic, and opens the partition for it."""
+
+from typing import Final
+
+from exactlog.broker.handling.dead_letter_rights import dead_letter_needs
+from exactlog.broker.handling.share_shard import ShareShard
+from exactlog.broker.handling.topic_creation import config_of_new_topic, create_topic
+from exactlog.broker.services import BrokerServices
+from exactlog.broker.topics.partition_lookup import find_partition, offline_reason
+from exactlog.broker.topics.topic_registry import Topic
+from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
+from exactlog.core.model.authorization import CLUSTER_NAME, Operation, Requester, ResourceType
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import KafkaError
+from exactlog.core.model.topic_name import reason_name_is_invalid
+from exactlog.storage.partition.partition_log import PartitionLog
+
+_ENABLE_KEY: Final = "errors.deadletterqueue.group.enable"
+
+
+def configuration_problem(shard: ShareShard, source: str) -> str | None:
+    """Return the setting or permission that prevents dead letters for the records of a topic, if any."""
+    config = shard.config()
+    name = config.errors_deadletterqueue_topic_name
+    if not name:
+        return None
+    if fault := reason_name_is_invalid(name):
+        return f"{DEAD_LETTER_TOPIC_KEY} is invalid: {fault:.300}"
+    for operation, topic in dead_letter_needs(config, [source]):
+        if not _owner_may(shard, operation, ResourceType.TOPIC, topic):
+            return (
+                f"the user who set {DEAD_LETTER_TOPIC_KEY} may not {operation.name.lower()} topic {topic}; "
+                "grant that, or set the key again as another user"
+            )
+    prefix = shard.broker.config.errors_deadletterqueue_topic_name_prefix
+    if not name.startswith(prefix):
+        return f"the name {name} must start with {prefix!r}, the broker's errors.deadletterqueue.topic.name.prefix"
+    if name == source:
+        return f"the group reads {name}, so each dead letter would be a new job; choose another topic"
+    return _topic_problem(shard, name)
+
+
+def _topic_problem(shard: ShareShard, name: str) -> str | None:
+    topic = shard.broker.topics.by_name(name)
+    if topic is None:
+        return None if _may_create(shard, name) else f"topic {name} does not exist; create it with {_ENABLE_KEY}=true"
+    config = topic.config
+    if not config.errors_deadletterqueue_group_enable or shard.broker.is_internal(name):
+        return f"topic {name} does not accept dead letters; set its {_ENABLE_KEY}=true"
+    if "compact" in config.cleanup_policy:
+        return f"compaction of topic {name} would delete dead letters; set its cleanup.policy=delete"
+    if config.confluent_key_schema_validation or config.confluent_value_schema_validation:
+        return f"topic {name} validates schemas, which a failed job may not have; turn that off"
+    return None
+
+
+def _may_create(shard: ShareShard, name: str) -> bool:
+    return shard.broker.config.errors_deadletterqueue_auto_create_topics_enable and (
+        _owner_may(shard, Operation.CREATE, ResourceType.TOPIC, name)
+        or _owner_may(shard, Operation.CREATE, ResourceType.CLUSTER, CLUSTER_NAME)
+    )
+
+
+def _owner_may(shard: ShareShard, operation: Operation, resource_type: ResourceType, name: str) -> bool:
+    owner = shard.machine.owners.get(shard.group_id)
+    assert owner is not None, "a dead-letter topic is stored with its owner"
+    requester = Requester(owner.principal, owner.host, owner.client_id)
+    return shard.broker.authorizer.is_allowed(requester, operation, resource_type, name)
+
+
+async def dead_letter_topic(shard: ShareShard, source: str) -> Topic:
+    """Return the group's dead-letter topic, after creating it if that is allowed. Raise `KafkaError` if unusable."""
+    if problem := configuration_problem(shard, source):
+        raise KafkaError(ErrorCode.INVALID_CONFIG, problem)
+    name = shard.config().errors_deadletterqueue_topic_name
+    if (topic := shard.broker.topics.by_name(name)) is not None:
+        return topic
+    config = config_of_new_topic(shard.broker, {_ENABLE_KEY: "true", "cleanup.policy": "delete"})
+    return await create_topic(shard.broker, name, config=config)
+
+
+async def open_log(broker: BrokerServices, topic: Topic, index: int) -> PartitionLog:
+    """Return a usable partition, or raise `KafkaError`."""
+    await broker.topics.open(topic.name, index)
+    if broker.topics.by_id(topic.topic_id) is None:
+        raise KafkaError(ErrorCode.UNKNOWN_TOPIC_ID, f"topic {topic.name} was deleted")
+    log = find_partition(broker.topics, topic.name, index)
+    if isinstance(log, ErrorCode):
+        reason = offline_reason(broker.topics, topic.name, index) or log.name
+        raise KafkaError(log, f"{topic.name}-{index} is unavailable: {reason}")
+    return log
+
+
+def check_can_append(broker: BrokerServices, topic: Topic, size_bytes: int) -> None:
+    """Raise `KafkaError` if a producer's batch of this size would be rejected now."""
+    if size_bytes > topic.config.max_message_bytes:
+        reason = f"a dead letter has {size_bytes} bytes; raise max.message.bytes of topic {topic.name}"
+        raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, reason)
+    view = broker.view()
+    if len(view.in_sync) < min(topic.config.min_insync_replicas, len(view.replicas)):
+        raise KafkaError(ErrorCode.NOT_ENOUGH_REPLICAS, f"topic {topic.name} is below its min.insync.replicas")
+    shortage = None if broker.cluster is None else broker.cluster.disk_shortage
+    if shortage := shortage or broker.disk_reserve.admit(size_bytes):
+        raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, shortage)

@@ -1,0 +1,78 @@
+"""The records of a dead-letter topic (KIP-1191).
+
+A dead letter ends with six headers that name a failed record. A copy also has that record's key and value, and its
+headers in front of the six.
+"""
+
+from typing import Final
+
+from msgspec import Struct
+
+from exactlog.core.group.share.failures import FailureCause
+from exactlog.core.model.ids import TimestampMs, TopicPartition
+from exactlog.core.record.batch_builder import NewRecord
+from exactlog.core.record.record_format import Record
+
+_TOPIC: Final = "__dlq.errors.topic"
+_PARTITION: Final = "__dlq.errors.partition"
+_OFFSET: Final = "__dlq.errors.offset"
+GROUP_HEADER: Final = "__dlq.errors.group"
+_DELIVERY_COUNT: Final = "__dlq.errors.delivery.count"
+_MESSAGE: Final = "__dlq.errors.message"
+
+MESSAGES: Final = {
+    FailureCause.REJECTED: "Offset rejected by client.",
+    FailureCause.EXHAUSTED: "Offset delivery count exceeded the threshold.",
+}
+"""The values that Kafka writes. Readers have no other way to tell the causes apart."""
+
+
+class DeadLetter(Struct, frozen=True, kw_only=True):
+    """A failed record's origin, and its content if that was copied."""
+
+    group_id: str
+    source: TopicPartition
+    offset: int
+    delivery_count: int
+    message: str
+    copy: NewRecord | None
+
+
+def copy_of(record: Record) -> NewRecord:
+    """Return a record's content without its timestamp, so that retention starts again where it is written."""
+    return NewRecord(record.value, record.key, record.headers)
+
+
+def encode_dead_letter(letter: DeadLetter, *, now_ms: TimestampMs) -> NewRecord:
+    fields = {
+        _TOPIC: letter.source.topic,
+        _PARTITION: letter.source.partition,
+        _OFFSET: letter.offset,
+        GROUP_HEADER: letter.group_id,
+        _DELIVERY_COUNT: letter.delivery_count,
+        _MESSAGE: letter.message,
+    }
+    origin = [(name, str(value).encode()) for name, value in fields.items()]
+    copy = letter.copy or NewRecord(None)
+    return NewRecord(copy.value, copy.key, (*copy.headers, *origin), now_ms)
+
+
+def decode_dead_letter(record: Record) -> DeadLetter | None:
+    """Return the dead letter in a record, or None if it is some other record."""
+    # The failed record may itself be a dead letter, so only the last set of headers counts.
+    start = max((index for index, (name, _) in enumerate(record.headers) if name == _TOPIC), default=None)
+    if start is None:
+        return None
+    fields = {name: (value or b"").decode(errors="replace") for name, value in record.headers[start:]}
+    copy = NewRecord(record.value, record.key, record.headers[:start])
+    try:
+        return DeadLetter(
+            group_id=fields[GROUP_HEADER],
+            source=TopicPartition(fields[_TOPIC], int(fields[_PARTITION])),
+            offset=int(fields[_OFFSET]),
+            delivery_count=int(fields.get(_DELIVERY_COUNT, 0)),
+            message=fields.get(_MESSAGE, ""),
+            copy=None if copy == NewRecord(None) else copy,
+        )
+    except (KeyError, ValueError):
+        return None

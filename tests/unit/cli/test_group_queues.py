@@ -1,0 +1,150 @@
+"""`exactlog group` describes, redrives and moves a share group."""
+
+import pytest
+
+from exactlog.client.wire.transactional_producer import WireTransactionalProducer
+from exactlog.core.codec.compression import Compression
+from exactlog.core.model.errors import UnavailableError
+from exactlog.testing import Broker
+from tests.support.broker_fixtures import NO_RETENTION
+from tests.support.job_queues import COPY, LETTER_TOPIC, JobQueue
+from tests.support.raw_admin import create_partitions, growth
+from tests.support.raw_client import RawClient, batch_of
+from tests.support.raw_shares import ACCEPT, RELEASE, ShareMember
+
+
+@pytest.fixture
+def exactlog_broker():
+    with Broker(config=NO_RETENTION) as broker:
+        yield broker
+
+
+@pytest.fixture
+def queue(exactlog_broker):
+    with RawClient(exactlog_broker.port) as raw:
+        yield JobQueue(exactlog_broker, raw)
+
+
+@pytest.fixture
+def redrive(run, queue):
+    return lambda *options: run("group", "redrive", queue.group, "--json", *options)
+
+
+def counts(ran):
+    assert ran.code == 0, ran.err
+    return [ran.value[name] for name in ("resent", "expired", "skipped")]
+
+
+@pytest.mark.parametrize("jobs_max", [2, 100])
+@pytest.mark.parametrize("has_copies", ["true", "false"])
+def test_redrive_resends_each_letter_once_with_its_key_and_own_headers(
+    queue, redrive, monkeypatch, has_copies, jobs_max
+):
+    monkeypatch.setattr("exactlog.client.redrive.JOBS_PER_TRANSACTION_MAX", jobs_max)
+    queue.configure({COPY: has_copies})
+    assert counts(redrive()) == [0, 0, 0]
+    queue.fail(b"a", b"b", b"c")
+
+    assert counts(redrive("--dry-run")) == counts(redrive()) == [3, 0, 0]
+    assert counts(redrive()) == [0, 0, 0]
+    assert queue.jobs() == [b"a", b"b", b"c"] * 2
+    assert {(each.key, each.headers) for each in queue.broker.records(queue.topic.name)} == {
+        (b"key", (("trace", b"7"),))
+    }
+    queue.fail(b"d")  # the three fail again
+    assert counts(redrive()) == [4, 0, 0]
+
+
+def test_interrupted_redrive_continues_after_its_last_transaction(queue, redrive, monkeypatch):
+    produce = WireTransactionalProducer.produce
+
+    async def fail_after_b(self, topic, records, **options):
+        await produce(self, topic, records, **options)
+        if records[0].value == b"b":
+            raise UnavailableError("the connection was lost")
+
+    queue.fail(b"a", b"b", b"c")
+    with monkeypatch.context() as patch:
+        patch.setattr("exactlog.client.redrive.JOBS_PER_TRANSACTION_MAX", 1)
+        patch.setattr(WireTransactionalProducer, "produce", fail_after_b)
+        assert redrive().error["code"] == "partly-done"
+    assert counts(redrive()) == [2, 0, 0]
+    assert queue.jobs() == [b"a", b"b", b"c"] * 2
+
+
+def test_redrive_remembers_its_progress_for_longer_than_offsets_are_retained(queue, redrive):
+    queue.fail(b"job")
+    redrive()
+    queue.broker.clock.advance_ms(30 * 86_400_000)
+    assert counts(redrive()) == [0, 0, 0]
+
+
+def test_redrive_reports_expired_jobs_and_expired_letters(queue, redrive):
+    queue.configure({COPY: "false"})
+    queue.fail(b"a", b"b", b"c")
+    queue.raw.delete_records(queue.letter_topic, 1)
+    queue.raw.delete_records(queue.topic, 2)
+    ran = redrive()
+    assert counts(ran) == [1, 1, 0]
+    assert f"offsets 0 to 0 of {queue.letter_topic.name}-0" in ran.err
+    assert f"offset 1 of {queue.topic.name}-0" in ran.err
+    assert queue.jobs() == [b"c", b"c"]
+
+
+def test_redrive_leaves_out_other_groups_other_topics_and_other_records(queue, redrive):
+    queue.fail(b"job")
+    queue.broker.create_topic("payments")
+    headers = dict(queue.letters()[0].headers)
+    for name, value in (("group", "other"), ("topic", "payments"), ("offset", "x")):
+        queue.broker.produce(queue.letter_topic.name, "foreign", headers=headers | {f"__dlq.errors.{name}": value})
+    assert counts(redrive()) == [1, 0, 1]
+    assert (queue.jobs(), queue.broker.records("payments")) == ([b"job", b"job"], [])
+
+
+def test_job_that_fits_only_compressed_gets_its_letter_and_is_resent(queue, redrive):
+    queue.fail(bytes(2_000_000), compression=Compression.GZIP)
+    assert counts(redrive()) == [1, 0, 0]
+    assert list(map(len, queue.jobs())) == [2_000_000] * 2
+
+
+def test_redrive_names_the_other_groups_of_the_topic(run, queue, redrive):
+    run("group", "reset-offsets", "audit", queue.topic.name, "--to", "start")
+    run("group", "reset-offsets", "unrelated", queue.letter_topic.name, "--to", "start")
+    ShareMember(queue.raw, queue.topic, group="mail").heartbeat(0)
+    ran = redrive("--dry-run")
+    assert ran.value["other_groups"] == ["audit", "mail"]
+    assert "audit, mail" in ran.err
+
+
+def test_redrive_without_a_dead_letter_topic_fails(queue, redrive):
+    queue.configure({LETTER_TOPIC: ""})
+    assert redrive().error["code"] == "invalid-config"
+
+
+def test_describe_counts_failures_and_partitions_that_no_worker_has_seen(run, queue):
+    queue.fail(b"job")
+    create_partitions(queue.raw, growth(queue.topic.name, 2))
+    queue.raw.produce(queue.topic, batch_of(b"a", b"b"), partition=1)
+    described = run("group", "describe", queue.group, "--json").value
+    assert (described["unread"], described["rejected"], described["dead_letter_problem"]) == (2, 1, None)
+
+
+def test_copy_offsets_moves_a_share_group_with_its_settings_but_never_rewinds_it(run, queue):
+    values = (b"done", b"waiting", b"done too")
+    queue.raw.produce(queue.topic, batch_of(*values, timestamp_ms=1))
+    queue.fetch()
+    queue.acknowledge((0, 2, ACCEPT, RELEASE, ACCEPT))
+    with Broker() as target, RawClient(target.port) as raw:
+        worker = ShareMember(raw, raw.create_topic(queue.topic.name))
+        raw.produce(worker.topic, batch_of(b"older", *values, timestamp_ms=1))
+        command = ("group", "copy-offsets", queue.group, "--to", target.bootstrap_servers, "--json")
+        show = ("group", "config", queue.group, "--json")
+
+        assert "will run again: 1" in run(*command, "--dry-run").err
+        assert worker.progress() == (-1, -1)
+        assert run(*show).out != run(*show, "-b", target.bootstrap_servers).out
+        assert run(*command).code == run(*command).code == 0
+        assert run(*show).out == run(*show, "-b", target.bootstrap_servers).out
+        assert worker.fetch() == [(2, 3, 1)]
+        worker.acknowledge((2, 3, ACCEPT))
+        assert run(*command).error["code"] == "copy-differs"
