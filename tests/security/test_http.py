@@ -11,6 +11,7 @@ from itertools import count
 
 import pytest
 
+from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.security.acls import AclFilter
 from exactlog.core.security.credentials import Credential
 from exactlog.http.application import ROUTES
@@ -19,6 +20,7 @@ from tests.http.support import TIMEOUT_S, Http
 from tests.registry.support import SCHEMA_PAGES
 from tests.security.permissions import CLUSTER, GROUP, HIDDEN, ID, TOPIC
 from tests.security.support import PASSWORD, QUICK, USERS, SecureClient, acl, connected
+from tests.support.job_queues import JobQueue
 from tests.support.raw_client import batch_of
 from tests.support.valid_requests import prepare
 from tests.support.waiting import wait_until
@@ -76,6 +78,10 @@ NEEDS = {
     "GET /topics/{topic}/details": (DESCRIBE, None),
     "GET /topics/{topic}/record": (READ, None),
     "GET /topics/{topic}/download": (READ, None),
+    "GET /topics/{topic}/resend": ([*READ, *WRITE], None),
+    "POST /topics/{topic}/resend": ([*READ, *WRITE], "value=b"),
+    "GET /topics/{topic}/tombstone": ([*READ, *WRITE], None),
+    "POST /topics/{topic}/tombstone": ([*READ, *WRITE], None),
     "GET /topics/{topic}/consumers": (DESCRIBE, None),
     "GET /topics/{topic}/setting": ([*DESCRIBE, ("DESCRIBE_CONFIGS", TOPIC)], None),
     "POST /topics/{topic}/setting": ([*DESCRIBE, ("ALTER_CONFIGS", TOPIC)], "value=5000"),
@@ -93,6 +99,8 @@ NEEDS = {
     "POST /group/reset": ([*READ, ("READ", GROUP)], 'offsets=[{"topic":"NAME","offset":0}]'),
     "GET /group/delete": ([("DESCRIBE", GROUP)], None),
     "POST /group/delete": ([("DELETE", GROUP)], None),
+    "GET /group/redrive": ([*READ, ("DESCRIBE", GROUP), ("DESCRIBE_CONFIGS", GROUP)], None),
+    "POST /group/redrive": ([*READ, *WRITE, ("READ", GROUP), ("DESCRIBE_CONFIGS", GROUP), ("WRITE", ID)], None),
     "GET /access": ([("DESCRIBE", CLUSTER)], None),
     "GET /cluster": ([("DESCRIBE", CLUSTER)], None),
     "GET /static/{name}": ([], None),
@@ -108,6 +116,9 @@ QUERIES = {
     "GET /group/reset": "id=NAME-offsets&topic=NAME&to=end",
     "POST /group/reset": "id=NAME-offsets",
     "POST /group/delete": "id=NAME-offsets",
+    "GET /group/redrive": "id=NAME-workers",
+    "POST /group/redrive": "id=NAME-workers",
+    **{route: "partition=0&offset=0" for route in NEEDS if route.endswith(("/resend", "/tombstone"))},
 }
 
 _numbers = count()
@@ -187,7 +198,9 @@ def test_route_needs_a_password_and_exactly_its_permissions(broker, admin, user_
     needs, topic = NEEDS[route][0], admin.create_topic()
     prepare(admin, topic)
     if "offset=0" in QUERIES.get(route, ""):
-        admin.produce(topic, batch_of(b"a"))
+        admin.produce(topic, build_batch([NewRecord(b"a", b"key", timestamp_ms=1)]))
+    if route.endswith("/redrive"):
+        JobQueue(broker, admin, topic=topic).fail(b"job")
     started = Https(broker, "admin").get(f"transactions/{topic.name}").json["started_at"] if "abort" in route else 0
 
     assert call(Https(broker), route, topic)[0] == (200 if route in PROBES else 401)

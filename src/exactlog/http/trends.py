@@ -1,18 +1,26 @@
-"""Keeps the recent traffic of each topic and the lag of each consumer group, for the console's charts."""
+"""Keeps the recent traffic of each topic and the lag of each group, for the console's charts."""
 
 import math
 from array import array
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from itertools import islice
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 from exactlog.broker.services import BrokerServices
+from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.group.limits import is_sink_record
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.ids import TopicPartition
 from exactlog.http.activity import SAMPLES_MAX
+from exactlog.storage.partition.partition_log import PartitionLog
+
+if TYPE_CHECKING:
+    from exactlog.core.group.share.state import ShareGroup
+
+_PartitionLag = Callable[[Topic, PartitionLog], int]
 
 INTERVAL_MS: Final = 5_000
 SERIES_MAX: Final = 10_000
@@ -93,30 +101,49 @@ class Trends:
     def _sample_groups(self) -> Iterator[None]:
         kept: dict[str, Series] = {}
         for runner in list(self._services.groups.runners()):
-            shard = runner.machine
-            for group_id, subscribed in islice(_subscriptions(shard), SERIES_MAX - len(kept)):
-                offsets = {key: each.offset for key, each in shard.offsets(group_id).items()}
-                topics = subscribed | {key.topic for key in offsets}
+            for group_id, topics, lag_of in islice(self._groups_of(runner.machine), SERIES_MAX - len(kept)):
                 series = self.lag.get(group_id)
                 if series is None or not topics.issuperset(series.topics):  # older values would cover another topic
                     series = Series()
                 series.topics = tuple(topics)
-                series.add(sum(self._lag_in(name, offsets) for name in topics))
+                series.add(sum(self._lag_in(name, lag_of) for name in topics))
                 kept[group_id] = series
                 yield
         self.lag = kept
 
-    def _lag_in(self, name: str, offsets: Mapping[TopicPartition, int]) -> float:
-        """Return the lag in a topic, or NaN if a partition is closed. Without a commit, all of a partition counts."""
+    def _groups_of(self, shard: GroupShard) -> Iterator[tuple[str, set[str], _PartitionLag]]:
+        """Yield each group's id, its topics, and the function for its lag."""
+        for group_id, subscribed in _subscriptions(shard):
+            offsets = {key: each.offset for key, each in shard.offsets(group_id).items()}
+            yield group_id, subscribed | {key.topic for key in offsets}, partial(_consumer_lag, offsets)
+        for group in [] if shard.shares is None else list(shard.shares.groups.values()):
+            topics = filter(None, map(self._services.topics.by_id, group.windows))
+            yield group.group_id, {topic.name for topic in topics}, partial(_share_lag, group)
+
+    def _lag_in(self, name: str, lag_of: _PartitionLag) -> float:
+        """Return the lag in a topic, or NaN if a partition is closed."""
         topic = self._services.topics.by_name(name)
+        if topic is None:
+            return 0
         lag = 0
-        for index in range(0 if topic is None else topic.partition_count):
+        for index in range(topic.partition_count):
             log = self._services.topics.open_partition(name, index)
             if log is None:
                 return math.nan
-            position = max(offsets.get(TopicPartition(name, index), 0), log.log_start_offset)
-            lag += max(0, log.last_stable_offset - position)
+            lag += lag_of(topic, log)
         return lag
+
+
+def _consumer_lag(offsets: Mapping[TopicPartition, int], _: Topic, log: PartitionLog) -> int:
+    """Without a commit, all of a partition counts."""
+    position = max(offsets.get(log.topic_partition, 0), log.log_start_offset)
+    return max(0, log.last_stable_offset - position)
+
+
+def _share_lag(group: "ShareGroup", topic: Topic, log: PartitionLog) -> int:
+    """An added partition gets its window within seconds, even without workers."""
+    window = group.windows.get(topic.topic_id, {}).get(log.topic_partition.partition)
+    return 0 if window is None else window.lag(log.log_start_offset, log.high_watermark)
 
 
 def _subscriptions(shard: GroupShard) -> Iterator[tuple[str, set[str]]]:

@@ -31,7 +31,7 @@ async def with_uncommitted(caller: Caller, groups: Sequence[GroupDetail]) -> lis
 
 
 def _uncommitted(caller: Caller, group: GroupDetail) -> set[TopicPartition]:
-    if group.protocol_type == "share":  # the broker chooses where such a group starts
+    if group.protocol_type == "share":  # the broker has already counted them
         return set()
     if is_sink_record(group.group):
         return set()

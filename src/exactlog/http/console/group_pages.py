@@ -12,6 +12,7 @@ from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.http.caller import Caller
 from exactlog.http.console import charts
 from exactlog.http.console.group_lag import with_uncommitted
+from exactlog.http.console.queue_pages import queue_view
 from exactlog.http.console.rendering import (
     OPENING_WAIT_S,
     IdQuery,
@@ -52,6 +53,8 @@ class _GroupsQuery(ListQuery, frozen=True):
 class _GroupQuery(IdQuery, frozen=True):
     page: Limit = 1
     reset: bool = False
+    resent: Count | None = None
+    not_resent: Count = 0
 
 
 class _ResetQuery(IdQuery, frozen=True):
@@ -99,7 +102,7 @@ async def _group(exchange: Exchange) -> Response:
     group = await groups.describe_group(caller, query.id, wait_s=OPENING_WAIT_S)
     (group,) = await with_uncommitted(caller, [group])
     series = exchange.server.trends.lag.get(query.id)
-    has_chart = group.protocol_type != "share" and (series is None or all(map(caller.may_describe, series.topics)))
+    has_chart = series is None or all(map(caller.may_describe, series.topics))
     return render(
         exchange,
         "group",
@@ -108,6 +111,7 @@ async def _group(exchange: Exchange) -> Response:
         page=paginate(group.offsets, query.page),
         lag=charts.trend(series) if has_chart and not is_sink_record(query.id) else None,
         sink_note=_sink_note(query.id),
+        queue=await queue_view(exchange, group),
         may_reset=caller.allows(Operation.READ, ResourceType.GROUP, query.id),
         may_delete=caller.allows(Operation.DELETE, ResourceType.GROUP, query.id),
     )

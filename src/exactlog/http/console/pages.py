@@ -16,7 +16,16 @@ from starlette.responses import Response
 from exactlog.client.transactions import OPEN_STATES, TransactionDescription
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.security.acls import Acl, AclFilter, AclOperation, AclResource, PatternType, Permission
-from exactlog.http.console import charts, group_pages, record_pages, schema_pages, topic_pages
+from exactlog.http.console import (
+    charts,
+    group_pages,
+    produce_pages,
+    queue_pages,
+    record_pages,
+    resend_pages,
+    schema_pages,
+    topic_pages,
+)
 from exactlog.http.console.rendering import IdQuery, ListQuery, paginate, redirect, render, sort_rows
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.models import Count, Input, Limit
@@ -165,7 +174,10 @@ ROUTES: Final[Sequence[tuple[str, str, Handler]]] = (
     ("GET", "/", _overview),
     *topic_pages.ROUTES,
     *record_pages.ROUTES,
+    *produce_pages.ROUTES,
+    *resend_pages.ROUTES,
     *group_pages.ROUTES,
+    *queue_pages.ROUTES,
     *schema_pages.ROUTES,
     ("GET", "/transactions", _transactions),
     ("GET", "/transaction", _transaction),

@@ -1,7 +1,6 @@
-"""The pages that show, search and produce records."""
+"""The pages that show and search records."""
 
 import asyncio
-import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Final, Literal
@@ -10,19 +9,18 @@ from msgspec.structs import asdict
 from starlette.responses import Response
 
 from exactlog.client.transactions import ONGOING
-from exactlog.core.model.authorization import Operation, ResourceType
-from exactlog.core.model.errors import EncodeError, ExactlogError, NotFoundError
-from exactlog.core.record.batch_builder import NewRecord
+from exactlog.core.model.authorization import Operation
+from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.http.caller import Caller
 from exactlog.http.console import formats
-from exactlog.http.console.rendering import ROWS, redirect, render, topic_name
+from exactlog.http.console.produce_pages import ProduceForm, may_write, subjects_of
+from exactlog.http.console.rendering import ROWS, render, topic_name
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.limits import MIB
 from exactlog.http.models import Count, Input, Order, PartitionIndex, ShortText
-from exactlog.http.operations import appends, browsing, reads, topics, versions
+from exactlog.http.operations import browsing, reads, versions
 from exactlog.http.operations.log_scan import ALL_STATES, DATA_STATES, Found
 from exactlog.http.operations.record_decoding import DecodedParts, RecordDecoder
-from exactlog.http.operations.record_encoding import TypedPart, encode_parts
 from exactlog.http.operations.selection import Selection, parse_cursor, print_cursor
 from exactlog.http.problems import invalid
 from exactlog.http.times import parse_typed_time
@@ -53,24 +51,14 @@ class _BrowserQuery(Input, frozen=True, rename={"start": "from"}):
         return any((self.since, self.until, self.key, self.contains, self.header))
 
 
-class _RecordQuery(Input, frozen=True):
+class RecordQuery(Input, frozen=True):
     partition: PartitionIndex
     offset: Count
     version: Count | None = None
 
 
-class _DownloadQuery(_RecordQuery, frozen=True):
+class _DownloadQuery(RecordQuery, frozen=True):
     part: Literal["key", "value"] = "value"
-
-
-class _ProduceForm(Input, frozen=True):
-    partition: PartitionIndex | None = None
-    key: str = ""
-    value: str = ""
-    headers: str = ""
-    tombstone: bool = False
-    subject: ShortText = ""
-    raw: bool = False
 
 
 async def _records(exchange: Exchange) -> Response:
@@ -108,7 +96,7 @@ async def _records(exchange: Exchange) -> Response:
     decoded = await _decoded(decoder, page.found)
     subjects: dict[str, str] = {}
     with suppress(ExactlogError):  # the records say why they are not decoded, and a write reports it too
-        subjects = await _subjects_of(caller, name)
+        subjects = await subjects_of(caller, name)
     in_use = (decoder.version_of(each.value, f"{name}-value") for each in decoded.values())
     return render(
         exchange,
@@ -116,7 +104,7 @@ async def _records(exchange: Exchange) -> Response:
         topic=topic,
         query=query,
         filters=filters,
-        form=_ProduceForm(),
+        form=ProduceForm(),
         subjects=subjects,
         subjects_in_use=[each.subject for each in in_use if each is not None and not each.deleted],
         order=selection.order,
@@ -126,7 +114,7 @@ async def _records(exchange: Exchange) -> Response:
         log=log,
         decoded=decoded,
         owners=await _owners(caller, (each for _, each in page.found)),
-        may_write=not topics.is_internal(caller, topic) and caller.allows(Operation.WRITE, ResourceType.TOPIC, name),
+        may_write=may_write(caller, topic),
     )
 
 
@@ -182,7 +170,7 @@ async def _owners(caller: Caller, found: Iterable[Found]) -> dict[int, str]:
     return {listing.producer_id: listing.transactional_id for listing in listings}
 
 
-async def _find(caller: Caller, name: str, query: _RecordQuery) -> Found:
+async def find_record(caller: Caller, name: str, query: RecordQuery) -> Found:
     log = await caller.log(name, query.partition, Operation.READ)
     if query.version is None:
         return reads.read_record(log, query.offset)
@@ -195,8 +183,8 @@ async def _find(caller: Caller, name: str, query: _RecordQuery) -> Found:
 
 
 async def _record(exchange: Exchange) -> Response:
-    caller, name, query = exchange.caller, topic_name(exchange), exchange.query(_RecordQuery)
-    found = await _find(caller, name, query)
+    caller, name, query = exchange.caller, topic_name(exchange), exchange.query(RecordQuery)
+    found = await find_record(caller, name, query)
     record, headers = found.record, found.record.headers[:_HEADERS_SHOWN_MAX]
     decoder = RecordDecoder(caller)
     (decoded,) = await decoder.decode_page([found])
@@ -206,10 +194,12 @@ async def _record(exchange: Exchange) -> Response:
         return formats.whole(key), formats.whole(value), [(n, formats.whole(v)) for n, v in headers]
 
     key, value, shown_headers = await asyncio.to_thread(format_all)
+    topic = caller.topic(name, Operation.READ)
     return render(
         exchange,
         "record",
-        topic=caller.topic(name, Operation.READ),
+        topic=topic,
+        may_write=may_write(caller, topic) and not found.batch.is_control,
         query=query,
         found=found,
         decoded=decoded,
@@ -223,7 +213,7 @@ async def _record(exchange: Exchange) -> Response:
 
 async def _download(exchange: Exchange) -> Response:
     name, query = topic_name(exchange), exchange.query(_DownloadQuery)
-    record = (await _find(exchange.caller, name, query)).record
+    record = (await find_record(exchange.caller, name, query)).record
     content = record.key if query.part == "key" else record.value
     if content is None:
         raise NotFoundError(f"the {query.part} of the record at offset {query.offset} is null")
@@ -231,51 +221,8 @@ async def _download(exchange: Exchange) -> Response:
     return Response(content, headers={"content-disposition": disposition}, media_type="application/octet-stream")
 
 
-async def _produce(exchange: Exchange) -> Response:
-    name, form = topic_name(exchange), await exchange.form(_ProduceForm)
-    if form.tombstone and form.value:
-        raise invalid("a tombstone cannot have a value, so nothing was written", "Clear the value or the check box.")
-    value = form.value.replace("\r\n", "\n")  # browsers send every line break as CRLF
-    record = NewRecord(None if form.tombstone else value.encode(), form.key.encode() or None, _headers_of(form.headers))
-    topic = appends.writable_topic(exchange.caller, name, form.partition)
-    subjects = {} if form.raw else await _subjects_of(exchange.caller, name)
-    if form.subject and not form.raw:
-        subjects["value"] = form.subject
-    typed = [TypedPart(0, part, subject) for part, subject in subjects.items() if getattr(record, part) is not None]
-    try:
-        (record,) = await encode_parts(exchange.caller, [record], typed, is_json=False)
-    except EncodeError as error:
-        response = render(exchange, "produce", topic=topic, form=form, subjects=subjects, error=str(error))
-        response.status_code = 400
-        return response
-    (written,) = (await appends.append_records(exchange.caller, name, [record], partition=form.partition)).records
-    return redirect(
-        exchange, f"/topics/{name}", partition=form.partition, written=written.offset, written_to=written.partition
-    )
-
-
-async def _subjects_of(caller: Caller, topic: str) -> dict[str, str]:
-    """Return the subjects that exist for a topic's `key` and `value`."""
-    if caller.services.schemas is None:
-        return {}
-    state = await caller.services.schemas.current()
-    return {part: f"{topic}-{part}" for part in ("key", "value") if state.latest(f"{topic}-{part}")}
-
-
-def _headers_of(text: str) -> tuple[tuple[str, bytes], ...]:
-    headers = []
-    for number, line in enumerate(re.split(r"\r?\n", text), 1):
-        name, equals, value = line.partition("=")
-        if name and equals:
-            headers.append((name, value.encode()))
-        elif line.strip():
-            raise invalid(f"line {number} of the headers is not NAME=VALUE, so nothing was written")
-    return tuple(headers)
-
-
 ROUTES: Final[Sequence[tuple[str, str, Handler]]] = (
     ("GET", "/topics/{topic}", _records),
-    ("POST", "/topics/{topic}", _produce),
     ("GET", "/topics/{topic}/record", _record),
     ("GET", "/topics/{topic}/download", _download),
 )

@@ -11,7 +11,7 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from exactlog import __version__
 from exactlog.core.model.authorization import ANONYMOUS
-from exactlog.http.console import charts, formats
+from exactlog.http.console import change_events, charts, formats
 from exactlog.http.console.rights import Rights
 from exactlog.http.exchange import Exchange, convert
 from exactlog.http.models import Input, Limit, Name, ShortText, TopicName
@@ -134,6 +134,7 @@ def _environment() -> Environment:
         formats.time,
         formats.content,
         formats.readable,
+        change_events.summary,
     )
     environment.filters.update({function.__name__: function for function in filters})
     environment.globals.update(version=__version__, missing=formats.MISSING, charts=charts)

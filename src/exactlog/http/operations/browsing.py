@@ -11,6 +11,7 @@ was returned or does not match. Paging therefore yields each record once, whatev
 import heapq
 import math
 from collections import deque
+from collections.abc import Iterable
 from time import monotonic
 from typing import Final
 
@@ -81,10 +82,7 @@ class _Search(Struct, frozen=True):
         """Return whether a batch's records may have schemas, and the search concerns their keys or values."""
         if self.selection.key is None and not self.selection.contains:
             return False
-        for sign in self.decoder.signs:
-            if await _occurs(sign, content, self.pacer):
-                return True
-        return False
+        return await _any_occurs(self.decoder.signs, content, self.pacer)
 
 
 async def browse(
@@ -97,11 +95,12 @@ async def browse(
     offset: int | None = None,
     states: frozenset[State] | None = None,
     bytes_max: int = limits.RECORD_BYTES_PER_READ_MAX,
+    stored_key: bytes | None = None,
 ) -> TopicPage:
     """Return the first page of a selection, or the page at a cursor.
 
     The first page begins at `offset` in each partition, if that is given. `states` overrides those that the isolation
-    level selects.
+    level selects. `stored_key` selects a key by its bytes, which the cursor does not remember.
     """
     selection = start if isinstance(start, Selection) else start.selection
     if isinstance(start, Cursor) and start.topic != name:
@@ -109,7 +108,7 @@ async def browse(
     has_turned = isinstance(start, Cursor) and start.has_turned
     search = _Search(
         selection,
-        RecordFilter(selection),
+        RecordFilter(selection, stored_key),
         states or STATES[selection.isolation],
         pacer,
         has_turned,
@@ -295,8 +294,8 @@ class _PartitionReader:
         await pacer.pause()
         content = await _content_of(batch, pacer)
         is_typed = await self._search.needs_decoding(content)
-        for needle in wanted.needles if is_typed else wanted.needles + wanted.content_needles:
-            if not await _occurs(needle, content, pacer):
+        for needles in wanted.needles if is_typed else wanted.needles + wanted.content_needles:
+            if not await _any_occurs(needles, content, pacer):
                 return found
         low, high = self._low, self._high
         for number, record in enumerate(records_of(header, content)):
@@ -343,10 +342,11 @@ async def _content_of(batch: Batch, pacer: Pacer) -> bytes:
     return await pacer.run(decompress_in_steps(batch.header.compression, batch.stored))
 
 
-async def _occurs(needle: bytes, content: bytes, pacer: Pacer) -> bool:
-    for start in range(0, len(content), _SEARCH_BYTES_PER_PAUSE):
-        if start:
-            await pacer.pause()
-        if content.find(needle, start, start + _SEARCH_BYTES_PER_PAUSE + len(needle)) >= 0:
-            return True
+async def _any_occurs(needles: Iterable[bytes], content: bytes, pacer: Pacer) -> bool:
+    for needle in needles:
+        for start in range(0, len(content), _SEARCH_BYTES_PER_PAUSE):
+            if start:
+                await pacer.pause()
+            if content.find(needle, start, start + _SEARCH_BYTES_PER_PAUSE + len(needle)) >= 0:
+                return True
     return False

@@ -1,8 +1,11 @@
 """The order and filters of a read of a whole topic, and the cursor that continues it."""
 
 import base64
+import re
 import zlib
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -37,22 +40,28 @@ class Selection(Struct, frozen=True, kw_only=True, array_like=True):
 class RecordFilter:
     """Tests records against a selection, and rules out whole batches without decoding them.
 
+    Args:
+        stored_key: the exact bytes of the key, for a selection without `key`.
+
     Attributes:
-        needles: byte strings that the encoded records of a batch must all contain for one of them to match.
+        needles: sets of byte strings. The encoded records of a batch must contain one of each set for a match.
         content_needles: the same for keys and values. They do not apply to records that have a schema.
     """
 
-    def __init__(self, selection: Selection) -> None:
+    def __init__(self, selection: Selection, stored_key: bytes | None = None) -> None:
         self._since, self._until = selection.since, selection.until
-        self._key = None if selection.key is None else selection.key.encode()
+        self._key = stored_key if selection.key is None else selection.key.encode()
         self._decoded_keys = set() if selection.key is None else _json_spellings(selection.key)
-        text = (selection.contains or "").encode()
-        self._texts = {text, text.replace(b'": ', b'":')} - {b""}  # the console shows compact JSON with this space
+        text = selection.contains or ""
+        compact = text.replace('": ', '":')  # the console shows compact JSON with this space
+        self._texts = (_escaped_forms(text) | _escaped_forms(compact)) - {b""}
         name, equals, value = (selection.header or "").partition("=")
         self._header_name = name if selection.header else None
         self._header_value = value.encode() if equals else None
-        self.needles = [each for each in (self._header_value, name.encode()) if each]
-        self.content_needles = [each for each in (self._key, *text.split(b'": ')) if each]
+        self.needles = [{each} for each in (self._header_value, name.encode()) if each]
+        self.content_needles = [_escaped_forms(part) for part in text.split('": ') if part]
+        if self._key:
+            self.content_needles.append({self._key})
 
     def may_match(self, batch: BatchHeader) -> bool:
         """Return whether the batch's header allows a matching record."""
@@ -92,6 +101,17 @@ class RecordFilter:
 
     def _has_header(self, record: Record) -> bool:
         return any(name == self._header_name and self._header_value in {None, value} for name, value in record.headers)
+
+
+def _escaped_forms(text: str) -> set[bytes]:
+    """Return text in UTF-8, and as ASCII-only JSON spells it: Python's in lower-case hex, and .NET's in upper case."""
+
+    def escape(found: re.Match[str], case: Callable[[str], str]) -> str:
+        units = found[0].encode("utf-16-be").hex(" ", 2).split()
+        return "".join(f"\\u{case(unit)}" for unit in units)
+
+    escaped = (re.sub(r"[^\x00-\x7f]+", partial(escape, case=case), text) for case in (str.lower, str.upper))
+    return {each.encode() for each in (text, *escaped)}
 
 
 def _json_spellings(text: str) -> set[bytes]:

@@ -1,0 +1,142 @@
+"""The parts of a share group's page that a consumer group lacks, and the redrive of its dead letters."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from msgspec import Struct
+from starlette.responses import Response
+
+from exactlog.client.groups import CommittedOffset
+from exactlog.client.redrive import Redrive, other_readers, plan_redrive
+from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
+from exactlog.core.group.limits import REDRIVE_SUFFIX
+from exactlog.core.group.share.dead_letter_format import GROUP_HEADER, MESSAGES, DeadLetter, decode_dead_letter
+from exactlog.core.model.authorization import Operation, ResourceType
+from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.core.record.record_format import Record
+from exactlog.http.console import formats
+from exactlog.http.console.rendering import IdQuery, redirect, render
+from exactlog.http.exchange import Exchange, Handler
+from exactlog.http.models import GroupDetail
+from exactlog.http.operations.browsing import browse
+from exactlog.http.operations.record_decoding import decode_records
+from exactlog.http.operations.selection import Selection
+
+_ROWS_MAX: Final = 10
+_CAUSES: Final = {message: cause.name.lower() for cause, message in MESSAGES.items()}
+
+
+class _LetterRow(Struct, frozen=True, kw_only=True):
+    """A dead letter in `partition` of the dead-letter topic."""
+
+    partition: int
+    record: Record
+    letter: DeadLetter
+    cause: str
+    value: bytes | None
+    is_redriven: bool
+
+
+class QueueView(Struct, kw_only=True):
+    """A share group's settings and newest dead letters.
+
+    Attributes:
+        letter_filter: the header filter that finds all of its dead letters.
+        unlisted: why the dead letters cannot be listed.
+    """
+
+    settings: Mapping[str, str | None]
+    overrides: Mapping[str, str | None]
+    dead_letter_topic: str | None
+    letter_filter: str
+    letters: list[_LetterRow] = []
+    unlisted: str = ""
+    may_redrive: bool = False
+
+
+async def queue_view(exchange: Exchange, group: GroupDetail) -> QueueView | None:
+    """Return None for a consumer group, and for a user who may not see the settings."""
+    caller, group_id = exchange.caller, group.group
+    if group.protocol_type != "share" or not caller.allows(Operation.DESCRIBE_CONFIGS, ResourceType.GROUP, group_id):
+        return None
+    client = await caller.client()
+    settings = await client.describe_group_configs(group_id)
+    topic = settings[DEAD_LETTER_TOPIC_KEY]
+    view = QueueView(
+        settings=settings,
+        overrides=await client.describe_group_configs(group_id, include_defaults=False),
+        dead_letter_topic=topic,
+        letter_filter=f"{GROUP_HEADER}={group_id}",
+    )
+    if not topic:
+        return view
+    if not caller.allows(Operation.READ, ResourceType.TOPIC, topic):
+        view.unlisted = f"you may not read topic {topic}"
+        return view
+    try:
+        view.letters = await _newest_letters(exchange, group_id, topic, view.letter_filter)
+    except ExactlogError as error:  # the rest of the page matters most when this topic is broken
+        view.unlisted = str(error)
+        return view
+    view.may_redrive = (
+        caller.allows(Operation.READ, ResourceType.GROUP, group_id + REDRIVE_SUFFIX)
+        and caller.allows(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, group_id + REDRIVE_SUFFIX)
+        and any(caller.allows(Operation.WRITE, ResourceType.TOPIC, each.topic) for each in group.offsets)
+    )
+    return view
+
+
+async def _newest_letters(exchange: Exchange, group_id: str, topic: str, header: str) -> list[_LetterRow]:
+    caller = exchange.caller
+    page = await browse(caller, exchange.server.pacer, topic, Selection(header=header), limit=_ROWS_MAX)
+    decoded = await decode_records(caller, [each for _, each in page.found])
+    progress: Mapping[TopicPartition, CommittedOffset] = {}
+    if caller.allows(Operation.DESCRIBE, ResourceType.GROUP, group_id + REDRIVE_SUFFIX):
+        progress = await (await caller.client()).list_committed_offsets(group_id + REDRIVE_SUFFIX)
+    rows = []
+    for (partition, found), parts in zip(page.found, decoded, strict=True):
+        letter = decode_dead_letter(found.record)
+        if letter is None or letter.group_id != group_id:
+            continue
+        position = progress.get(TopicPartition(topic, partition))
+        row = _LetterRow(
+            partition=partition,
+            record=found.record,
+            letter=letter,
+            cause=_CAUSES.get(letter.message, "failed"),
+            value=formats.readable(found.record.value, parts.value),
+            is_redriven=position is not None and found.record.offset < position.offset,
+        )
+        rows.append(row)
+    return rows
+
+
+async def _confirm_redrive(exchange: Exchange) -> Response:
+    notes: list[str] = []
+
+    def keep_first(note: str) -> None:
+        if len(notes) < _ROWS_MAX:
+            notes.append(note)
+
+    client = await exchange.caller.client()
+    plan = await plan_redrive(client, exchange.query(IdQuery).id)
+    run = Redrive(client, plan, keep_first)
+    await exchange.unless_disconnected(run.preview())
+    others = await other_readers(client, plan)
+    return render(exchange, "group_redrive", plan=plan, counts=run.counts, notes=notes, others=others)
+
+
+async def _redrive(exchange: Exchange) -> Response:
+    group_id = exchange.query(IdQuery).id
+    async with exchange.caller.changing() as client:
+        run = Redrive(client, await plan_redrive(client, group_id), lambda _: None)  # the preview has the details
+        await run.apply()
+    not_resent = run.counts.expired + run.counts.skipped
+    return redirect(exchange, "/group", id=group_id, resent=run.counts.resent, not_resent=not_resent)
+
+
+ROUTES: Final[Sequence[tuple[str, str, Handler]]] = (
+    ("GET", "/group/redrive", _confirm_redrive),
+    ("POST", "/group/redrive", _redrive),
+)
