@@ -29,7 +29,7 @@ from bench.loads import (
     produce_paced,
 )
 from bench.rows import VALUE, Figures, Row, Run, Session, Side
-from bench.share_consumers import consume_shared
+from bench.share_consumers import JOB_MS, consume_shared, run_slow_jobs
 from bench.systems import KAFKA, UNSYNCED, exactlog, new_kafka, plain_installation
 
 MANY_PRODUCERS: Final = {protocol: Transactions(200, 50, protocol) for protocol in (2, 1)}
@@ -173,6 +173,14 @@ ROWS: Final = (
         _on_kafka("requests", single_produce, is_synced=False),
         f"{KAFKA}, no sync",
         is_default=False,
+    ),
+    Row(
+        "share-slow-jobs",
+        f"Jobs of {JOB_MS} ms with the strict record limit, {WORKERS} share consumers",
+        "jobs/s",
+        on(exactlog(), partial(run_slow_jobs, workers=WORKERS)),
+        on(exactlog(), partial(run_slow_jobs, workers=1)),
+        "One share consumer",
     ),
     # These rows delete large topics. exactlog removes the files a minute later, which would disturb the other rows.
     *_rows(

@@ -2,7 +2,7 @@
 
 import multiprocessing
 import time
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from functools import partial
 from threading import Barrier
 from typing import Final
@@ -12,6 +12,8 @@ from confluent_kafka import Producer, ShareConsumer
 from bench.librdkafka import WORKERS
 from bench.loads import TIMEOUT_S, alter_config, client_settings, create_topic, delete_topic
 from bench.rows import VALUE, Figures, MeasurementError
+
+JOB_MS: Final = 100
 
 _BACKLOG_PER_SECOND: Final = 400_000
 _RECORD: Final = b"x" * 100
@@ -36,9 +38,29 @@ def consume_shared(address: str, seconds: float) -> Figures:
     return {VALUE: sum(counts) / max(durations_s)}
 
 
-def _work(address: str, topic: str, *, seconds: float, start: Barrier) -> tuple[int, float]:
+def run_slow_jobs(address: str, seconds: float, *, workers: int) -> Figures:
+    """Finish jobs that share one producer batch, with the group's strict limit. They only wait, so threads will do."""
+    topic = create_topic(address)
+    alter_config(address, "group", topic, {"share.auto.offset.reset": "earliest", "share.acquire.mode": "record_limit"})
+    job_count = workers * max(1, round(seconds * 1000 / JOB_MS))
+    producer = Producer(client_settings(address) | {"linger.ms": 1_000})
+    for _ in range(workers + job_count):  # each worker takes one to join
+        producer.produce(topic, _RECORD)
+    if producer.flush(TIMEOUT_S):
+        raise MeasurementError("the jobs were not delivered")
+    with ThreadPoolExecutor(workers) as pool:
+        work = partial(_work, address, seconds=TIMEOUT_S, start=Barrier(workers), job_ms=JOB_MS)
+        counts, durations_s = zip(*pool.map(work, [topic] * workers), strict=True)
+    delete_topic(address, topic)
+    if sum(counts) != job_count:
+        raise MeasurementError(f"{sum(counts)} of {job_count} jobs ran")
+    return {VALUE: job_count / max(durations_s)}
+
+
+def _work(address: str, topic: str, *, seconds: float, start: Barrier, job_ms: int = 0) -> tuple[int, float]:
     """Return the number of accepted records, and the time until the last of them."""
-    with ShareConsumer(client_settings(address) | {"group.id": topic}) as consumer:
+    limit = {"max.poll.records": 1} if job_ms else {}
+    with ShareConsumer(client_settings(address) | {"group.id": topic} | limit) as consumer:
         consumer.subscribe([topic])
         deadline = time.monotonic() + TIMEOUT_S
         while not _accept_some(consumer):  # the join is not measured
@@ -48,16 +70,18 @@ def _work(address: str, topic: str, *, seconds: float, start: Barrier) -> tuple[
         total = 0
         elapsed_s = 0.0
         began = time.perf_counter()
-        while elapsed_s < seconds and (count := _accept_some(consumer)):
+        while elapsed_s < seconds and (count := _accept_some(consumer, job_ms)):
             total += count
             elapsed_s = time.perf_counter() - began
     return total, elapsed_s
 
 
-def _accept_some(consumer: ShareConsumer) -> int:
+def _accept_some(consumer: ShareConsumer, job_ms: int = 0) -> int:
     messages = consumer.poll(_IDLE_S)
     if any(message.error() or message.delivery_count() != 1 for message in messages):
         raise MeasurementError("a record has an error, or was delivered twice")
+    if job_ms:
+        time.sleep(len(messages) * job_ms / 1000)
     if any(consumer.commit_sync().values()):
         raise MeasurementError("an acknowledgement failed")
     return len(messages)
