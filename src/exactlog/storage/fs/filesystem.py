@@ -15,6 +15,7 @@ import threading
 from collections.abc import Sequence
 from typing import Protocol
 
+from exactlog.storage.fs.gradual_removal import remove_gradually
 from exactlog.storage.fs.sync import sync_descriptor, sync_volume
 
 Buffer = bytes | bytearray | memoryview
@@ -202,7 +203,10 @@ class OsFilesystem:
         os.makedirs(path, exist_ok=True)
 
     def remove(self, path: str) -> None:
-        os.unlink(path)
+        if path.endswith(".log"):  # Only segments are large enough to be worth the extra calls.
+            remove_gradually(path, self.sync_directory)
+        else:
+            os.unlink(path)
 
     def remove_directory(self, path: str) -> None:
         os.rmdir(path)
