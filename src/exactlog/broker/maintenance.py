@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from weakref import WeakKeyDictionary
 
 from exactlog.broker.log_cleaner import LogCleaner
+from exactlog.broker.pack_merging import PackMerging
 from exactlog.broker.services import BrokerServices, allows_format
 from exactlog.broker.shares.maintenance import ShareMaintenance
 from exactlog.broker.topics.topic_registry import NotOpenYet, Topic
@@ -41,10 +42,11 @@ class TopicMaintenance:
         """The limits of each partition's last expiry, which need not be repeated until they change."""
         self._expired = services.metrics.counter("exactlog_delta_versions_expired_total", "Expired delta versions.")
         self.shares = ShareMaintenance(services)
+        self._merging = PackMerging(services)
         self.cleaner = LogCleaner(services, on_compacted=self._retain, on_sync_failed=on_sync_failed)
 
     def start_retention(self) -> None:
-        """Start applying retention and expiring versions, unless the previous run is still in progress."""
+        """Start retention, version expiry and the merging of packs, unless the previous run is still in progress."""
         if self._retaining is None or self._retaining.done():
             self._retaining = asyncio.ensure_future(self._retain_all())
 
@@ -63,6 +65,7 @@ class TopicMaintenance:
         """Cancel the running tasks."""
         self.cleaner.stop()
         self.shares.stop()
+        self._merging.stop()
         for task in (self._retaining, self._sweeping):
             if task is not None:
                 task.cancel()
@@ -78,10 +81,8 @@ class TopicMaintenance:
     async def _retain_all(self) -> None:
         changed = _PublishBatch()
         for topic in self._topics.topics():
-            if retention_of(topic) is None:
-                continue
             for index in range(topic.partition_count):
-                # Retention also applies to partitions that have not been used since startup, so open them.
+                # Retention and merging also apply to partitions that have not been used since startup, so open them.
                 if isinstance(self._topics.partition(topic.name, index), NotOpenYet):
                     await self._topics.open(topic.name, index)
                 partition = self._topics.partition(topic.name, index)
@@ -95,6 +96,7 @@ class TopicMaintenance:
                 await changed.add(partition)
             await self._expire_versions(partition)
         await changed.wait()
+        self._merging.start()
 
     def _retain(self, partition: PartitionLog) -> bool:
         """Apply retention, unless the log cleaner does so after its pass. Return whether that creates a version."""

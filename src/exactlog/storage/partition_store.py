@@ -32,6 +32,7 @@ from exactlog.core.model.metrics import Registry
 from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
 from exactlog.storage.commit_clock import CommitClock
 from exactlog.storage.deltalog.checkpointer import Checkpointer
+from exactlog.storage.deltalog.merging import PackMerger
 from exactlog.storage.deltalog.packing import PackingProgress, finish_packing
 from exactlog.storage.deltalog.table_owner import find_owner
 from exactlog.storage.deltalog.usage import measure_usage
@@ -79,6 +80,8 @@ class NodeSettings(Struct, frozen=True):
     """
     allows_current_format: Callable[[], bool] = lambda: True
     """Whether a new table gets this release's format, instead of format 1. Called on any thread."""
+    merges_packs: bool = False
+    """Whether each partition merges its own full packs, because no broker does."""
 
 
 class PartitionStore:
@@ -265,6 +268,7 @@ class PartitionStore:
             commit_bytes_since=log.commit_bytes_since_checkpoint,
             packing=PackingProgress.of(log.delta_log, pack_versions=self._settings.pack_versions),
             usage=measure_usage(self._filesystem, log.delta_log.directory),
+            merger=PackMerger(self._filesystem, directory) if self._settings.merges_packs else None,
         )
         return PartitionLog(
             topic_partition,

@@ -5,7 +5,7 @@ The storage layer therefore runs unchanged, and checkpoints, retention and topic
 A change is queued until something depends on it: a sync, a group commit, or a read of its path. So, as in POSIX, a
 change that was not synced can be lost in a failover, and a synced one cannot. Temporary files and partitions that are
 being created exist only in memory, and are replicated whole when they get their final name. Many new partitions thus
-share one entry, which needs no rename.
+share one entry, which needs no rename. A `.partial` file is too large for one entry, so it is replicated as it grows.
 """
 
 import errno
@@ -15,7 +15,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from exactlog.cluster.disk.checked_filesystem import CheckedFilesystem, os_error
-from exactlog.cluster.disk.names import is_directory
+from exactlog.cluster.disk.names import is_directory, is_leftover
 from exactlog.core.cluster.manifest import is_append, rewritten_crcs, size_after, top_name
 from exactlog.core.cluster.replication_log_format import (
     Change,
@@ -28,7 +28,7 @@ from exactlog.core.cluster.replication_log_format import (
     Truncate,
     Write,
 )
-from exactlog.core.deltalog.log_path import CREATING_DIRECTORY, is_temporary_name
+from exactlog.core.deltalog.log_path import CREATING_DIRECTORY
 from exactlog.core.model.errors import InvariantError
 from exactlog.storage.fs.atomic_write import remove_tree
 from exactlog.storage.fs.cached_reads import read_if_cached
@@ -144,7 +144,7 @@ class ReplicatedFilesystem:
             return self._staged.open(path, create=create, exclusive=exclusive, read_only=read_only)
         if not create:
             return self._temporaries.get(path) or _ReplicatedFile(self, path, self.open_applied(path))
-        if is_temporary_name(path.rpartition("/")[2]):
+        if is_leftover(path):
             self._require_parent(path)
             if exclusive and path in self._temporaries:
                 raise os_error(errno.EEXIST, path)

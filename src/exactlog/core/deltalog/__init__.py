@@ -11,6 +11,7 @@
 - `append_conditions`: conditional and idempotent appends
 - `checkpoint_policy`, `checkpoint_comparison`: when to write a checkpoint, and how to verify one
 - `version_ranges`: sets of versions
+- `merge_planning`: plans for merging full packs
 - `version_cleanup`: plans for packing and vacuum
 - `as_of`: time travel
 """

@@ -29,9 +29,9 @@ _CORRUPT_LINE: Final = b"a corrupt compressed block\n"
 """Replaces the lines of a corrupt block, so that they are reported like any other corrupt line."""
 
 
-def compress_lines(lines: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the parts of a file with these lines: blocks, or the plain lines if they are few."""
-    buffered, is_large = bytearray(), False
+def compress_lines(lines: Iterable[bytes], *, is_large: bool = False) -> Iterator[bytes]:
+    """Yield the parts of a file with these lines: blocks, or the plain lines if they are few and not `is_large`."""
+    buffered = bytearray()
     for line in lines:
         buffered += line
         if len(buffered) >= BLOCK_BYTES:
@@ -45,14 +45,19 @@ def decompress_document(stored: bytes) -> bytes:
     """Return the plain content of a file that has one line, in either form."""
     if not stored.startswith(_HEADER):
         return stored
-    content, end = _read_block(lambda size, position: stored[position : position + size], 0)
+    content, end = read_block(lambda size, position: stored[position : position + size], 0)
     return content if end == len(stored) else _CORRUPT_LINE
 
 
 def plain_reader(read_at: ReadAt) -> ReadAt:
     """Return a function that reads the plain content of a file in either form."""
+    return _BlockReader(read_at).read_at if is_compressed(read_at) else read_at
+
+
+def is_compressed(read_at: ReadAt) -> bool:
+    """Return whether a file consists of blocks."""
     # JSON never contains the header. Search for it, because the first one may be corrupt.
-    return _BlockReader(read_at).read_at if _HEADER in read_at(BLOCK_BYTES, 0) else read_at
+    return _HEADER in read_at(BLOCK_BYTES, 0)
 
 
 class _BlockReader:
@@ -75,7 +80,7 @@ class _BlockReader:
 
     def _block(self, number: int) -> bytes:
         if self._cached[0] != number:
-            content, end = _read_block(self._read_at, self._stored_starts[number])
+            content, end = read_block(self._read_at, self._stored_starts[number])
             if content and number == len(self._stored_starts) - 1:
                 self._stored_starts.append(end)
                 self._plain_starts.append(self._plain_starts[-1] + len(content))
@@ -88,7 +93,7 @@ def _compress(content: bytes) -> bytes:
     return _HEADER + zlib.compress(content, wbits=_RAW_DEFLATE) + trailer
 
 
-def _read_block(read_at: ReadAt, start: int) -> tuple[bytes, int]:
+def read_block(read_at: ReadAt, start: int) -> tuple[bytes, int]:
     """Return the content of the block at `start` and the position of the next one. The content is empty at the end."""
     header = read_at(len(_HEADER), start)
     if not header:
@@ -102,10 +107,10 @@ def _read_block(read_at: ReadAt, start: int) -> tuple[bytes, int]:
         position += len(chunk)
         if decompressor.eof:
             return b"".join(parts) or _CORRUPT_LINE, position - len(decompressor.unused_data)
-    return _CORRUPT_LINE, _find_header(read_at, start + 1)
+    return _CORRUPT_LINE, find_header(read_at, start + 1)
 
 
-def _find_header(read_at: ReadAt, position: int) -> int:
+def find_header(read_at: ReadAt, position: int) -> int:
     """Return the position of the next block header, or the size of the file."""
     while True:
         chunk = read_at(BLOCK_BYTES + len(_HEADER), position)

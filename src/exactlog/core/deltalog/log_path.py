@@ -71,6 +71,10 @@ class CompactedName(msgspec.Struct, frozen=True):
     first_version: DeltaVersion
     last_version: DeltaVersion
 
+    @property
+    def version_count(self) -> int:
+        return self.last_version - self.first_version + 1
+
     def contains(self, other: "CompactedName") -> bool:
         """Return whether this pack contains another one."""
         return other != self and self.first_version <= other.first_version and other.last_version <= self.last_version
@@ -173,6 +177,11 @@ def parse_partition_directory_name(name: str) -> PartitionDirectoryName | None:
 def print_temporary_name(name: str) -> str:
     """Format the name that a file has until it is complete. Startup removes any that a crash left."""
     return f".{name}.tmp"
+
+
+def print_partial_name(name: str) -> str:
+    """Format the temporary name of a large file. A cluster replicates it as it grows, and not whole at the end."""
+    return f".{name}.partial"
 
 
 def is_temporary_name(name: str) -> bool:

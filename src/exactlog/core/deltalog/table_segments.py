@@ -8,11 +8,12 @@ Erasure rewrites segments in the same way, but keeps every record. Readers must 
 a segment has a generation from a range of its own.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import msgspec
 
+from exactlog.core.deltalog.checkpoint_format import SegmentEntry
 from exactlog.core.deltalog.commit_format import Operation
 from exactlog.core.deltalog.log_path import SegmentFileKind, parse_segment_file_name, print_segment_file_name
 from exactlog.core.model.errors import DamageError, InvariantError
@@ -41,6 +42,11 @@ def is_rewritten(segment_name: str) -> bool:
     """Return whether compaction or erasure produced the segment. Its offsets may then have gaps."""
     parsed = parse_segment_file_name(segment_name)
     return parsed is not None and parsed.generation > 0
+
+
+def rewritten_names(segments: Iterable[SegmentEntry]) -> frozenset[str]:
+    """Return the names of a checkpoint's segments that compaction or erasure produced."""
+    return frozenset(entry.name for entry in segments if is_rewritten(entry.name))
 
 
 def is_compacted(segment_name: str) -> bool:

@@ -18,6 +18,7 @@ from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
 from exactlog.core.log.producer_state import KnownProducers, ProducerEntry
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion, TimestampMs
+from exactlog.storage.deltalog.merging import PackMerger
 from exactlog.storage.deltalog.packing import PackingProgress, pack
 from exactlog.storage.deltalog.producer_entries import to_checkpoint_entries, to_open_transactions
 from exactlog.storage.deltalog.usage import DeltaLogUsage
@@ -49,6 +50,9 @@ class Checkpointer:
         usage: the files of `_delta_log`.
         pinned_version: set while a backup copies the partition. Packing then stays below this version, unless a
             thousand versions are newer, so that a slow backup cannot make files accumulate.
+
+    Args:
+        merger: runs one merge after each full pack. A broker passes none, because it paces its own merges.
     """
 
     def __init__(
@@ -63,6 +67,7 @@ class Checkpointer:
         commit_bytes_since: int,
         packing: PackingProgress,
         usage: DeltaLogUsage,
+        merger: PackMerger | None = None,
     ) -> None:
         self._filesystem = filesystem
         self._partition_directory = directory
@@ -74,6 +79,7 @@ class Checkpointer:
         self._packing: PackingProgress | None = packing
         self.first_unpacked = packing.first_unsettled
         self.usage = usage
+        self._merger = merger
         self.pinned_version: int | None = None
         self._is_packing = False
         self._synced_sizes: Mapping[str, int] = {}
@@ -127,9 +133,10 @@ class Checkpointer:
         compresses = snapshot.metadata.format_version >= COMPRESSED_FROM_FORMAT
         is_synced = self._settings.publishes_in_round
         unsynced = [] if is_synced else sorted(prepared.sizes.items() - self._synced_sizes.items())
+        has_new_names = any(path not in self._synced_sizes for path, _ in unsynced)
 
         def work() -> tuple[int, int]:
-            self._sync([path for path, _ in unsynced])
+            self._sync([path for path, _ in unsynced], has_new_names=has_new_names)
             for rows in prepared.new_rows:
                 rows.write(self._filesystem)
             checkpoint = snapshot.to_checkpoint(
@@ -157,11 +164,11 @@ class Checkpointer:
 
         self._background.submit(work, then)
 
-    def _sync(self, paths: Sequence[str]) -> None:
-        """Sync the segments that a checkpoint covers, and their directory."""
+    def _sync(self, paths: Sequence[str], *, has_new_names: bool) -> None:
+        """Sync the segments that a checkpoint covers, and their directory if one of them is new."""
         for path in paths:
             sync_data(self._filesystem.open(path))
-        if paths:
+        if has_new_names:
             sync_names(self._filesystem, self._partition_directory)
 
     def _pack_covered(self, version: DeltaVersion, *, compresses: bool) -> None:
@@ -192,6 +199,17 @@ class Checkpointer:
                 return
             self._packing, self.first_unpacked = progress, progress.first_unsettled
             self.usage.add(files=change.files, size_bytes=change.size_bytes)
+            if self._merger is not None and compresses and self.first_unpacked != since:
+                self._merge_packs(self._merger)
             self._pack_covered(self.durable_versions[-1], compresses=compresses)
 
         self._background.submit(work, then)
+
+    def _merge_packs(self, merger: PackMerger) -> None:
+        steps = merger.steps(first_unpacked=self.first_unpacked)
+
+        def then(changes: list[DeltaLogUsage] | None) -> None:
+            for change in changes or ():
+                self.usage.add(files=change.files, size_bytes=change.size_bytes)
+
+        self._background.submit(lambda: list(steps), then)

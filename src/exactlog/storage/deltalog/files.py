@@ -8,14 +8,15 @@ import errno
 import os
 from bisect import bisect_right
 from collections import OrderedDict
-from collections.abc import Iterator
-from itertools import accumulate
+from collections.abc import Iterable, Iterator
+from itertools import accumulate, islice
 
 from msgspec import Struct
 
 from exactlog.core.deltalog.checkpoint_format import Checkpoint, decode_checkpoint
 from exactlog.core.deltalog.commit_format import DecodedCommit, decode_commit
-from exactlog.core.deltalog.compacted_format import Pack, encode_line
+from exactlog.core.deltalog.compacted_format import MergedPack, Pack, checked_blocks, encode_line
+from exactlog.core.deltalog.compressed_format import is_compressed
 from exactlog.core.deltalog.log_path import (
     DELTA_LOG_DIRECTORY,
     CheckpointName,
@@ -26,6 +27,7 @@ from exactlog.core.deltalog.log_path import (
     print_checkpoint_name,
     print_commit_name,
 )
+from exactlog.core.deltalog.version_cleanup import CHECKPOINTS_KEPT, PACK_VERSIONS
 from exactlog.core.deltalog.version_ranges import VersionRanges
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
@@ -60,7 +62,7 @@ class DeltaLogFiles:
     def __init__(self, filesystem: Filesystem, partition_directory: str) -> None:
         self._filesystem = filesystem
         self.directory = f"{partition_directory}/{DELTA_LOG_DIRECTORY}"
-        self._open_packs: OrderedDict[CompactedName, Pack] = OrderedDict()
+        self._open_packs: OrderedDict[CompactedName, Pack | MergedPack] = OrderedDict()
         self.list_names()
         if len(self.versions.runs) > 1:  # a concurrent packing can make one listing show a gap
             self.list_names()
@@ -136,6 +138,19 @@ class DeltaLogFiles:
         """Return the newest valid checkpoint, or None if there is none."""
         return next((found for found in self.checkpoints() if isinstance(found, Checkpoint)), None)
 
+    def valid_checkpoints(self, versions: Iterable[DeltaVersion]) -> Iterator[Checkpoint]:
+        """Yield the checkpoints of these versions lazily, and skip the corrupt or deleted ones."""
+        for version in versions:
+            try:
+                yield self.read_checkpoint(version)
+            except (DamageError, FileNotFoundError):
+                continue
+
+    def fallback_checkpoint_version(self) -> DeltaVersion:
+        """Return the version from which all checkpoints must be kept: the second newest valid one, or else 0."""
+        newest = list(islice(self.valid_checkpoints(self.checkpoint_versions), CHECKPOINTS_KEPT))
+        return newest[-1].version if len(newest) == CHECKPOINTS_KEPT else DeltaVersion(0)
+
     def read_checkpoint(self, version: DeltaVersion) -> Checkpoint:
         """Read a version's checkpoint.
 
@@ -184,7 +199,7 @@ class DeltaLogFiles:
         if version in self.loose_versions:
             copies[self._path_of(version)] = self._read_loose(version)[0]
         for pack in self._packs_of(version):
-            copies[f"{self.directory}/{print_pack_name(pack)}"] = self.open_pack(pack).read(version)[0]
+            copies[self.pack_path(pack)] = self.open_pack(pack).read(version)[0]
         return copies
 
     def read_next(self, version: DeltaVersion) -> DecodedCommit | None:
@@ -220,18 +235,35 @@ class DeltaLogFiles:
         for number in range(version + 1, self.newest_version + 1):
             yield self.read_commit(DeltaVersion(number))[0]
 
-    def open_pack(self, name: CompactedName) -> Pack:
+    def pack_path(self, name: CompactedName) -> str:
+        return f"{self.directory}/{print_pack_name(name)}"
+
+    def open_pack(self, name: CompactedName) -> Pack | MergedPack:
         """Open a pack. The most recently used packs stay open."""
         pack = self._open_packs.get(name)
         if pack is None:
-            path = f"{self.directory}/{print_pack_name(name)}"
-            pack = Pack(name, self._filesystem.open(path, read_only=True).read_at, path_hint=path)
+            path = self.pack_path(name)
+            file = self._filesystem.open(path, read_only=True)
+            if name.version_count > PACK_VERSIONS and is_compressed(file.read_at):
+                pack = MergedPack(name, file.read_at, size_bytes=file.size(), path_hint=path)
+            else:
+                pack = Pack(name, file.read_at, path_hint=path)
             self._open_packs[name] = pack
             if len(self._open_packs) > PACKS_OPEN_MAX:
                 self._open_packs.popitem(last=False)
         else:
             self._open_packs.move_to_end(name)
         return pack
+
+    def read_blocks(self, name: CompactedName) -> Iterator[bytes]:
+        """Yield a pack as compressed blocks. Raises `DamageError`."""
+        path = self.pack_path(name)
+        return checked_blocks(name, self._filesystem.open(path, read_only=True).read_at, path_hint=path)
+
+    def check_pack(self, name: CompactedName) -> None:
+        """Raise `DamageError` unless a pack is intact and has exactly the versions in its name."""
+        for _ in self.read_blocks(name):
+            pass
 
     def _read_any(self, version: DeltaVersion) -> tuple[DecodedCommit, int]:
         damage: DamageError | None = None
@@ -246,7 +278,7 @@ class DeltaLogFiles:
             try:
                 return self.open_pack(name).read(version)
             except FileNotFoundError:
-                pass  # it may have been vacuumed since the listing
+                pass  # it may have been merged or vacuumed since the listing
             except DamageError as error:
                 damage = damage or error
         if damage is not None:
@@ -290,7 +322,7 @@ class DeltaLogFiles:
             numbers = map(DeltaVersion, range(pack.first_version, version))
             lines = (encode_line(found.read(number)[0].commit) for number in numbers)
             publish_pack(self._filesystem, self.directory, shorter, lines)
-        self._filesystem.remove(f"{self.directory}/{print_pack_name(pack)}")
+        self._filesystem.remove(self.pack_path(pack))
 
 
 def _first_version(pack: CompactedName) -> DeltaVersion:

@@ -3,6 +3,8 @@
 The pack is written to a temporary file, synced, linked to its name and made durable. Only then are the smaller packs
 and the loose files removed. A crash leaves both copies, which are identical, and the old ones are removed when the
 partition is next opened. Concurrent readers find each commit in one place or the other.
+
+`merging` combines the packs of a thousand into larger ones.
 """
 
 import logging
@@ -10,13 +12,11 @@ from collections.abc import Iterator
 
 from msgspec import Struct
 
-from exactlog.core.deltalog.checkpoint_format import Checkpoint
 from exactlog.core.deltalog.commit_format import DecodedCommit
 from exactlog.core.deltalog.compacted_format import encode_line
 from exactlog.core.deltalog.compressed_format import compress_lines
 from exactlog.core.deltalog.log_path import CompactedName, print_checkpoint_name, print_commit_name
 from exactlog.core.deltalog.version_cleanup import (
-    CHECKPOINTS_KEPT,
     PACK_VERSIONS,
     PackPlan,
     find_first_unpacked,
@@ -28,6 +28,7 @@ from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
 from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP
 from exactlog.storage.deltalog.files import DeltaLogFiles
+from exactlog.storage.deltalog.merging import finish_merge
 from exactlog.storage.deltalog.pack_files import print_pack_name, publish_pack
 from exactlog.storage.deltalog.usage import DeltaLogUsage
 from exactlog.storage.fault_points import PACK_BEFORE_UNLINK
@@ -119,21 +120,21 @@ def pack(
         OSError: a file could not be read, written or removed. No partial pack was published.
     """
     delta_log = DeltaLogFiles(filesystem, partition_directory)
-    kept_from = _kept_from(delta_log)
+    kept_from = delta_log.fallback_checkpoint_version()
     change = DeltaLogUsage()
     for plan in plans:
         name = CompactedName(first_version=plan.first_version, last_version=plan.last_version)
+        if any(other.contains(name) for other in delta_log.packs):
+            continue  # After a repair has unpacked old versions, packing visits all later ranges again.
         _write_pack(filesystem, delta_log, plan, compresses=compresses)
         if name not in delta_log.packs:
-            change.add(files=1, size_bytes=filesystem.file_size(f"{delta_log.directory}/{print_pack_name(name)}"))
+            change.add(files=1, size_bytes=filesystem.file_size(delta_log.pack_path(name)))
         PACK_BEFORE_UNLINK.reach()
         checkpoints = find_superfluous_checkpoints(
             plan, delta_log.checkpoint_versions, kept_from=kept_from, since=since
         )
         for replaced in (*map(print_checkpoint_name, checkpoints), *_replaced_by(name, delta_log)):
-            path = f"{delta_log.directory}/{replaced}"
-            change.add(files=-1, size_bytes=-filesystem.file_size(path))
-            filesystem.remove(path)
+            change.remove_file(filesystem, f"{delta_log.directory}/{replaced}")
         _logger.debug("%s: packed versions %d to %d", delta_log.directory, plan.first_version, plan.last_version)
     return change
 
@@ -149,7 +150,7 @@ def finish_packing(filesystem: Filesystem, partition_directory: str, delta_log: 
     """
     for plan in find_unfinished_packs(delta_log.loose_versions, delta_log.packs):
         try:
-            pack(filesystem, partition_directory, plan)
+            finish_pack(filesystem, partition_directory, plan)
         except SyncFailedError:
             raise
         except (DamageError, OSError) as error:
@@ -161,6 +162,15 @@ def finish_packing(filesystem: Filesystem, partition_directory: str, delta_log: 
                 partition_directory,
             )
         delta_log.list_names()
+
+
+def finish_pack(filesystem: Filesystem, partition_directory: str, plan: PackPlan) -> None:
+    """Remove the files that an existing pack replaces. Blocks, and raises as `pack` does."""
+    delta_log = DeltaLogFiles(filesystem, partition_directory)
+    if any(plan.first_version <= version <= plan.last_version for version in delta_log.loose_versions):
+        pack(filesystem, partition_directory, plan)
+    else:
+        finish_merge(filesystem, delta_log, CompactedName(plan.first_version, plan.last_version))
 
 
 def _replaced_by(name: CompactedName, delta_log: DeltaLogFiles) -> Iterator[str]:
@@ -180,9 +190,7 @@ def _write_pack(filesystem: Filesystem, delta_log: DeltaLogFiles, plan: PackPlan
     else:  # an interrupted packing already wrote it, so only validate
         for _ in commits:
             pass
-        if not delta_log.open_pack(name).is_complete:
-            path = f"{delta_log.directory}/{print_pack_name(name)}"
-            raise DamageError(f"{path} has more lines than versions", hint=REPAIR_FROM_BACKUP)
+        delta_log.check_pack(name)
         sync_names(filesystem, delta_log.directory)  # the process may have been killed before it synced the name
 
 
@@ -214,14 +222,3 @@ def _checked_commits(delta_log: DeltaLogFiles, plan: PackPlan) -> Iterator[Decod
         if version <= plan.last_version:
             yield found
         before = found
-
-
-def _kept_from(delta_log: DeltaLogFiles) -> DeltaVersion:
-    """Return the version from which all checkpoints are kept: the second newest valid one, or else 0."""
-    good = 0
-    for found in delta_log.checkpoints():
-        if isinstance(found, Checkpoint):
-            good += 1
-            if good == CHECKPOINTS_KEPT:
-                return found.version
-    return DeltaVersion(0)

@@ -10,8 +10,8 @@ import errno
 import os
 from collections.abc import Sequence
 
-from exactlog.core.deltalog.checkpoint_format import SegmentEntry
-from exactlog.core.deltalog.table_segments import TableSegment, is_compacted
+from exactlog.core.deltalog.checkpoint_format import Checkpoint, SegmentEntry
+from exactlog.core.deltalog.table_segments import TableSegment, is_compacted, rewritten_names
 from exactlog.core.deltalog.table_state import TableSnapshot, TableState
 from exactlog.core.model.errors import DamageError, VersionExpiredError
 from exactlog.core.model.ids import NO_TIMESTAMP, DeltaVersion
@@ -56,7 +56,7 @@ class PastSegments:
         now = {entry.name: (segment, entry) for segment, entry in zip(segments, snapshot.segments, strict=True)}
         first_left = snapshot.segments[0].base if snapshot.segments else snapshot.next_offset
         found = []
-        for entry in self._table_at(version, snapshot.version).segments:
+        for entry in self._segments_at(version, snapshot.version):
             if entry.next_offset <= first_left:
                 continue  # deleted since; a read of its records raises OffsetOutOfRangeError
             if entry.name not in now:
@@ -64,17 +64,22 @@ class PastSegments:
             found.append(now.get(entry.name) or (self._files.attach(self._directory, _unindexed(entry)), entry))
         return [segment for segment, _ in found], [entry for _, entry in found]
 
-    def _table_at(self, version: DeltaVersion, newest: DeltaVersion) -> TableState:
-        state = TableState(table=self._table)
-        for checkpoint_version in sorted(self._delta_log.checkpoint_versions, reverse=True):
-            if checkpoint_version > version:
-                continue
-            try:
-                checkpoint = self._delta_log.read_checkpoint(checkpoint_version)
-            except (DamageError, FileNotFoundError):
-                continue
-            state = TableState.from_checkpoint(checkpoint, table=self._table)
-            break
+    def _segments_at(self, version: DeltaVersion, newest: DeltaVersion) -> Sequence[TableSegment]:
+        """Return the segments of a version. The last one may include the appends of later versions."""
+        listed = self._delta_log.checkpoint_versions
+        earlier = (each for each in listed if each <= version)
+        later = (each for each in reversed(listed) if version <= each <= newest)
+        before = next(self._delta_log.valid_checkpoints(earlier), None)
+        after = next(self._delta_log.valid_checkpoints(later), None)
+        if before is None or after is None or rewritten_names(after.segments) - rewritten_names(before.segments):
+            return self._replay(before, version, newest).segments
+        # The two checkpoints can be a million versions apart. No segment was replaced between them, so skip the replay.
+        end_offset = TableVersions(self._delta_log, table=self._table, newest=newest).bounds(version).end_offset
+        segments = TableState.from_checkpoint(after, table=self._table).segments
+        return [entry for entry in segments if entry.base < end_offset]
+
+    def _replay(self, start: Checkpoint | None, version: DeltaVersion, newest: DeltaVersion) -> TableState:
+        state = TableState(table=self._table) if start is None else TableState.from_checkpoint(start, table=self._table)
         while state.version < version:
             try:
                 state.replay(self._delta_log.read_commit(DeltaVersion(state.version + 1))[0])

@@ -5,13 +5,14 @@ first usable one, and does not hold the whole log in memory.
 """
 
 import heapq
-import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import groupby
 from typing import Final, NamedTuple
 
 import msgspec
 
+from exactlog.core.deltalog.compacted_format import stated_version
 from exactlog.core.deltalog.compressed_format import plain_reader
 from exactlog.core.deltalog.log_path import (
     DELTA_LOG_DIRECTORY,
@@ -22,15 +23,15 @@ from exactlog.core.deltalog.log_path import (
     parse_delta_log_name,
     print_checkpoint_name,
     print_commit_name,
-    print_compacted_name,
 )
 from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS, pack_sizes
 from exactlog.core.model.ids import DeltaVersion
-from exactlog.storage.fs.filesystem import Filesystem
+from exactlog.storage.deltalog.pack_files import print_pack_name
+from exactlog.storage.fs.filesystem import File, Filesystem
 
 _CHUNK_BYTES: Final = 256 * 1024
 _MERGED_SIZES: Final = pack_sizes(PACK_VERSIONS)[1:]  # the packs that a larger one will replace; there are few
-_STATED_VERSION: Final = re.compile(rb'\{"version":([0-9]{1,19}),')
+_PACKS_HELD_OPEN: Final = 48  # more than the full packs that still await a merge
 _HOLE: Final = bytes(2)  # valid JSON contains no zero bytes
 _TRUNCATED: Final = "truncated"  # in msgspec's error for JSON that ends early
 
@@ -93,18 +94,20 @@ class DeltaLogListing:
         """Yield each existing version with all copies of its commit, in ascending order.
 
         The newest loose files and the small packs are read first, because a running broker replaces them in seconds.
+        The newest full packs are opened first, because it may merge them before a long scan reaches them.
 
         Raises:
             FileNotFoundError: a file has disappeared since the listing.
         """
         older, newest = self.loose[:-PACK_VERSIONS], self.loose[-PACK_VERSIONS:]
-        small = [pack for pack in self.packs if pack.last_version - pack.first_version + 1 in _MERGED_SIZES]
+        small = [pack for pack in self.packs if pack.version_count in _MERGED_SIZES]
         full = [pack for pack in self.packs if pack not in small]
+        opened = self._open_early([pack for pack in full[-_PACKS_HELD_OPEN:] if pack.version_count >= PACK_VERSIONS])
         sources: list[Iterable[_Versioned]] = [
             self._loose_documents(older),
             list(self._loose_documents(newest)),
-            *(list(self._packed_documents(packs)) for packs in _without_overlap(small)),
-            *map(self._packed_documents, _without_overlap(full)),
+            *(list(self._packed_documents(packs, {})) for packs in _without_overlap(small)),
+            *(self._packed_documents(packs, opened) for packs in _without_overlap(full)),
         ]
         merged = heapq.merge(*sources, key=_version_of)
         for version, documents in groupby(merged, key=_version_of):
@@ -126,15 +129,27 @@ class DeltaLogListing:
             else:
                 yield version, Document(in_delta_log(name), content)
 
-    def _packed_documents(self, packs: Sequence[CompactedName]) -> Iterator[_Versioned]:
+    def _open_early(self, packs: Sequence[CompactedName]) -> dict[CompactedName, File]:
+        opened = {}
         for pack in packs:
-            name = print_compacted_name(first_version=pack.first_version, last_version=pack.last_version)
+            with suppress(OSError):  # The scan tries again when it reaches the pack, and reports the error then.
+                opened[pack] = self._open(pack)
+        return opened
+
+    def _open(self, pack: CompactedName) -> File:
+        return self._filesystem.open(f"{self.directory}/{print_pack_name(pack)}", read_only=True)
+
+    def _packed_documents(
+        self, packs: Sequence[CompactedName], opened: Mapping[CompactedName, File]
+    ) -> Iterator[_Versioned]:
+        for pack in packs:
+            name = print_pack_name(pack)
             file, version, position = in_delta_log(name), pack.first_version, 0
             try:
-                for line in self._lines(f"{self.directory}/{name}"):
-                    stated = _STATED_VERSION.match(line)
-                    if stated is not None and version < int(stated[1]) <= pack.last_version:
-                        version = DeltaVersion(int(stated[1]))  # resynchronize after missing or merged lines
+                for line in self._lines(opened.get(pack) or self._open(pack)):
+                    stated = stated_version(line)
+                    if stated is not None and version < stated <= pack.last_version:
+                        version = DeltaVersion(stated)  # resynchronize after missing or merged lines
                     if version > pack.last_version:
                         problem = f"the pack continues past version {pack.last_version}, the last one in its name"
                         yield pack.last_version, Document(file, b"", position, is_packed=True, problem=problem)
@@ -151,9 +166,9 @@ class DeltaLogListing:
                 problem = f"it cannot be read: {error}"
                 yield version, Document(file, b"", position, is_packed=True, problem=problem)
 
-    def _lines(self, path: str) -> Iterator[bytes]:
+    def _lines(self, file: File) -> Iterator[bytes]:
         """Yield a file's lines with their newlines. The last line may have none."""
-        read_at = plain_reader(self._filesystem.open(path, read_only=True).read_at)
+        read_at = plain_reader(file.read_at)
         position, rest = 0, b""
         while chunk := read_at(_CHUNK_BYTES, position):
             position += len(chunk)

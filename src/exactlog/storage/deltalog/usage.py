@@ -17,6 +17,11 @@ class DeltaLogUsage(Struct):
         self.files += files
         self.size_bytes += size_bytes
 
+    def remove_file(self, filesystem: Filesystem, path: str) -> None:
+        """Remove a file, and subtract it from the totals."""
+        self.add(files=-1, size_bytes=-filesystem.file_size(path))
+        filesystem.remove(path)
+
 
 def measure_usage(filesystem: Filesystem, directory: str) -> DeltaLogUsage:
     """Measure a `_delta_log` directory. This blocks."""

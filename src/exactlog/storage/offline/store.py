@@ -46,6 +46,7 @@ def offline_store(
             checkpoint_min_interval_ms=defaults.delta_checkpoint_min_interval_ms,
             versions_keep=defaults.delta_versions_keep,
             boot_epoch=boot_epoch,
+            merges_packs=True,
         ),
         background=InlineBackground(on_sync_failed=on_sync_failed),
         mark_dirty=lambda _partition, _size: None,

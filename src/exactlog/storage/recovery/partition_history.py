@@ -51,8 +51,8 @@ class PartitionHistory:
     def find_removals(self, after: DeltaVersion) -> dict[str, DeltaVersion]:
         """Map each segment that a readable commit after version `after` removes to that commit's version."""
         removals = {}
-        for version in self.delta_log.versions:
-            decoded = self.find_valid_commit(version) if version > after else None
+        for version in map(DeltaVersion, range(after + 1, self.delta_log.newest_version + 1)):
+            decoded = self.find_valid_commit(version)
             for operation in () if decoded is None else decoded.commit.operations:
                 if operation.type == "remove":
                     removals[operation.segment] = version

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from exactlog.storage.fs.atomic_write import replace, sync_file, sync_names
-from exactlog.storage.fs.filesystem import Buffer, File, Filesystem, OsFilesystem
+from exactlog.storage.fs.filesystem import Buffer, File, Filesystem, OsFilesystem, ReadOnlyMemoryFile
 
 _CHUNK_BYTES: Final = 1024 * 1024
 
@@ -20,7 +20,7 @@ class PatchedFilesystem(OsFilesystem):
     """Reads files as they would be after `apply`.
 
     Attributes:
-        documents: the new content of commit files and checkpoints, by path.
+        documents: the new content of commit files, packs and checkpoints, by path.
         patches: the changes to segments, by path.
     """
 
@@ -32,6 +32,8 @@ class PatchedFilesystem(OsFilesystem):
     def open(  # type: ignore[override]  # verification needs only a `File`
         self, path: str, *, create: bool = False, exclusive: bool = False, read_only: bool = False
     ) -> File:
+        if path in self.documents:
+            return ReadOnlyMemoryFile(bytearray(self.documents[path]))
         patch = self.patches.get(path)
         if patch is None:
             return super().open(path, create=create, exclusive=exclusive, read_only=read_only)

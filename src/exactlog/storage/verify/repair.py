@@ -30,7 +30,7 @@ from exactlog.core.deltalog.version_cleanup import find_unfinished_packs
 from exactlog.core.deltalog.version_ranges import VersionRanges
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.limits import INDEX_INTERVAL_BYTES
-from exactlog.storage.deltalog.packing import pack
+from exactlog.storage.deltalog.packing import finish_pack
 from exactlog.storage.deltalog.scan import DeltaLogListing
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.fs.atomic_write import sync_names
@@ -238,7 +238,7 @@ class _Repair:
         """Finish interrupted packings by removing the loose files and smaller packs that the packs replace."""
         listing = DeltaLogListing(self._filesystem, self._directory)
         for plan in find_unfinished_packs(listing.loose, listing.packs):
-            pack(self._filesystem, self._directory, plan)
+            finish_pack(self._filesystem, self._directory, plan)
 
     def _rebuild_indexes(self, names: Sequence[str], names_of_aborted: Sequence[str]) -> None:
         table = TableReader(self._filesystem, self._directory)

@@ -13,8 +13,10 @@ copy's commits.
 A partition is written only if it passes verification with all planned changes.
 """
 
+import heapq
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import groupby
 from pathlib import Path
 from typing import Final
 
@@ -23,19 +25,25 @@ from msgspec.structs import replace
 
 from exactlog.core.deltalog.canonical_json import print_crc
 from exactlog.core.deltalog.commit_format import DecodedCommit, DeltaCommit, decode_commit
+from exactlog.core.deltalog.compacted_format import encode_line
+from exactlog.core.deltalog.compressed_format import compress_lines
 from exactlog.core.deltalog.log_path import (
     DELTA_LOG_DIRECTORY,
     CloseMarker,
+    CompactedName,
     parse_segment_file_name,
     print_checkpoint_name,
     print_commit_name,
 )
+from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
+from exactlog.core.deltalog.version_ranges import VersionRanges
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
 from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
 from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.storage.deltalog.close_marker import WITHOUT_NEWEST_COMMITS, find_close_marker
-from exactlog.storage.deltalog.scan import DeltaLogListing, Document
+from exactlog.storage.deltalog.pack_files import print_pack_name
+from exactlog.storage.deltalog.scan import DeltaLogListing, Document, in_delta_log
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
 from exactlog.storage.fs.partition_links import resolve_log_path
@@ -250,21 +258,55 @@ def _shared_sizes(copy: str, theirs: DeltaLogListing, shared: int) -> dict[str, 
 def _original_documents(
     table: TableReport, ours: DeltaLogListing, theirs: DeltaLogListing, shared: int
 ) -> Iterator[tuple[str, bytes]]:
-    """Yield the path and content of each commit file and checkpoint to write. A valid commit is never replaced."""
+    """Yield the path and content of each file to write in the delta log. A valid commit is never replaced."""
     corrupt = {each.file for each in table.findings if each.kind in {Kind.COMMIT_DAMAGED, Kind.COPY_DAMAGED}}
-    valid = set()
-    for document, decoded in _valid_commits(ours):
-        valid.add(decoded.commit.version)
-        if document.file in corrupt:  # unpack a corrupt pack, so that `repair` can remove it
-            yield f"{ours.directory}/{print_commit_name(decoded.commit.version)}", document.content
     lacks_start = any(finding.kind in {Kind.TABLE_UNKNOWN, Kind.START_REFUSED} for finding in table.findings)
     oldest = 0 if lacks_start else min([*ours.loose[:1], *(pack.first_version for pack in ours.packs)], default=0)
-    for document, decoded in _valid_commits(theirs):
-        if oldest <= decoded.commit.version <= shared and decoded.commit.version not in valid:
-            yield f"{ours.directory}/{print_commit_name(decoded.commit.version)}", document.content
+    # A merged pack is rebuilt as one file, because unpacking it could create a million.
+    damaged = [pack for pack in ours.packs if in_delta_log(print_pack_name(pack)) in corrupt]
+    merged = [pack for pack in (*damaged, *_gaps(ours, theirs, oldest, shared)) if pack.version_count > PACK_VERSIONS]
+
+    def merged_pack_of(found: tuple[Document, DecodedCommit, bool]) -> CompactedName | None:
+        version = found[1].commit.version
+        return next((pack for pack in merged if pack.first_version <= version <= pack.last_version), None)
+
+    for pack, commits in groupby(_best_commits(ours, theirs, range(oldest, shared + 1)), key=merged_pack_of):
+        if pack is not None:
+            yield f"{ours.directory}/{print_pack_name(pack)}", _encode_merged(each.commit for _, each, _ in commits)
+            continue
+        for document, decoded, is_ours in commits:
+            if not is_ours or document.file in corrupt:  # unpack a corrupt pack, so that `repair` can remove it
+                yield f"{ours.directory}/{print_commit_name(decoded.commit.version)}", document.content
     for version in theirs.checkpoints:
         if lacks_start and version <= shared:
             yield f"{ours.directory}/{print_checkpoint_name(version)}", theirs.read_checkpoint(version)
+
+
+def _best_commits(
+    ours: DeltaLogListing, theirs: DeltaLogListing, usable: range
+) -> Iterator[tuple[Document, DecodedCommit, bool]]:
+    """Yield our valid commits in order, with the copy's `usable` versions in the gaps, and whether each is ours."""
+    own = ((document, decoded, True) for document, decoded in _valid_commits(ours))
+    copied = ((document, each, False) for document, each in _valid_commits(theirs) if each.commit.version in usable)
+
+    def version_of(found: tuple[Document, DecodedCommit, bool]) -> int:
+        return found[1].commit.version
+
+    return (next(copies) for _, copies in groupby(heapq.merge(own, copied, key=version_of), key=version_of))
+
+
+def _gaps(ours: DeltaLogListing, theirs: DeltaLogListing, oldest: int, shared: int) -> Iterator[CompactedName]:
+    """Yield the ranges of versions for which only the copy has files. Some of the ranges are empty."""
+    start = max([oldest, *(run.first_version for run in VersionRanges(theirs.loose, theirs.packs).runs)])
+    for run in VersionRanges(ours.loose, ours.packs).runs:
+        yield CompactedName(DeltaVersion(start), DeltaVersion(min(shared, run.first_version - 1)))
+        start = max(start, run.last_version + 1)
+
+
+def _encode_merged(commits: Iterable[DeltaCommit]) -> bytes:
+    """Encode a merged pack. Its blocks end where those of the full packs did, so it gets its original bytes."""
+    full_packs = groupby(commits, key=lambda commit: commit.version // PACK_VERSIONS)
+    return b"".join(block for _, part in full_packs for block in compress_lines(map(encode_line, part), is_large=True))
 
 
 def _patch_version(patched: PatchedFilesystem, directory: str, commit: DeltaCommit) -> None:
