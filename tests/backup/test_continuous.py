@@ -451,11 +451,11 @@ def test_cut_is_not_outdated_by_the_versions_that_follow_it(tmp_path, url, resto
         write(broker, *[b"before"] * 12)
         back_up_now(broker.bootstrap_servers)
 
-        def update_slowly(copy, filesystem, cut, *others):
+        def update_slowly(copy, filesystem, cut, *others, **options):
             attempts.append(cut.version)
             if len(attempts) == 1:
                 write(broker, *[b"meanwhile"] * 30)
-            update(copy, filesystem, cut, *others)
+            update(copy, filesystem, cut, *others, **options)
 
         write(broker, b"before")
         monkeypatch.setattr(partition_copy.PartitionCopy, "update", update_slowly)

@@ -108,12 +108,13 @@ class ContinuousBackup:
         transactions: TransactionCoordinator,
         leader_epoch: int,
         is_member: bool,
+        allows_format_2: Callable[[], bool],
         timers: Timers,
         clock: Clock,
         metrics: Registry,
     ) -> None:
         self._url = store.url
-        self._writer = BackupWriter(store, filesystem, catalog)
+        self._writer = BackupWriter(store, filesystem, catalog, allows_format_2=allows_format_2)
         self._config = config
         self._warn_of_other_tables = partial(warn_of_other_tables, filesystem, root)
         self._topics = topics

@@ -116,7 +116,7 @@ class _StoredFile:
     def __init__(self, filesystem: CutFilesystem, extents: Sequence[Extent]) -> None:
         self._filesystem = filesystem
         self._extents = extents
-        self._starts = list(accumulate((extent.size for extent in extents), initial=0))
+        self._starts = list(accumulate((extent.file_bytes for extent in extents), initial=0))
 
     def size(self) -> int:
         return self._starts[-1]

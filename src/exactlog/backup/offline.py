@@ -34,6 +34,7 @@ from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
+from exactlog.storage.member_advice import is_in_member
 from exactlog.storage.recovery.log_recovery import RecoveredLog, recover
 from exactlog.storage.segments.segment import SegmentFiles
 from exactlog.user_paths import user_path
@@ -75,7 +76,8 @@ def create_backup(
             raise NotFoundError(f"no broker has run on {root} yet, so it has nothing to back up")
         filesystem = OverlayFilesystem(OsFilesystem())
         cut = _cut_directory(filesystem, str(root), catalog)
-        writer = BackupWriter(store, filesystem, catalog, takes_over=take_over)
+        is_single_node = not is_in_member(root)  # A stopped member cannot know which releases the others run.
+        writer = BackupWriter(store, filesystem, catalog, takes_over=take_over, allows_format_2=lambda: is_single_node)
         try:
             manifest = writer.write(cut, progress)
         except CutOutdatedError as error:

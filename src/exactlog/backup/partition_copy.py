@@ -5,29 +5,41 @@ compaction or packing deletes a file first, the cut is outdated. What was upload
 shorter.
 """
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from itertools import takewhile
 from typing import Final
 
 import crc32c
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.backup.cut import CutOutdatedError, PartitionCut
 from exactlog.backup.uploader import Uploader
-from exactlog.core.backup.backup_format import CommitRun, Extent, StoredPartition, encode_commit_run, encode_document
+from exactlog.core.backup.backup_format import (
+    CommitRun,
+    Extent,
+    StoredPartition,
+    compress_extent,
+    encode_commit_run,
+    encode_document,
+)
+from exactlog.core.backup.file_lists import Base
 from exactlog.core.backup.planning import EXTENT_BYTES_MAX, count_kept
+from exactlog.core.deltalog.compressed_format import BLOCK_BYTES
 from exactlog.core.deltalog.log_path import (
     DELTA_LOG_DIRECTORY,
     CheckpointName,
     CommitName,
     CompactedName,
+    DeltaLogName,
     SegmentFileKind,
     parse_delta_log_name,
     parse_segment_file_name,
     print_checkpoint_name,
     print_commit_name,
 )
+from exactlog.core.deltalog.merge_planning import outermost_packs
 from exactlog.core.deltalog.table_segments import is_redacted
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
@@ -49,11 +61,14 @@ class PartitionCopy:
         stored: the result of the last complete `update`, or the description in the newest cut.
         extent: where that description is stored, or None if it must be written again.
         size_bytes: the stored size of the files after the last complete `update`.
+        format_version: the backup format that a reader needs for the result of that update.
     """
 
     def __init__(self, stored: StoredPartition | None = None, extent: Extent | None = None) -> None:
         self.stored, self.extent = stored, extent
         self.size_bytes = 0
+        self.format_version = 1
+        self._base: Base | None = None
         self._files = {} if stored is None else {name: list(extents) for name, extents in stored.files.items()}
         self._runs = [] if stored is None else list(stored.commits)
         self._cut: PartitionCut | None = None
@@ -86,7 +101,7 @@ class PartitionCopy:
             for extents in self._files.values():
                 extents[:] = takewhile(lambda extent: extent.object not in names, extents)
             self._runs = [run for run in self._runs if run.extent.object not in names]
-            self._cut = self.extent = None
+            self._cut = self.extent = self._base = None
 
     def has_erased_segment(self, cut: PartitionCut) -> bool:
         """Return whether the copy still has a segment that an erasure has replaced, and that the cut does not need."""
@@ -103,6 +118,8 @@ class PartitionCopy:
         """Yield all known extents."""
         if self.extent is not None:
             yield self.extent
+            if self.stored is not None and self.stored.base is not None:
+                yield self.stored.base
         for extents in self._files.values():
             yield from extents
         yield from (run.extent for run in self._runs)
@@ -114,7 +131,13 @@ class PartitionCopy:
         return sum(max(0, size - _size(self._files.get(name, []))) for name, size in cut.segments.items())
 
     def update(
-        self, filesystem: Filesystem, cut: PartitionCut, uploader: Uploader, on_added: Callable[[], None]
+        self,
+        filesystem: Filesystem,
+        cut: PartitionCut,
+        uploader: Uploader,
+        on_added: Callable[[], None],
+        *,
+        allows_format_2: bool,
     ) -> None:
         """Upload what the copy lacks.
 
@@ -125,7 +148,7 @@ class PartitionCopy:
         if cut == self._cut:
             return
         self._cut = None
-        source = _Source(filesystem, cut.directory, uploader, on_added)
+        source = _Source(filesystem, cut.directory, uploader, on_added, compresses=allows_format_2)
         try:
             wanted = self._copy_delta_log(source, cut) | self._copy_segments(source, cut)
         except FileNotFoundError as error:
@@ -142,9 +165,21 @@ class PartitionCopy:
             files={name: tuple(extents) for name, extents in self._files.items()},
             commits=tuple(self._runs),
         )
-        if stored != self.stored or self.extent is None:
-            self.extent, self.stored = uploader.add(encode_document(stored)), stored
-        self._cut, self.size_bytes = cut, sum(extent.size for extent in stored.extents())
+        if self.stored is None or self.extent is None or stored != replace(self.stored, base=None):
+            self.stored = self._describe(stored, uploader, self._base if allows_format_2 else None)
+        is_format_2 = self.stored.base is not None or any(extent.plain_size for extent in stored.extents())
+        self.format_version = 2 if is_format_2 else 1
+        self.size_bytes = _size(stored.extents())
+        self._cut = cut
+
+    def _describe(self, stored: StoredPartition, uploader: Uploader, base: Base | None) -> StoredPartition:
+        """Upload a description, and return it as a reader will see it."""
+        if base is not None and (changes := base.encode_changes(stored)) is not None:
+            self.extent = uploader.add(changes)
+            return replace(stored, base=base.extent)
+        self.extent = uploader.add(encode_document(stored))
+        self._base = Base(stored, self.extent)
+        return stored
 
     def _copy_segments(self, source: "_Source", cut: PartitionCut) -> set[str]:
         wanted = set()
@@ -201,8 +236,26 @@ class PartitionCopy:
         listing = _list_delta_log(source, cut)
         self._copy_commits(source, listing.loose_versions)
         for name in listing.files:
-            self._copy_file(source, name, source.size(name))
+            self._copy_immutable(source, name)
         return set(listing.files)
+
+    def _copy_immutable(self, source: "_Source", name: str) -> None:
+        """Copy a pack or a checkpoint."""
+        described = () if self.stored is None else self.stored.files.get(name, ())
+        try:
+            size = source.size(name)
+        except FileNotFoundError:
+            if described and list(described) == self._files.get(name):
+                return  # A merge has deleted it since the listing, but the copy has all of it.
+            raise
+        if name in self._files and _size(self._files[name]) == size:
+            return
+        if described and _size(described) != size:  # A repair has replaced the file.
+            self._files.pop(name, None)
+        if source.compresses and 0 < size < BLOCK_BYTES:  # The broker has compressed the larger ones.
+            self._files[name] = [source.add_compressed(source.read(name, 0, size))]
+        else:
+            self._copy_file(source, name, size)
 
     def _copy_commits(self, source: "_Source", versions: Collection[int]) -> None:
         runs = [run for run in self._runs if all(version in versions for version in run.versions)]
@@ -222,6 +275,7 @@ class _Source(Struct, frozen=True):
     directory: str
     uploader: Uploader
     on_added: Callable[[], None]
+    compresses: bool
 
     def size(self, name: str) -> int:
         return self.filesystem.file_size(f"{self.directory}/{name}")
@@ -240,6 +294,9 @@ class _Source(Struct, frozen=True):
         self.on_added()
         return extent
 
+    def add_compressed(self, content: bytes) -> Extent:
+        return replace(self.add(compress_extent(content)), plain_size=len(content))
+
 
 class _DeltaLogListing(Struct, frozen=True):
     """The part of `_delta_log` that a cut needs: the versions that are not packed, and the packs and checkpoints."""
@@ -252,9 +309,10 @@ def _list_delta_log(source: _Source, cut: PartitionCut) -> _DeltaLogListing:
     directory = f"{source.directory}/{DELTA_LOG_DIRECTORY}"
     names = source.filesystem.list_names(directory)
     parsed = [parse_delta_log_name(name) for name in names]
-    packs = [name for name in parsed if isinstance(name, CompactedName)]
+    packs = _packs_among(parsed)
     # A listing is not atomic. During packing it can miss both the new pack and the commit files that were deleted.
-    if _pack_names(source.filesystem.list_names(directory)) != _pack_names(names):
+    again = source.filesystem.list_names(directory)
+    if again != names and _packs_among(map(parse_delta_log_name, again)) != packs:
         raise CutOutdatedError(f"{directory} is being packed")
     if any(pack.last_version > cut.version for pack in packs):
         raise CutOutdatedError(f"version {cut.version} in {directory} has been packed with newer ones")
@@ -277,8 +335,8 @@ def _list_delta_log(source: _Source, cut: PartitionCut) -> _DeltaLogListing:
     return _DeltaLogListing(loose, [f"{DELTA_LOG_DIRECTORY}/{name}" for name in files])
 
 
-def _pack_names(names: list[str]) -> set[str]:
-    return {name for name in names if name.endswith(".compacted.json")}
+def _packs_among(names: Iterable[DeltaLogName | None]) -> list[CompactedName]:
+    return outermost_packs(name for name in names if isinstance(name, CompactedName))
 
 
 def _spans(versions: Collection[int]) -> Iterator[range]:
@@ -297,8 +355,8 @@ def _index_names(segment: str) -> list[str]:
     return [segment.removesuffix(SegmentFileKind.LOG) + kind for kind in _INDEX_KINDS]
 
 
-def _size(extents: list[Extent]) -> int:
-    return sum(extent.size for extent in extents)
+def _size(extents: Iterable[Extent]) -> int:
+    return sum(extent.file_bytes for extent in extents)
 
 
 def _count_matching(extents: list[Extent], content: bytes) -> int:

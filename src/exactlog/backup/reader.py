@@ -27,9 +27,11 @@ from exactlog.core.backup.backup_format import (
     decode_commit_run,
     decode_document,
     decode_manifest,
+    decompress_extent,
     parse_cut_name,
     print_cut_name,
 )
+from exactlog.core.backup.file_lists import apply_changes
 from exactlog.core.deltalog.timestamps import format_timestamp
 from exactlog.core.model.errors import DamageError, DecodeError, NotFoundError
 from exactlog.core.model.ids import TimestampMs
@@ -205,7 +207,12 @@ class BackupReader:
         return self._document(manifest.catalog, StoredCatalog)
 
     def partition(self, entry: PartitionEntry) -> StoredPartition:
-        return self._document(entry.extent, StoredPartition)
+        """Return a partition's description, with the files that it inherits from its base."""
+        stored = self._document(entry.extent, StoredPartition)
+        if stored.base is None:
+            return stored
+        base = self._document(stored.base, StoredPartition)
+        return self._decode(f"{DATA}/{entry.extent.object}", partial(apply_changes, base, stored))
 
     def commits(self, run: CommitRun) -> dict[int, bytes]:
         """Return the commit files of a run by version."""
@@ -216,10 +223,13 @@ class BackupReader:
         yield manifest.catalog
         for entry in manifest.partitions:
             yield entry.extent
-            yield from self.partition(entry).extents()
+            stored = self.partition(entry)
+            if stored.base is not None:
+                yield stored.base
+            yield from stored.extents()
 
     def read(self, extent: Extent) -> bytes:
-        """Return the bytes of an extent."""
+        """Return the bytes of an extent, uncompressed."""
         name, span = f"{DATA}/{extent.object}", range(extent.position, extent.position + extent.size)
         content = self._download(name, span)
         if content is None:
@@ -228,7 +238,7 @@ class BackupReader:
             raise self.damage(name, f"it ends before byte {span.stop}")
         if crc32c.crc32c(content) != extent.crc:
             raise self.damage(name, f"the checksum of bytes {span.start} to {span.stop} does not match")
-        return content
+        return self._decode(name, partial(decompress_extent, content, extent))
 
     def _download(self, name: str, span: range) -> bytes | None:
         return self.store.read(name, span)

@@ -171,7 +171,7 @@ def _download(reader: BackupReader, manifest: Manifest, staging: Path, progress:
                 position = 0
                 for extent in extents:
                     yield partial(_write_extent, reader, extent, directory / name, position)
-                    position += extent.size
+                    position += extent.file_bytes
             for run in stored.commits:
                 yield partial(_write_commits, reader, run, directory / DELTA_LOG_DIRECTORY)
 
@@ -183,7 +183,7 @@ def _download(reader: BackupReader, manifest: Manifest, staging: Path, progress:
 
 def _write_extent(reader: BackupReader, extent: Extent, path: Path, position: int) -> int:
     _DISK.open(str(path)).write_at((reader.read(extent),), position)
-    return extent.size
+    return extent.file_bytes
 
 
 def _write_commits(reader: BackupReader, run: CommitRun, directory: Path) -> int:

@@ -69,10 +69,17 @@ class BackupWriter:
 
     Args:
         takes_over: whether to continue a backup of the same cluster that another directory wrote.
+        allows_format_2: returns whether every broker that may continue the backup can read format 2.
     """
 
     def __init__(
-        self, store: ObjectStore, filesystem: Filesystem, catalog: Catalog, *, takes_over: bool = False
+        self,
+        store: ObjectStore,
+        filesystem: Filesystem,
+        catalog: Catalog,
+        *,
+        takes_over: bool = False,
+        allows_format_2: Callable[[], bool] = lambda: True,
     ) -> None:
         self.newest: Manifest | None = None
         self.has_lost_cuts = False
@@ -82,6 +89,7 @@ class BackupWriter:
         self._filesystem = filesystem
         self._catalog = catalog
         self._takes_over = takes_over
+        self._allows_format_2 = allows_format_2
         self._cancelled = threading.Event()
         self._uploader = Uploader(store, before_request=self._check_cancelled)
         self._series = secrets.token_hex(8)
@@ -166,7 +174,7 @@ class BackupWriter:
         if newest and replace(manifest, writer=newest.writer, number=newest.number, time_ms=newest.time_ms) == newest:
             return newest
         self._uploader.flush()
-        self._publish(manifest)
+        self._publish(manifest, max((copy.format_version for copy in copies.values()), default=1))
         return manifest
 
     def prune(self, *, before_ms: int | None) -> None:
@@ -221,7 +229,7 @@ class BackupWriter:
         # A disk that is mounted late brings the earlier backup back, and that can end with the same number.
         return not self.has_lost_cuts or self._reader.manifest(self.newest.number).series == self._series
 
-    def _publish(self, manifest: Manifest) -> None:
+    def _publish(self, manifest: Manifest, format_version: int) -> None:
         writers = self._known_writers(self._series)
         if manifest.writer not in writers:
             # An upload of a dead writer can still arrive, so remember several. Never forget the newest cut's.
@@ -229,7 +237,8 @@ class BackupWriter:
             kept = dict.fromkeys([*writers[-_WRITERS_REMEMBERED:], *newest, manifest.writer])
             self._catalog.put(_WRITERS_SETTING + self._series, " ".join(kept))
         self._check_cancelled()
-        name, content = f"{CUTS}/{print_cut_name(manifest.number)}", encode_manifest(manifest)
+        name = f"{CUTS}/{print_cut_name(manifest.number)}"
+        content = encode_manifest(manifest, format_version=format_version)
         # After a lost response, the client's retry finds our own manifest.
         if not self._store.create(name, content) and self._store.read(name) != content:
             self._is_open = False
@@ -329,7 +338,9 @@ class BackupWriter:
             copy = copies[_key(partition)]
             before = copy.extent
             try:
-                copy.update(self._filesystem, partition, self._uploader, report)
+                copy.update(
+                    self._filesystem, partition, self._uploader, report, allows_format_2=self._allows_format_2()
+                )
             except CutOutdatedError as error:  # continue, because the next cut needs the other partitions too
                 outdated = error
             except DamageError:

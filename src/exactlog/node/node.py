@@ -495,6 +495,7 @@ class _Parts:
             transactions=self.transactions,
             leader_epoch=leader_epoch,
             is_member=node.membership is not None,
+            allows_format_2=lambda: allows_format(node.membership, 4),
             timers=self.timers,
             clock=node.clock,
             metrics=node.metrics_registry,

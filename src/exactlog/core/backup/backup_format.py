@@ -6,7 +6,7 @@
 
     manifest, big-endian
     0   4  magic "exlb"
-    4   2  format version: 1
+    4   2  format version: 1 or 2
     6   4  CRC-32C of the rest
     10     a `Manifest` as JSON, compressed with Zstandard
 
@@ -31,7 +31,8 @@ from exactlog.core.model.errors import DecodeError
 
 T = TypeVar("T")
 
-FORMAT_VERSION: Final = 1
+FORMAT_VERSION: Final = 2
+"""Format 2 adds compressed extents, and partitions that list only their changes since a base."""
 LABEL_NAME: Final = BACKUP_LABEL_NAME
 LABEL: Final = b'{"format":"exactlog-backup"}\n'
 CUTS: Final = "cuts"
@@ -53,12 +54,22 @@ class NewerFormatError(DecodeError):
 
 
 class Extent(Struct, frozen=True, array_like=True, gc=False):
-    """A byte range of a data object, and its CRC-32C."""
+    """A byte range of a data object, and its CRC-32C.
+
+    Attributes:
+        plain_size: if it is not 0, the range is compressed with Zstandard and holds this many bytes of a file.
+    """
 
     object: Annotated[str, Meta(pattern=_DATA_NAME.pattern)]
     position: _Count
     size: _Count
     crc: int
+    plain_size: _Count = 0
+
+    @property
+    def file_bytes(self) -> int:
+        """The number of bytes that it contributes to its file."""
+        return self.plain_size or self.size
 
 
 class CommitRun(Struct, frozen=True, array_like=True, gc=False):
@@ -91,6 +102,9 @@ class StoredPartition(Struct, frozen=True, kw_only=True, omit_defaults=True):
         is_synced: whether the flush mode was `commit`, so that no crash can take this data from the broker.
         files: the extents of each file in order, by path in the partition's directory. Commit files are in `commits`.
         times: when the records of the tail were committed. Releases up to 0.2.0 ignore it.
+        base: an earlier description without a base. If it is set, `files` is stored as changes; see `file_lists`.
+        inherited: for a changed file, the number of the base's extents that precede those in `files`.
+        dropped: the base's files that no longer exist.
     """
 
     topic_id: UUID
@@ -102,9 +116,12 @@ class StoredPartition(Struct, frozen=True, kw_only=True, omit_defaults=True):
     files: dict[_FileName, tuple[Extent, ...]]
     commits: tuple[CommitRun, ...]
     times: tuple[TimedRange, ...] = ()
+    base: Extent | None = None
+    inherited: dict[_FileName, _Count] = {}
+    dropped: tuple[_FileName, ...] = ()
 
     def extents(self) -> Iterator[Extent]:
-        """Yield every extent that a restore of the partition reads."""
+        """Yield the extents of all files."""
         for extents in self.files.values():
             yield from extents
         for run in self.commits:
@@ -193,9 +210,9 @@ def parse_data_name(name: str) -> int | None:
     return None if match is None else int(match[1])
 
 
-def encode_manifest(manifest: Manifest) -> bytes:
+def encode_manifest(manifest: Manifest, *, format_version: int = FORMAT_VERSION) -> bytes:
     body = encode_document(manifest)
-    return _HEADER.pack(_MAGIC, FORMAT_VERSION, crc32c.crc32c(body)) + body
+    return _HEADER.pack(_MAGIC, format_version, crc32c.crc32c(body)) + body
 
 
 def decode_manifest(content: bytes, *, number: int) -> Manifest:
@@ -207,8 +224,8 @@ def decode_manifest(content: bytes, *, number: int) -> Manifest:
     if len(content) < _HEADER.size or not content.startswith(_MAGIC):
         raise DecodeError("it does not start with the header of a manifest")
     _, version, crc = _HEADER.unpack_from(content)
-    if version != FORMAT_VERSION:
-        raise NewerFormatError(f"it has format version {version}, but this release reads version {FORMAT_VERSION}")
+    if not 1 <= version <= FORMAT_VERSION:
+        raise NewerFormatError(f"it has format version {version}, but this release reads up to {FORMAT_VERSION}")
     body = content[_HEADER.size :]
     if crc32c.crc32c(body) != crc:
         raise DecodeError("its checksum does not match")
@@ -242,6 +259,19 @@ def decode_commit_run(content: bytes, run: CommitRun) -> dict[int, bytes]:
         return dict(zip(run.versions, msgspec.msgpack.decode(_decompress(content), type=list[bytes]), strict=True))
     except (msgspec.DecodeError, ValueError) as error:
         raise DecodeError(f"it does not hold versions {run.first_version} to {run.last_version}: {error}") from error
+
+
+def compress_extent(content: bytes) -> bytes:
+    """Return the stored form of an extent that has a `plain_size`."""
+    return compress(Compression.ZSTD, content)
+
+
+def decompress_extent(stored: bytes, extent: Extent) -> bytes:
+    """Return the file's bytes in an extent. Raises `DecodeError`."""
+    content = _decompress(stored) if extent.plain_size else stored
+    if len(content) != extent.file_bytes:
+        raise DecodeError(f"it holds {len(content)} bytes at position {extent.position}, not {extent.file_bytes}")
+    return content
 
 
 def _decompress(content: bytes) -> bytes:
