@@ -4,7 +4,9 @@ import json
 import re
 import shlex
 import shutil
+import tempfile
 import threading
+from types import SimpleNamespace
 
 import pytest
 from confluent_kafka import Consumer
@@ -95,6 +97,43 @@ def test_deleted_topic_returns_with_its_committed_records_timestamps_and_setting
         (restored,) = records(tmp_path / "data", name, 1)
         assert (restored.value, restored.timestamp_ms) == (b"committed", original.timestamp_ms)
         assert configs[name] == {"max.message.bytes": "2000000", "message.timestamp.type": "LogAppendTime"}
+
+
+def test_restored_topic_has_each_record_once_and_in_its_own_partition(tmp_path, url, run):
+    # One key cannot hash to three partitions, and partition 0 needs two writes of the real size.
+    written = [[bytes([number]) * 900_000 for number in range(7)], [], [b"two"], [b"three", b"three again"]]
+    with backed_up_broker(tmp_path / "data", url) as broker:
+        broker.create_topic("orders", partitions=len(written))
+        for partition, partition_values in enumerate(written):
+            for value in partition_values:
+                broker.produce("orders", value, key=b"same", partition=partition)
+        back_up_now(broker.bootstrap_servers)
+
+        code, report = run(broker, "backup", "restore", url, "--topic", "orders", "--as", "copy")
+
+    assert (code, report["records"]) == (0, 10)
+    restored = [values(tmp_path / "data", "copy", partition) for partition in range(len(written))]
+    assert list(map(len, restored)) == [7, 0, 1, 2]
+    assert restored == written
+
+
+@pytest.mark.parametrize("command", [["verify"], ["restore", "--topic", "orders", "--as", "copy"]])
+@pytest.mark.parametrize("problem", ["unwritable", "full"])
+def test_unusable_temporary_directory_names_the_work_dir_option(tmp_path, url, capfd, command, problem):
+    with backed_up_broker(tmp_path / "data", url) as broker:
+        broker.produce("orders", b"1")
+        back_up_now(broker.bootstrap_servers)
+        arguments = ["backup", *command, str(url), "-b", broker.bootstrap_servers]
+        with pytest.MonkeyPatch.context() as patch:
+            if problem == "full":
+                full = SimpleNamespace(rmtree=shutil.rmtree, disk_usage=lambda _: SimpleNamespace(free=0))
+                patch.setattr("exactlog.backup.restore.shutil", full)
+            else:
+                patch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
+            assert main(arguments) == 1
+        assert "--work-dir" in capfd.readouterr().err
+
+        assert main([*arguments, "--work-dir", str(tmp_path)]) == 0
 
 
 @pytest.mark.slow

@@ -1,6 +1,5 @@
 """Restores one topic into a running broker, by restoring its partitions locally and producing their records."""
 
-import tempfile
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -14,6 +13,7 @@ from msgspec.structs import replace
 from exactlog.backup.cut import Progress
 from exactlog.backup.reader import BackupReader
 from exactlog.backup.restore import restore_cut
+from exactlog.backup.work_directory import work_directory
 from exactlog.client import NewRecord
 from exactlog.client.ports import Client
 from exactlog.core.backup.backup_format import Manifest, StoredTopic
@@ -92,8 +92,8 @@ def downloaded_topic(
     entries = tuple(entry for entry in manifest.partitions if entry.topic == topic)
     with reader.reading(manifest):
         stored = next(each for each in reader.catalog(manifest).topics if each.name == topic)
-        size_bytes = sum(extent.size for entry in entries for extent in reader.partition(entry).extents())
-    with tempfile.TemporaryDirectory(prefix="exactlog-restore-", dir=work_dir) as directory:
+        size_bytes = sum(extent.file_bytes for entry in entries for extent in reader.partition(entry).extents())
+    with work_directory(work_dir, prefix="exactlog-restore-") as directory:
         restore_cut(reader, replace(manifest, partitions=entries, size_bytes=size_bytes), Path(directory), progress)
         tables = {entry.partition: open_table(Path(directory, entry.directory)) for entry in entries}
         if any(map(_is_event_journal, tables.values())):

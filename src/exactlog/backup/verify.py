@@ -14,6 +14,7 @@ from exactlog.backup.location import Location, open_store
 from exactlog.backup.parallel import in_parallel
 from exactlog.backup.reader import BackupReader, CutPrunedError, CutSummary
 from exactlog.backup.restore import restore_cut
+from exactlog.backup.work_directory import work_directory
 from exactlog.core.backup.backup_format import CUTS, LABEL, LABEL_NAME, Manifest, print_cut_name
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.flags import check_flags
@@ -61,7 +62,7 @@ def verify_backup(
     if sum((time_ms is not None, cut is not None, bool(newest))) > 1:
         raise ValueError("pass only one of time_ms, cut and newest")
     store = open_store(location)
-    with tempfile.TemporaryDirectory(prefix="exactlog-verify-", dir=work_dir) as directory:
+    with work_directory(work_dir, prefix="exactlog-verify-") as directory:
         reader = CheckingReader(store, Path(directory))
         manifest = reader.choose(cut=cut, time_ms=time_ms)
         records = _verify_restore(reader, manifest, directory, progress)
