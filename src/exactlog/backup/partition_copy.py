@@ -60,7 +60,7 @@ class PartitionCopy:
     Attributes:
         stored: the result of the last complete `update`, or the description in the newest cut.
         extent: where that description is stored, or None if it must be written again.
-        size_bytes: the stored size of the files after the last complete `update`.
+        size_bytes: roughly the size of the files after the last complete `update`.
         format_version: the backup format that a reader needs for the result of that update.
     """
 

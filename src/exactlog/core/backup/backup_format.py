@@ -175,7 +175,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
         series: a random id that all cuts of one backup share.
         writer: a random id of the process that wrote the cut.
         time_ms: when the cut was taken. It rises with the number.
-        size_bytes: the stored size of all files of the cut.
+        size_bytes: roughly the size of all files of the cut.
     """
 
     series: str
