@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -16,7 +16,9 @@ from exactlog.storage.engines.commit_times_file import ROWS_BETWEEN_REWRITES, Co
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.group_commit import publisher
 from exactlog.testing import Cluster
+from exactlog.testing.faults import armed
 from tests.support.time_travel import MODES, START_MS, SetClock, broker_on, values_at
+from tests.support.waiting import async_wait_until
 
 pytestmark = pytest.mark.same_on_either
 
@@ -117,3 +119,41 @@ async def test_new_leader_keeps_the_times_of_records_without_a_version(monkeypat
         for member in (old, cluster.leader):
             found = [values_at(cluster.data_dir(member), "orders", time_ms) for time_ms in times]
             assert found == [[b"a"], [b"a", b"b"]]
+
+
+@pytest.mark.parametrize("is_marker_lost", [False, True])
+async def test_read_as_of_a_time_omits_what_committed_a_millisecond_later(tmp_path, is_marker_lost):
+    clock = SetClock()
+    topics = ("debits", "credits")
+
+    def check():
+        for topic in topics:
+            found = [values_at(tmp_path, topic, START_MS + elapsed_ms) for elapsed_ms in (10, 11, 19, 20)]
+            assert found == [[], [b"plain"], [b"plain"], [b"transfer", b"plain"]]
+
+    with broker_on(clock, tmp_path, MODES["none"]) as broker, ExitStack() as faults:
+        for topic in topics:
+            broker.create_topic(topic)
+        async with (
+            connect(f"kafka://{broker.bootstrap_servers}") as client,
+            client.transactional_producer("a") as payer,
+        ):
+            await payer.begin()
+            for writer, value, elapsed_ms in ((payer, b"transfer", 10), (client, b"plain", 11)):
+                clock.time_ms = START_MS + elapsed_ms
+                for topic in topics:
+                    await writer.produce(topic, [NewRecord(value, timestamp_ms=1)], partition=0)
+            clock.time_ms = START_MS + 20
+            if is_marker_lost:  # Only the coordinator's log then has the time of the outcome.
+                fault = faults.enter_context(armed("txn.marker.after_some", OSError("injected")))
+                faults.enter_context(armed("txn.marker.before", OSError("injected"), at=3))
+            await payer.commit()
+            await async_wait_until(lambda: not is_marker_lost or fault.has_fired)
+        broker.kill()
+        faults.close()
+        check()
+        clock.time_ms = START_MS + 30
+        broker.start()
+        for topic in topics:
+            await send(broker, topic, b"later")
+    check()
