@@ -79,6 +79,14 @@ groups:
         expr: exactlog_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations: {summary: The broker's certificate expires within two weeks.}
+      - alert: ExactlogClockJumped
+        expr: exactlog_clock_jump_seconds != 0
+        labels: {severity: critical}
+        annotations: {summary: The system clock has jumped. Retention deletes by the new time after an hour or a restart.}
+      - alert: ExactlogStoredTimeAhead
+        expr: exactlog_stored_time_ahead_seconds > 60
+        labels: {severity: warning}
+        annotations: {summary: The log's latest time is in the future. New writes cannot be read by time.}
       - alert: ExactlogClusterHasNoLeader
         expr: exactlog_cluster_has_leader == 0
         for: 1m

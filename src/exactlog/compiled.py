@@ -91,6 +91,7 @@ REQUEST_PATH: Final = (
     "exactlog.storage.group_commit.publication_queue",
     "exactlog.storage.group_commit.publisher",
     "exactlog.storage.group_commit.scheduler",
+    "exactlog.storage.guarded_clock",
     "exactlog.storage.partition.active_segment",
     "exactlog.storage.partition.committed_log",
     "exactlog.storage.partition.partition_log",

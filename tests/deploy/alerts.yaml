@@ -28,6 +28,8 @@ tests:
       - {series: 'exactlog_cluster_has_leader{job="exactlog"}', values: 1x20 0x19}
       - {series: 'exactlog_cluster_in_sync_members{job="exactlog"}', values: 3x20 2x19}
       - {series: 'exactlog_cluster_etcd_available{job="exactlog"}', values: 1x20 0x19}
+      - {series: 'exactlog_clock_jump_seconds{job="exactlog"}', values: 0x20 -3600x19}
+      - {series: 'exactlog_stored_time_ahead_seconds{job="exactlog"}', values: 2x20 3600x19}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 20m, exp_samples: []}
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -50,6 +52,8 @@ tests:
           - {labels: '{alertname="ExactlogClusterHasNoLeader"}', value: 1}
           - {labels: '{alertname="ExactlogMemberOutOfSync"}', value: 1}
           - {labels: '{alertname="ExactlogEtcdUnavailable"}', value: 1}
+          - {labels: '{alertname="ExactlogClockJumped"}', value: 1}
+          - {labels: '{alertname="ExactlogStoredTimeAhead"}', value: 1}
   # An old backup whose broker restarts, and pruning that fails once or every ten minutes.
   - interval: 1m
     input_series:

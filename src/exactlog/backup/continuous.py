@@ -26,6 +26,7 @@ from exactlog.backup.object_store import ObjectStore
 from exactlog.backup.reader import BackupReader
 from exactlog.backup.writer import BackupWriter
 from exactlog.broker.backups import BackupSummary
+from exactlog.broker.clock_watch import ClockWatch
 from exactlog.broker.coordinator.shards import LoadedShards
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
 from exactlog.broker.timers import Timers
@@ -43,6 +44,7 @@ from exactlog.core.transaction.entry import TransactionEntry
 from exactlog.core.transaction.shard import TransactionShard
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog
 from exactlog.storage.fs.filesystem import Filesystem
+from exactlog.storage.guarded_clock import deletion_time_ms, is_test_clock, possible_times_ms
 from exactlog.storage.partition.partition_log import PartitionLog
 
 _logger = logging.getLogger(__name__)
@@ -111,6 +113,7 @@ class ContinuousBackup:
         allows_format_2: Callable[[], bool],
         timers: Timers,
         clock: Clock,
+        clock_watch: ClockWatch,
         metrics: Registry,
     ) -> None:
         self._url = store.url
@@ -123,6 +126,7 @@ class ContinuousBackup:
         self._is_member = is_member
         self._timers = timers
         self._clock = clock
+        self._clock_watch = clock_watch
         self._task: asyncio.Task[None] | None = None
         self._opening: asyncio.Future[None] | None = None
         self._is_due = asyncio.Event()
@@ -187,7 +191,7 @@ class ContinuousBackup:
         await self._wait(ticket, timeout_s=_STATUS_WAIT_S)
         newest = self._writer.newest
         if self._stored >= ticket and newest is not None:
-            return BackupStatus(ticket=ticket, cut=newest.number, time_ms=newest.time_ms)
+            return BackupStatus(ticket=ticket, cut=newest.number, time_ms=newest.taken_ms)
         done, total = self._progress
         error = self._error if self._ended >= ticket else None
         return BackupStatus(ticket=ticket, uploaded_bytes=done, total_bytes=total, error_message=error)
@@ -290,11 +294,12 @@ class ContinuousBackup:
         now_ms, retention_ms = self._clock.monotonic_ms(), self._config.backup_retention_ms
         if now_ms < self._prune_due_ms:
             return
-        before_ms = None if retention_ms < 0 else self._clock.now_ms() - retention_ms
+        before_ms = None if retention_ms < 0 else deletion_time_ms(self._clock) - retention_ms
+        latest_ms = max(possible_times_ms(self._clock))
         interval_ms = _PRUNE_INTERVAL_MS_MAX if retention_ms < 0 else min(retention_ms // 4, _PRUNE_INTERVAL_MS_MAX)
         self._prune_due_ms = now_ms + interval_ms
         try:
-            await _in_thread(partial(self._writer.prune, before_ms=before_ms))
+            await _in_thread(partial(self._writer.prune, before_ms=before_ms, now_ms=latest_ms))
             self._is_pruning_paused = False
             self._has_pruning_failed = False
         except DamageError as error:
@@ -330,6 +335,8 @@ class ContinuousBackup:
             log.committed.pin_checkpoint(is_pinned=True)
         return Cut(
             time_ms=self._clock.now_ms(),
+            wrong_times=self._clock_watch.wrong_times,
+            test_clock=is_test_clock(self._clock),
             leader_epoch=self._leader_epoch,
             topics=tuple(
                 StoredTopic(

@@ -19,6 +19,7 @@ from exactlog.core.backup.backup_format import StoredTopic, TailRange
 from exactlog.core.deltalog.commit_times import TimedRange, resolve_times
 from exactlog.core.deltalog.log_path import parse_partition_directory_name
 from exactlog.core.deltalog.table_state import TableState
+from exactlog.core.deltalog.wrong_times import TimeRange
 from exactlog.core.log.producer_state import KnownProducers
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.record_format import decode_records
@@ -66,6 +67,7 @@ class Cut(Struct, frozen=True, kw_only=True):
         committing: see `find_committing`.
         is_intact: whether a partition's directory still belongs to it. Call it after reading the files, because a
             topic can be deleted and created again under the same name.
+        wrong_times, test_clock: see `Manifest`.
     """
 
     time_ms: int
@@ -74,6 +76,8 @@ class Cut(Struct, frozen=True, kw_only=True):
     partitions: tuple[PartitionCut, ...]
     committing: Mapping[TopicPartition, Mapping[int, int]]
     is_intact: Callable[[TopicPartition], bool]
+    wrong_times: tuple[TimeRange, ...] = ()
+    test_clock: bool = False
 
 
 class CutOutdatedError(Exception):

@@ -88,7 +88,7 @@ def create_backup(
         if take_over:  # The broker then notices if this backup disappears before its own first cut.
             writer.save_complete_ms(cut.time_ms)
         if retention_ms is not None:
-            writer.prune(before_ms=cut.time_ms - retention_ms)
+            writer.prune(before_ms=cut.time_ms - retention_ms, now_ms=cut.time_ms)
     return CutSummary.of(manifest)
 
 

@@ -2,21 +2,27 @@
 
 from exactlog.backup.object_store import PAGE, ObjectStore
 from exactlog.backup.reader import BackupReader
-from exactlog.core.backup.backup_format import CUTS, DATA, print_cut_name
+from exactlog.core.backup.backup_format import CUTS, DATA, Manifest, print_cut_name
 from exactlog.core.backup.planning import find_unneeded
 
 _DELETED_PER_REQUEST = 500
 
 
-def prune(reader: BackupReader, *, before_ms: int) -> None:
+def prune(reader: BackupReader, *, before_ms: int, behind: Manifest | None = None) -> None:
     """Keep the cut that a restore to `before_ms` would use and all newer ones, and delete the rest.
 
     Manifests are deleted before data, so a crash leaves no cut without its objects.
+
+    Args:
+        behind: the newest cut, if the clock is behind its time.
 
     Raises:
         DamageError: a cut that is kept cannot be read, so its objects are unknown. Nothing was deleted.
     """
     numbers, is_complete = reader.page()
+    found = reader.find_by_clock(behind, before_ms, oldest=numbers[0]) if behind and numbers else None
+    if found is not None:
+        before_ms = found.time_ms
     while not is_complete and reader.manifest(numbers[-1]).time_ms <= before_ms:
         following, is_complete = reader.page(numbers[-1])
         numbers += following

@@ -13,6 +13,7 @@ from msgspec import Struct
 from exactlog.backup.location import Location, open_store
 from exactlog.backup.object_store import PAGE, ObjectStore
 from exactlog.backup.parallel import in_parallel
+from exactlog.client.host_process import unfrozen_time_ms
 from exactlog.core.backup.backup_format import (
     CUTS,
     DATA,
@@ -33,7 +34,8 @@ from exactlog.core.backup.backup_format import (
 )
 from exactlog.core.backup.file_lists import apply_changes
 from exactlog.core.deltalog.timestamps import format_timestamp
-from exactlog.core.model.errors import DamageError, DecodeError, NotFoundError
+from exactlog.core.deltalog.wrong_times import is_ahead, is_ambiguous
+from exactlog.core.model.errors import AmbiguousTimeError, DamageError, DecodeError, NotFoundError
 from exactlog.core.model.ids import TimestampMs
 
 T = TypeVar("T")
@@ -62,7 +64,7 @@ class CutSummary(Struct, frozen=True, kw_only=True):
     def of(cls, manifest: Manifest) -> "CutSummary":
         return cls(
             cut=manifest.number,
-            time=format_timestamp(TimestampMs(manifest.time_ms)),
+            time=format_timestamp(TimestampMs(manifest.taken_ms)),
             cluster_id=manifest.cluster_id,
             topics=len({entry.topic for entry in manifest.partitions}),
             partitions=len(manifest.partitions),
@@ -129,6 +131,7 @@ class BackupReader:
 
         Raises:
             NotFoundError: there is no such cut.
+            AmbiguousTimeError: a wrong clock has dated the cuts around that time.
         """
         numbers = self.require_span()
         if cut is not None and cut not in numbers:
@@ -136,9 +139,15 @@ class BackupReader:
         if cut is not None:
             return self.manifest(cut)
         self._check_one_series(numbers)
-        if time_ms is None:
-            return self.manifest(numbers[-1])
-        count = self.count_until(numbers, time_ms)
+        newest = self.manifest(numbers[-1])
+        return newest if time_ms is None else self._choose_by_time(numbers, newest, time_ms)
+
+    def _choose_by_time(self, numbers: range, newest: Manifest, time_ms: int) -> Manifest:
+        now_ms = None if newest.test_clock else unfrozen_time_ms()
+        # If our clock is behind the cuts too, the mistake was an earlier one, and the writer's clock is right.
+        is_behind = now_ms is not None and is_ahead(newest.time_ms, now_ms=now_ms)
+        by_clock = self.find_by_clock(newest, time_ms, oldest=numbers[0]) if is_behind else None
+        count = self.count_until(numbers, time_ms) if by_clock is None else by_clock.number - numbers.start + 1
         if not count:
             oldest = CutSummary.of(self.manifest(numbers[0]))
             raise NotFoundError(
@@ -147,7 +156,27 @@ class BackupReader:
         following = f"{CUTS}/{print_cut_name(numbers.start + count)}"
         if count < len(numbers) and not self.store.exists(following):
             raise self.damage(following, "it is missing")
-        return self.manifest(numbers[count - 1])
+        if by_clock is not None:
+            return by_clock
+        found = self.manifest(numbers[count - 1])
+        after_ms = self.manifest(numbers[count]).time_ms if count < len(numbers) else None
+        if found.clock_ms or is_ambiguous(
+            newest.wrong_times, before_ms=found.time_ms, after_ms=after_ms, now_ms=now_ms
+        ):
+            raise AmbiguousTimeError(
+                f"cannot select a cut of {self.store.url} by that time, because a wrong clock has dated the cuts "
+                f"around cut {found.number}",
+                hint="Select one with --cut. `exactlog backup list --all` shows them in the order of their creation.",
+            )
+        return found
+
+    def find_by_clock(self, newest: Manifest, time_ms: int, *, oldest: int) -> Manifest | None:
+        """Search the last cuts, which were taken with a clock behind the backup, for the newest one up to a time."""
+        if not newest.behind_since:
+            return None
+        numbers = range(max(oldest, newest.behind_since), newest.number + 1)
+        count = bisect_right(numbers, time_ms, key=lambda number: self._at_or_after(number).clock_ms)
+        return self.manifest(numbers[count - 1]) if count else None
 
     def _check_one_series(self, numbers: Sequence[int]) -> None:
         """Raise if another backup was copied into this one, because its cuts would pass for newer or older ones."""
@@ -174,15 +203,15 @@ class BackupReader:
 
     def count_until(self, numbers: Sequence[int], time_ms: int) -> int:
         """Return how many of the cuts were taken at or before a time."""
-        return bisect_right(numbers, time_ms, key=self._time_ms)
+        return bisect_right(numbers, time_ms, key=lambda number: self._at_or_after(number).time_ms)
 
-    def _time_ms(self, number: int) -> int:
-        """Return the time of a cut, or that of the next one if it is missing."""
+    def _at_or_after(self, number: int) -> Manifest:
+        """Return a cut, or the next one if it is missing."""
         try:
-            return self.manifest(number).time_ms
+            return self.manifest(number)
         except CutPrunedError:
             following, _ = self.page(number)
-            return self.manifest(min(following, default=number)).time_ms
+            return self.manifest(min(following, default=number))
 
     def manifests(self, numbers: Sequence[int]) -> Iterator[Manifest]:
         """Yield the manifests that exist among these, reading ahead in parallel."""

@@ -15,8 +15,6 @@ from collections.abc import Callable
 from typing import Final
 from uuid import UUID
 
-from msgspec.structs import replace
-
 from exactlog.backup.cut import Cut, CutOutdatedError, PartitionCut, Progress
 from exactlog.backup.errors import BackupConflictError, BackupUrlError
 from exactlog.backup.object_store import PAGE, ObjectStore
@@ -38,7 +36,9 @@ from exactlog.core.backup.backup_format import (
     encode_manifest,
     print_cut_name,
 )
+from exactlog.core.backup.cut_times import date_after, is_repetition
 from exactlog.core.backup.planning import find_unusable
+from exactlog.core.deltalog.wrong_times import is_ahead
 from exactlog.core.model.errors import DamageError
 from exactlog.storage.catalog.catalog import Catalog
 from exactlog.storage.fs.filesystem import Filesystem
@@ -169,23 +169,28 @@ class BackupWriter:
             self._uploader.flush()
             self._forget_unusable(self._extents(), self._store.sizes(DATA), forgets_shared=True)
         self._update_copies(cut, copies, progress)
-        manifest = self._describe(cut, copies)
         newest = self.newest
-        if newest and replace(manifest, writer=newest.writer, number=newest.number, time_ms=newest.time_ms) == newest:
+        manifest = date_after(self._describe(cut, copies), newest)
+        if newest and is_repetition(manifest, newest):
             return newest
         self._uploader.flush()
         self._publish(manifest, max((copy.format_version for copy in copies.values()), default=1))
         return manifest
 
-    def prune(self, *, before_ms: int | None) -> None:
-        """Delete the cuts that were superseded before a time, if one is given, and look for lost objects."""
+    def prune(self, *, before_ms: int | None, now_ms: int | None = None) -> None:
+        """Delete the cuts that were superseded before a time, if one is given, and look for lost objects.
+
+        Args:
+            now_ms: the latest time that it may be. If the newest cut is dated after it, cuts count by their `clock_ms`.
+        """
         if self._is_open and self.newest is not None and self._is_newest_current():
             self._check_cancelled()
             # Look first, because a lost object can make pruning fail until a newer cut replaces it.
             self._uploader.flush()
             self._check_some_objects()
             if before_ms is not None:
-                prune(self._reader, before_ms=before_ms)
+                is_behind = now_ms is not None and is_ahead(self.newest.time_ms, now_ms=now_ms)
+                prune(self._reader, before_ms=before_ms, behind=self.newest if is_behind else None)
 
     def save_complete_ms(self, time_ms: int) -> None:
         """Record in the catalog that the backup has everything that was acknowledged before this time."""
@@ -376,7 +381,9 @@ class BackupWriter:
             series=self._series,
             writer=self._uploader.writer,
             number=self._uploader.number,
-            time_ms=cut.time_ms if self.newest is None else max(cut.time_ms, self.newest.time_ms + 1),
+            time_ms=cut.time_ms,
+            wrong_times=cut.wrong_times,
+            test_clock=cut.test_clock,
             cluster_id=settings["cluster_id"],
             leader_epoch=cut.leader_epoch,
             size_bytes=size_bytes,

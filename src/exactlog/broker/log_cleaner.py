@@ -20,6 +20,7 @@ from exactlog.core.model.errors import DamageError
 from exactlog.core.model.topic_name import is_internal
 from exactlog.storage.fault_points import COMPACTION_AFTER_PUBLISH, COMPACTION_BEFORE_PUBLISH
 from exactlog.storage.fs.atomic_write import SyncFailedError
+from exactlog.storage.guarded_clock import is_in_doubt
 from exactlog.storage.maintenance.compaction import Compaction, CompactionRules, CompactionSource, compactable_segments
 from exactlog.storage.maintenance.pacing import AbandonedError, Pacer
 from exactlog.storage.maintenance.rewrite_pass import RewritePass
@@ -148,6 +149,8 @@ class LogCleaner:
 
     async def _clean(self, partition: PartitionLog, config: TopicConfig) -> None:
         now_ms = self._clock.now_ms()
+        if is_in_doubt(self._clock):  # A pass both sets and applies the expiry of tombstones, so no time is safe.
+            return
         progress = self._progress.get(partition.lifetime)
         if progress is None:
             progress = self._progress[partition.lifetime] = _Progress(partition, config, now_ms=now_ms)

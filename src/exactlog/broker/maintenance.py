@@ -2,24 +2,29 @@
 
 import asyncio
 import logging
+import sys
 from asyncio.tasks import sleep
 from collections.abc import Callable, Sequence
 from weakref import WeakKeyDictionary
 
 from exactlog.broker.log_cleaner import LogCleaner
 from exactlog.broker.pack_merging import PackMerging
+from exactlog.broker.publish_batch import PublishBatch
 from exactlog.broker.services import BrokerServices, allows_format
 from exactlog.broker.shares.maintenance import ShareMaintenance
 from exactlog.broker.topics.topic_registry import NotOpenYet, Topic
+from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
+from exactlog.core.deltalog.wrong_times import CLOCK_TOLERANCE_MS, is_ahead
 from exactlog.core.model.errors import DamageError
-from exactlog.core.model.limits import MAINTENANCE_PARTITIONS_PER_COMMIT_MAX
+from exactlog.core.model.ids import DeltaVersion
+from exactlog.storage.guarded_clock import deletion_time_ms, is_in_doubt, is_test_clock
+from exactlog.storage.maintenance.future_segments import date_future_segments
 from exactlog.storage.maintenance.vacuum import VacuumReport, expire_obsolete
 from exactlog.storage.member_advice import correct_advice
 from exactlog.storage.partition.lifetime import Lifetime
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.retention import Retention
-from exactlog.storage.partition.waiters import await_callback
 
 _logger = logging.getLogger(__name__)
 
@@ -40,6 +45,8 @@ class TopicMaintenance:
         self._sweeping: asyncio.Task[None] | None = None
         self._expiry_limits: WeakKeyDictionary[Lifetime, tuple[int, int]] = WeakKeyDictionary()
         """The limits of each partition's last expiry, which need not be repeated until they change."""
+        self._seen_versions: WeakKeyDictionary[Lifetime, tuple[DeltaVersion, int]] = WeakKeyDictionary()
+        """A version of each partition whose stored times are in the future, and the monotonic time when it existed."""
         self._expired = services.metrics.counter("exactlog_delta_versions_expired_total", "Expired delta versions.")
         self.shares = ShareMaintenance(services)
         self._merging = PackMerging(services)
@@ -71,7 +78,7 @@ class TopicMaintenance:
                 task.cancel()
 
     async def _sweep_all(self, partitions: Sequence[PartitionLog], *, now_ms: int) -> None:
-        changed = _PublishBatch()
+        changed = PublishBatch()
         for partition in partitions:
             if partition.sweep_removed(now_ms=now_ms):
                 await changed.add(partition)
@@ -79,7 +86,7 @@ class TopicMaintenance:
         await changed.wait()
 
     async def _retain_all(self) -> None:
-        changed = _PublishBatch()
+        changed = PublishBatch()
         for topic in self._topics.topics():
             for index in range(topic.partition_count):
                 # Retention and merging also apply to partitions that have not been used since startup, so open them.
@@ -102,9 +109,31 @@ class TopicMaintenance:
         """Apply retention, unless the log cleaner does so after its pass. Return whether that creates a version."""
         topic = self._topics.by_name(partition.topic_partition.topic)
         retention = None if topic is None else retention_of(topic)
-        if retention is None or partition is self.cleaner.compacting:
+        if topic is None or retention is None or partition is self.cleaner.compacting:
             return False
-        return partition.apply_retention(retention, now_ms=self._clock.now_ms())
+        now_ms = deletion_time_ms(self._clock)
+        before = partition.pending_metadata
+        written_ms = None
+        if retention.ms is not None and not is_test_clock(self._clock) and not is_in_doubt(self._clock):
+            valid_until_ms = now_ms + CLOCK_TOLERANCE_MS
+            if not self._is_ahead(partition):  # Its markers are right, and producers may write ahead on purpose.
+                valid_until_ms += topic.config.message_timestamp_after_max_ms
+            written_ms = date_future_segments(partition, now_ms=now_ms, valid_until_ms=valid_until_ms)
+        has_removed = partition.apply_retention(retention, now_ms=now_ms, written_ms=written_ms)
+        return has_removed or partition.pending_metadata is not before
+
+    def _is_ahead(self, partition: PartitionLog) -> bool:
+        return is_ahead(parse_timestamp(partition.table.timestamp), now_ms=self._clock.now_ms())
+
+    def _aged_version(self, partition: PartitionLog) -> DeltaVersion | None:
+        """Return a version that is older than `delta.versions.retention.ms` by elapsed time, once in that period."""
+        now_ms = self._clock.monotonic_ms()
+        newest = partition.table.version, now_ms
+        version, seen_ms = self._seen_versions.setdefault(partition.lifetime, newest)
+        if now_ms - seen_ms < self._versions_retention_ms:
+            return None
+        self._seen_versions[partition.lifetime] = newest
+        return version if self._versions_retention_ms else partition.table.version
 
     async def _expire_versions(self, partition: PartitionLog) -> None:
         limits = first_unpacked, gone_offset = partition.committed.expiry_limits
@@ -112,7 +141,10 @@ class TopicMaintenance:
             return
         if self._versions_retention_ms == 0 and self._expiry_limits.get(partition.lifetime) == limits:
             return
-        before_ms = self._clock.now_ms() - self._versions_retention_ms
+        before_ms = deletion_time_ms(self._clock) - self._versions_retention_ms
+        if self._is_ahead(partition) and (aged := self._aged_version(partition)) is not None:
+            first_unpacked = min(first_unpacked, aged)
+            before_ms = sys.maxsize
 
         def work() -> VacuumReport:
             try:
@@ -136,24 +168,6 @@ class TopicMaintenance:
 
         partition.background.submit(work, then)
         await partition.background.wait()
-
-
-class _PublishBatch:
-    """Limits how many partitions publish a maintenance version together, so that the event loop is not stalled."""
-
-    def __init__(self) -> None:
-        self._waiting: list[PartitionLog] = []
-
-    async def add(self, partition: PartitionLog) -> None:
-        """Add a partition. If the limit is reached, wait for all of them."""
-        self._waiting.append(partition)
-        if len(self._waiting) >= MAINTENANCE_PARTITIONS_PER_COMMIT_MAX:
-            await self.wait()
-
-    async def wait(self) -> None:
-        """Wait until every partition's version is published or has failed."""
-        await asyncio.gather(*(await_callback(each.when_published) for each in self._waiting))
-        self._waiting.clear()
 
 
 def retention_of(topic: Topic) -> Retention | None:

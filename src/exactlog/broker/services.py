@@ -9,6 +9,7 @@ from msgspec import Struct, field
 from msgspec.structs import force_setattr
 
 from exactlog.broker.backups import Backups
+from exactlog.broker.clock_watch import ClockWatch
 from exactlog.broker.coordinator.groups import GroupCoordinator
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
 from exactlog.broker.erasures import Erasures
@@ -178,6 +179,7 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     access: AccessControl
     api_versions: tuple[ApiVersion, ...]
     """The version ranges in the ApiVersions response."""
+    clock_watch: ClockWatch
     client_clock: Clock | None = None
     """In a test broker, the clock of clients in its process. A test may set it to the future, and still produce."""
     first_producer_id: int = 0

@@ -17,6 +17,11 @@ MONOTONIC_CLOCK: Final[int] = getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOT
 """The clock of `time.monotonic`, on macOS and elsewhere. freezegun stops that function, but not `clock_gettime`."""
 
 
+def unfrozen_time_ms() -> int:
+    """Return the wall-clock time, which freezegun can move forward but not back."""
+    return max(time.time_ns(), time.clock_gettime_ns(time.CLOCK_REALTIME)) // 1_000_000
+
+
 class RealTimeLoop(asyncio.SelectorEventLoop):
     """An asyncio loop whose timers also fire while time is frozen, as those of uvloop do."""
 

@@ -224,6 +224,8 @@ class LogDirectory(msgspec.Struct, frozen=True):
     `bytes_total` and `bytes_usable` describe the volume. They are None if the broker does not report them.
     `backup` has the `age_ms`, `error` and `warning` of an exactlog broker's backup, if there is one.
     `is_full` is true while an exactlog broker has only `disk.reserve.bytes` left.
+    `clock_jump_ms` is a jump of its system clock that it still doubts, and `stored_ahead_ms` is how far its log's
+    latest time is in the future.
     """
 
     broker_id: BrokerId
@@ -233,6 +235,8 @@ class LogDirectory(msgspec.Struct, frozen=True):
     partitions: Mapping[TopicPartition, int]
     backup: BackupHealth | None = None
     is_full: bool = False
+    clock_jump_ms: int = 0
+    stored_ahead_ms: int = 0
 
 
 ConfigsWanted = Literal["required", "optional", "none"]

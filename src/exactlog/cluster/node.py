@@ -45,6 +45,7 @@ from exactlog.core.cluster.timing import Timing
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError, UnsafeDiskError
 from exactlog.network.server import ListenError, bind
+from exactlog.node.clock import new_broker_clock
 from exactlog.node.node import Node
 from exactlog.storage.fs.atomic_write import SyncFailedError, remove_tree
 from exactlog.storage.fs.directory_lock import DirectoryLock
@@ -52,6 +53,8 @@ from exactlog.storage.fs.disk_reserve import DiskReserve
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.fs.permissions import deny_others
 from exactlog.storage.fs.sync_failure import record_sync_failure
+from exactlog.storage.guarded_clock import deletion_time_ms
+from exactlog.storage.runtime import Runtime
 
 T = TypeVar("T")
 
@@ -94,6 +97,7 @@ class ClusterNode:
             tls=self._tls,
             login=etcd_login(config),
         )
+        self._clock = new_broker_clock()  # It outlives each role, because a takeover is no reason to trust a jump.
         self._dial = dial
         self._prepare = prepare
         self._log_file_bytes = log_file_bytes
@@ -173,6 +177,7 @@ class ClusterNode:
             reserve=DiskReserve(self.config.data_dir, self.config.disk_reserve_bytes),
             file_bytes=self._log_file_bytes,
             may_need_copy=stored.cluster.in_sync != (identity.directory_id,),
+            runtime=Runtime(wall_time=lambda: deletion_time_ms(self._clock) / 1000),
         )
         self._member = Member(
             self._replica,
@@ -254,6 +259,7 @@ class ClusterNode:
         assert self._forwarder is not None
         self._view.leading = None
         node = self._following = FollowerNode(self.config, self._view, self._forwarder)
+        node.clock = self._clock
         self._prepare(node)
         node.http_socket = self._http_socket
         await node.start()
@@ -273,6 +279,7 @@ class ClusterNode:
         assert self._following is not None
         await self._following.stop_following()
         loop, node = asyncio.get_running_loop(), LeaderNode(self.config, leader, self._view)
+        node.clock = self._clock
         self._prepare(node)
         node.http_socket = self._http_socket
         self._following.pass_clients_to(node)

@@ -17,6 +17,7 @@ from exactlog.core.model.errors import UnavailableError
 from exactlog.core.security.credentials import Credential
 from exactlog.core.security.sasl import SaslError
 from exactlog.http.problems import ProblemError, unavailable
+from exactlog.storage.guarded_clock import time_left_ms
 
 _FORWARDED_BYTES_MAX: Final = 200
 _EXPIRED: Final = "the token has expired"
@@ -32,7 +33,7 @@ class Identity(Struct, frozen=True):
 
     def check_is_current(self, services: BrokerServices) -> None:
         """Raise a 401 problem if the user was deleted or got another password, or if its token has expired."""
-        if self.token_expires_ms is not None and services.clock.now_ms() >= self.token_expires_ms:
+        if self.token_expires_ms is not None and not time_left_ms(services.clock, self.token_expires_ms):
             raise _invalid_token(_EXPIRED)
         if self.credential is not None:
             current = services.access.state.credential(self.principal.removeprefix("User:"))
@@ -98,7 +99,7 @@ class Authenticator:
         except SaslError as error:
             reason = str(error)
         else:
-            if services.clock.now_ms() < bearer.expires_ms:  # as on a listener, the clock skew extends no session
+            if time_left_ms(services.clock, bearer.expires_ms):  # as on a listener, the clock skew extends no session
                 self._report_login(f"User:{bearer.user}", "Bearer", headers, host)
                 return Identity(f"User:{bearer.user}", token_expires_ms=bearer.expires_ms)
             reason = _EXPIRED

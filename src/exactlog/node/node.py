@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from exactlog.broker.api_table import ADVERTISED_VERSIONS, Handler
 from exactlog.broker.backups import StoppedBackup, find_stopped_backup
+from exactlog.broker.clock_watch import ClockWatch
 from exactlog.broker.coordinator.groups import GroupCoordinator
 from exactlog.broker.coordinator.transaction_export import TransactionExport
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
@@ -49,7 +50,7 @@ from exactlog.extras import install_hint
 from exactlog.network.connection import FrameHandler
 from exactlog.network.limits import NetworkLimits
 from exactlog.network.server import TcpServer
-from exactlog.node.clock import SystemClock
+from exactlog.node.clock import new_broker_clock
 from exactlog.node.durability import Durability
 from exactlog.node.listeners import check_certificates, open_listeners, watch_certificate_expiry, watch_signing_keys
 from exactlog.storage.catalog.boot_id import note_boot
@@ -64,6 +65,7 @@ from exactlog.storage.fs.filesystem import Filesystem, MemoryFilesystem, OsFiles
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.fs.sync_failure import check_no_sync_failure, record_sync_failure
 from exactlog.storage.group_commit.scheduler import CommitScheduler
+from exactlog.storage.guarded_clock import deletion_time_ms, is_test_clock
 from exactlog.storage.partition_store import NodeSettings, PartitionStore
 from exactlog.storage.runtime import SYSTEM, Runtime
 from exactlog.storage.settings import FlushMode
@@ -79,6 +81,7 @@ _logger = logging.getLogger(__name__)
 _ROOT_IN_MEMORY = "/exactlog"
 _BACKGROUND_THREADS = 2
 _SWEEP_MS = 500  # how often to check for files that are due for deletion; nearly always a no-op
+_CLOCK_CHECK_MS = 1_000
 _CLEANER_BACKOFF_MS_LEAST = 10  # Kafka allows 0, which would keep the event loop busy
 _PRODUCER_EXPIRY_CHECK_MS = 600_000  # as in Apache Kafka; producers expire after a day by default
 DRAIN_MS = 5_000
@@ -103,7 +106,7 @@ class Node:
 
     Args:
         config: if its `data_dir` is None, everything is kept in memory.
-        clock: defaults to the system clock.
+        clock: defaults to the system clock, guarded against jumps.
         filesystem: defaults to the operating system's, or to memory if there is no `data_dir`.
         authorizer: replaces the default, which allows everything. With `acl.enabled`, the stored ACLs decide instead.
         faults: response faults to inject.
@@ -132,7 +135,7 @@ class Node:
         self.http_port = config.http_port
         self.cluster_id = ""
         self.stop_reason: str | None = None
-        self.clock: Clock = clock or SystemClock()
+        self.clock: Clock = clock or new_broker_clock()
         self.filesystem: Filesystem = filesystem or (MemoryFilesystem() if config.data_dir is None else OsFilesystem())
         self.first_producer_id = 0
         self.client_clock: Clock | None = None
@@ -375,6 +378,9 @@ class _Parts:
         self.engine = self.durability.engine
         self.scheduler = self._make_scheduler()
         self.topics = self._load_topics(leader_epoch)
+        self.clock_watch = ClockWatch(
+            node.clock, self.durability.commit_clock, self.topics, node.metrics_registry, is_follower=node.is_follower
+        )
         self.running.when_changed(lambda config: self.topics.set_defaults(config.topic_defaults))
         self.groups = GroupCoordinator(
             may_mix_protocols=lambda: allows_format(node.membership, 3),
@@ -423,14 +429,17 @@ class _Parts:
             UNCOMMITTED_BYTES_PER_BROKER_MAX, pause=self.server.pause_reading, resume=self.server.resume_reading
         )
         self.upkeep: TopicMaintenance = TopicMaintenance(self.services, on_sync_failed=node.on_sync_failed)
-        if not node.is_follower:
-            self._schedule_maintenance()
+        self._schedule_maintenance()
 
     def _new_topic_id(self) -> uuid.UUID:
         return random_topic_id(self._node.runtime.random)
 
     def _schedule_maintenance(self) -> None:
         config = self._node.config
+        if not is_test_clock(self._node.clock):
+            self._every(_CLOCK_CHECK_MS, self.clock_watch.check)
+        if self._node.is_follower:
+            return
         if self._flush_mode is FlushMode.INTERVAL:
             self._every(config.flush_interval_ms, self.scheduler.sync)
         self._every(_PRODUCER_EXPIRY_CHECK_MS, self._expire_producers)
@@ -496,6 +505,7 @@ class _Parts:
             leader_epoch=leader_epoch,
             is_member=node.membership is not None,
             allows_format_2=lambda: allows_format(node.membership, 4),
+            clock_watch=self.clock_watch,
             timers=self.timers,
             clock=node.clock,
             metrics=node.metrics_registry,
@@ -524,6 +534,7 @@ class _Parts:
             clock=self._node.clock,
             on_sync_failed=self._node.on_sync_failed,
         )
+        self.clock_watch.check()
         self.transactions.start()
         self.upkeep.shares.start()
         if self.services.schemas is not None:
@@ -560,6 +571,7 @@ class _Parts:
                 versions_keep=config.delta_versions_keep,
                 is_journaled=self.durability.is_journaled,
                 boot_epoch=note_boot(self.catalog, leader_epoch),
+                has_test_clock=is_test_clock(self._node.clock),
                 allows_current_format=lambda: allows_format(self._node.membership, 2),
             ),
             background=self.background,
@@ -618,6 +630,7 @@ class _Parts:
             runtime=node.runtime,
             new_topic_id=self._new_topic_id,
             first_producer_id=node.first_producer_id,
+            clock_watch=self.clock_watch,
             client_clock=node.client_clock,
             disk_reserve=node.disk_reserve,
             listeners=node.listeners,
@@ -642,7 +655,7 @@ class _Parts:
         self.timers.set(work, interval_ms, fire)
 
     def _expire_producers(self) -> None:
-        now_ms = self.services.clock.now_ms()
+        now_ms = deletion_time_ms(self.services.clock)
         for partition in self.topics.open_partitions():
             partition.expire_producers(now_ms=now_ms, expiration_ms=self.services.config.producer_id_expiration_ms)
 
@@ -658,6 +671,7 @@ class _Parts:
         await self.server.stop(drain_ms=DRAIN_MS)
         await self.dispatcher.stop()
         self.upkeep.cleaner.stop()  # before the flush, so that it queues no version afterwards
+        await self.clock_watch.finish()
         await self.scheduler.flush()
         if self.export is not None:
             await self.export.close()
@@ -684,6 +698,7 @@ class _Parts:
         if self.services.schemas is not None:
             self.services.schemas.close()
         self.timers.stop()
+        self.clock_watch.stop()
         self.eraser.stop()
         self.upkeep.stop()
         self.scheduler.stop()

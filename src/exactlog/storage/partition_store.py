@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from uuid import UUID
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
 from exactlog.core.config.topic_configs import TopicConfig
@@ -78,6 +78,7 @@ class NodeSettings(Struct, frozen=True):
 
     Data written in this epoch or later has not been through a power cut, so it is present even if it was never synced.
     """
+    has_test_clock: bool = False
     allows_current_format: Callable[[], bool] = lambda: True
     """Whether a new table gets this release's format, instead of format 1. Called on any thread."""
     merges_packs: bool = False
@@ -152,6 +153,7 @@ class PartitionStore:
             created=created,
             format_version=FORMAT_VERSION if self._settings.allows_current_format() else 1,
             config={**settings.topic_config, FLUSH_MODE_KEY: settings.flush_mode},
+            test_clock=self._settings.has_test_clock or UNSET,
         )
         chain = VersionChain(TableState(table=str(topic_partition)), settings)
         version_ms = self._commit_clock.advance_to(created_ms)

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.core.deltalog.commit_format import TableMetadata
 from exactlog.core.model.limits import INDEX_INTERVAL_BYTES, SEGMENT_BYTES_MAX
@@ -58,14 +59,7 @@ class LogSettings(Struct, frozen=True):
 
     def record_in(self, metadata: TableMetadata) -> TableMetadata:
         """Return a copy of the metadata with these topic overrides and this flush mode."""
-        return TableMetadata(
-            topic=metadata.topic,
-            partition=metadata.partition,
-            topic_id=metadata.topic_id,
-            created=metadata.created,
-            format_version=metadata.format_version,
-            config={**self.topic_config, FLUSH_MODE_KEY: self.flush_mode},
-        )
+        return replace(metadata, config={**self.topic_config, FLUSH_MODE_KEY: self.flush_mode})
 
 
 FLUSH_MODE_KEY = "flush.mode"

@@ -5,7 +5,6 @@ import uuid
 
 import pytest
 
-from exactlog.broker import maintenance as upkeep
 from exactlog.core.config.topic_configs import validate_topic_config
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import decode_header
@@ -66,7 +65,7 @@ class Counted:
 
 @pytest.fixture(params=MODES)
 async def counted(request, tmp_path, monkeypatch):
-    monkeypatch.setattr(upkeep, "MAINTENANCE_PARTITIONS_PER_COMMIT_MAX", AT_ONCE_MAX)
+    monkeypatch.setattr("exactlog.broker.publish_batch.MAINTENANCE_PARTITIONS_PER_COMMIT_MAX", AT_ONCE_MAX)
     place = [] if request.param == "in memory" else [("data.dir", str(tmp_path))]
     node = Node(load_config(overrides=[("port", "0"), *place, *MODES[request.param]]))
     await node.start()

@@ -114,4 +114,6 @@ def _directory(topics: tuple[DescribeLogDirsTopic, ...], context: RequestContext
         usable_bytes=disk.free,
         backup=backup,
         is_full=context.broker.disk_reserve.shortage is not None,
+        clock_jump_ms=context.broker.clock_watch.jump_ms(),
+        stored_ahead_ms=context.broker.clock_watch.stored_ahead_ms(),
     )

@@ -71,6 +71,7 @@ from exactlog.core.record.record_validation import (
 )
 from exactlog.core.schemas.state import RegistryState
 from exactlog.core.schemas.subjects import SubjectRule
+from exactlog.storage.guarded_clock import other_times_ms
 from exactlog.storage.partition.partition_log import PartitionLog
 
 TOPIC_IDS_SINCE = 13
@@ -211,7 +212,7 @@ def _check_batch(
     header = validate_header(batch, batch_bytes_max=config.max_message_bytes, is_zstd_known=is_zstd_known)
     if not isinstance(header, BatchHeader):
         return header
-    rules = _rules_of(config, validation.now_ms, produce.context.broker.client_clock)
+    rules = _rules_of(config, validation.now_ms, produce.context.broker.clock, produce.context.broker.client_clock)
     if config.confluent_value_schema_validation or config.confluent_key_schema_validation:
         schemas = produce.context.broker.schemas
         if schemas is None:
@@ -226,10 +227,13 @@ def _check_batch(
     return verdict
 
 
-def _rules_of(config: TopicConfig, now_ms: int, client_clock: Clock | None) -> RecordRules:
+def _rules_of(config: TopicConfig, now_ms: int, clock: Clock, client_clock: Clock | None) -> RecordRules:
     earliest, latest = _TIMESTAMP_MIN, LONG_MAX
     if config.message_timestamp_type != "LogAppendTime":
         earliest = now_ms - config.message_timestamp_before_max_ms
+        for other_ms in other_times_ms(clock):
+            earliest = min(earliest, other_ms - config.message_timestamp_before_max_ms)
+            now_ms = max(now_ms, other_ms)
         if client_clock is not None:
             now_ms = max(now_ms, client_clock.now_ms())
         if config.message_timestamp_after_max_ms < LONG_MAX - now_ms:

@@ -26,6 +26,7 @@ from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
 from exactlog.storage.group_commit.scheduler import CommitScheduler
+from exactlog.storage.guarded_clock import is_in_doubt
 
 _logger = logging.getLogger(__name__)
 
@@ -118,7 +119,8 @@ class GroupCoordinator(Shards[GroupShard]):
 
     def _expire(self, runner: Runner) -> None:
         if runner.is_usable:
-            _clean_up(runner, lambda shard, groups, now_ms: shard.expire_offsets(groups, now_ms=now_ms))
+            if not is_in_doubt(self._clock):
+                _clean_up(runner, lambda shard, groups, now_ms: shard.expire_offsets(groups, now_ms=now_ms))
             self._expire_regularly(runner)
 
     def _on_any_topic_deleted(self, topic: Topic) -> None:

@@ -47,6 +47,7 @@ from exactlog.core.transaction.shard import TransactionShard
 from exactlog.core.transaction.states import ONGOING
 from exactlog.core.transaction.timer_keys import TimeoutCheck
 from exactlog.storage.group_commit.scheduler import CommitScheduler
+from exactlog.storage.guarded_clock import is_in_doubt
 from exactlog.storage.partition.waiters import WaitCallback, WaitFunction
 
 _logger = logging.getLogger(__name__)
@@ -91,6 +92,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
                 limits,
                 coordinator_epoch=leader_epoch,
                 new_producer_id=producer_ids.take_now,
+                monotonic_ms=clock.monotonic_ms,
                 timed_out=self._timed_out,
             ),
             topics=topics,
@@ -319,7 +321,8 @@ class TransactionCoordinator(Shards[TransactionShard]):
 
     def _expire(self, runner: TransactionRunner) -> None:
         if runner.is_usable:
-            runner.decide(lambda shard, now_ms: shard.expire_ids(now_ms=now_ms))
+            if not is_in_doubt(self._clock):
+                runner.decide(lambda shard, now_ms: shard.expire_ids(now_ms=now_ms))
             self._expire_regularly(runner)
 
     def resign(self) -> None:
@@ -343,9 +346,12 @@ class _CountingShard(TransactionShard):
         *,
         coordinator_epoch: int,
         new_producer_id: Callable[[], ProducerId | None],
+        monotonic_ms: Callable[[], int],
         timed_out: Counter,
     ) -> None:
-        super().__init__(limits, coordinator_epoch=coordinator_epoch, new_producer_id=new_producer_id)
+        super().__init__(
+            limits, coordinator_epoch=coordinator_epoch, new_producer_id=new_producer_id, monotonic_ms=monotonic_ms
+        )
         self._timed_out_total = timed_out
 
     def time_out(self, key: Hashable, *, now_ms: int) -> Decision:

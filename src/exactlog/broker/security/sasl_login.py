@@ -42,6 +42,7 @@ from exactlog.core.security.sasl import (
 )
 from exactlog.network import Connection, Reply
 from exactlog.network.connection import ConnectionOwner
+from exactlog.storage.guarded_clock import time_left_ms
 
 _logger = logging.getLogger(__name__)
 
@@ -170,7 +171,7 @@ class SaslLogin:
         if self._config.connections_max_reauth_ms:
             limits_ms.append(self._config.connections_max_reauth_ms)
         if connection.has_token:
-            limits_ms.append(max(0, self._token_expires_ms - access.clock.now_ms()))
+            limits_ms.append(time_left_ms(access.clock, self._token_expires_ms))
         lifetime_ms = min(limits_ms, default=0)
         self._session_ends_ms = access.clock.monotonic_ms() + lifetime_ms
         access.audit.login(principal, connection.peer.host, connection.listener, self._mechanism)

@@ -1,5 +1,6 @@
 """Verifies the signed tokens (JWT) of SASL OAUTHBEARER and HTTP. It needs the `oauth` extra."""
 
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -11,6 +12,7 @@ from exactlog.broker.security.signing_keys import SigningKey, SigningKeys
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.clock import Clock
 from exactlog.core.security.bearer_tokens import TOKEN_BYTES_MAX, Bearer, ClaimRules, InvalidTokenError
+from exactlog.storage.guarded_clock import possible_times_ms
 
 _MALFORMED: Final = (JoseError, msgspec.DecodeError, ValueError, TypeError, AttributeError, RecursionError)
 """joserfc raises built-in errors for a header whose JSON has unexpected types."""
@@ -53,7 +55,11 @@ class Tokens:
             raise InvalidTokenError("the token's key is not at sasl.oauthbearer.jwks.endpoint.url")
         if not any(_is_signed_by(signed, key) for key in keys):
             raise InvalidTokenError("the token's signature is invalid")
-        return self._rules.check(claims, now_ms=self._clock.now_ms())
+        now_ms, *other_times_ms = possible_times_ms(self._clock)
+        for time_ms in other_times_ms:
+            with suppress(InvalidTokenError):  # The last check reports the reason.
+                return self._rules.check(claims, now_ms=time_ms)
+        return self._rules.check(claims, now_ms=now_ms)
 
 
 def _is_signed_by(signed: jws.CompactSignature, key: SigningKey) -> bool:

@@ -103,7 +103,7 @@ class Sessions:
             takes_ids=takes_ids,
             requested=requested,
             forgotten=forgotten,
-            now_ms=self._clock.now_ms(),
+            now_ms=self._clock.monotonic_ms(),
         )
         if session is None:
             return FetchScope(requested)
@@ -140,7 +140,7 @@ class Sessions:
 
     def open(self, partitions: Partitions, *, takes_ids: bool) -> tuple[int, IdlePartitions | None]:
         """Open a session for the partitions of a full response. Its id is 0 if there is no room."""
-        session = self._cache.open(partitions, takes_ids=takes_ids, now_ms=self._clock.now_ms())
+        session = self._cache.open(partitions, takes_ids=takes_ids, now_ms=self._clock.monotonic_ms())
         if session is None:
             return NO_SESSION_ID, None
         idle = self._idle[session.session_id] = IdlePartitions(partitions)

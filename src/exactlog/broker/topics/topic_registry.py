@@ -459,7 +459,7 @@ class TopicRegistry:
         self._catalog.remove_topic(topic_id)
 
     def _discard_partitions(self, name: str, topic_id: UUID, indexes: Iterable[int]) -> None:
-        due_ms = self._clock.now_ms() + self._defaults.file_delete_delay_ms
+        due_ms = self._clock.monotonic_ms() + self._defaults.file_delete_delay_ms
         for index in indexes:
             directory = self._store.remove(TopicPartition(name, index), topic_id)
             if directory is not None:
@@ -467,7 +467,7 @@ class TopicRegistry:
 
     def sweep_deleted(self) -> None:
         """Remove, on a worker thread, the directories of deleted partitions whose delay has expired."""
-        now_ms = self._clock.now_ms()
+        now_ms = self._clock.monotonic_ms()
         due = [directory for due_ms, directory in self._deleted if due_ms <= now_ms]
         self._deleted = [(due_ms, directory) for due_ms, directory in self._deleted if due_ms > now_ms]
         for directory in due:

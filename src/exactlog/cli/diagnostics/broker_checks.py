@@ -8,11 +8,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from exactlog.cli.diagnostics.findings import Finding, fail, ok, warn
-from exactlog.client.ports import AuthenticationError, Client, ClientSettings, ClusterDescription
+from exactlog.client.ports import AuthenticationError, Client, ClientSettings, ClusterDescription, LogDirectory
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.broker_versions import BrokerVersions
 from exactlog.client.wire.connection import WireConnection
 from exactlog.cluster.status import Report, report_of_leader
+from exactlog.core.deltalog.wrong_times import CLOCK_TOLERANCE_MS
 from exactlog.core.model.errors import DecodeError, ExactlogError, KafkaError, UnavailableError, UnsupportedError
 from exactlog.core.model.ids import BrokerId
 from exactlog.core.protocol.api_keys import APIS
@@ -105,6 +106,8 @@ async def _check_storage(client: Client, leader_id: BrokerId | None) -> AsyncIte
         if backups := [each.backup for each in directories if each.backup is not None]:
             yield _backup(backups[0])
         for directory in directories:
+            for finding in _clock(directory):
+                yield finding
             if directory.bytes_total and directory.bytes_usable is not None:
                 yield _disk(directory.path, directory.bytes_usable, directory.bytes_total, is_full=directory.is_full)
     except UnavailableError as error:
@@ -191,6 +194,17 @@ def _backup(health: BackupHealth) -> Finding:
     if health.warning:
         return warn("backup", f"{age}; {health.warning}", why=why, hint=hint)
     return ok("backup", age)
+
+
+def _clock(directory: LogDirectory) -> Iterator[Finding]:
+    hint = "Check the broker's clock, and see 'Wrong clock' in docs/operations.md."
+    if directory.clock_jump_ms:
+        message = f"the system clock has jumped by {directory.clock_jump_ms / 1000:+,.0f} s"
+        why = "retention deletes by the new time after an hour, or after a restart"
+        yield warn("broker's clock", message, why=why, hint=hint)
+    if directory.stored_ahead_ms > CLOCK_TOLERANCE_MS:
+        message = f"the log's latest time is {directory.stored_ahead_ms // 1000:,} s in the future"
+        yield warn("broker's clock", message, why="new writes get that time, so they cannot be read by time", hint=hint)
 
 
 def _disk(path: str, usable: int, total: int, *, is_full: bool) -> Finding:

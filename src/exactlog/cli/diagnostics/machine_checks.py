@@ -16,7 +16,9 @@ from exactlog import compiled
 from exactlog.cli.diagnostics.findings import Finding, fail, ok, warn
 from exactlog.core.model.limits import OPEN_FILES_MAX
 from exactlog.extras import install_hint
+from exactlog.storage.engines.commit_times_file import read_commit_times
 from exactlog.storage.fs.descriptor_limit import descriptor_limits
+from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.fs.sync import sync_descriptor
 
 PYTHON_MIN: Final = (3, 11)
@@ -148,13 +150,14 @@ def check_sync(existing: Path, sync_ms: float) -> Finding:
 
 
 def check_clock(data_directory: Path, *, now_s: float) -> Finding:
-    """Check that the clock is plausible and not behind the data directory's modification times."""
+    """Check that the clock is plausible and not behind the data directory's stored and modification times."""
     shown = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(now_s))
     why = "records without a timestamp get the broker's time, and retention is based on it"
-    hint = "Set the clock and enable time synchronization (NTP)."
+    hint = "Set the clock and enable time synchronization (NTP). See 'Wrong clock' in docs/operations.md."
     if now_s < CLOCK_START_S:
         return fail("clock", f"the time is {shown}, which is before exactlog was released", why=why, hint=hint)
     newest = max((path.stat().st_mtime for path in data_directory.glob("*/_delta_log")), default=now_s)
+    newest = max(newest, read_commit_times(OsFilesystem(), str(data_directory)).latest_ms / 1000)
     if newest > now_s + AHEAD_SECONDS_MAX:
         return warn(
             "clock", f"the time is {shown}; the data directory is {newest - now_s:.0f} s ahead", why=why, hint=hint

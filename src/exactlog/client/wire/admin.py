@@ -490,6 +490,8 @@ def _log_directory(broker_id: BrokerId, result: DescribeLogDirsResult) -> LogDir
         path=result.log_dir,
         backup=result.backup,
         is_full=result.is_full,
+        clock_jump_ms=result.clock_jump_ms,
+        stored_ahead_ms=result.stored_ahead_ms,
         bytes_total=None if result.total_bytes < 0 else result.total_bytes,
         bytes_usable=None if result.usable_bytes < 0 else result.usable_bytes,
         partitions={

@@ -27,6 +27,7 @@ from msgspec import Meta, Struct
 from exactlog.core.codec.compression import Compression, compress, decompress
 from exactlog.core.deltalog.commit_times import TimedRange
 from exactlog.core.deltalog.log_path import BACKUP_LABEL_NAME, DELTA_LOG_DIRECTORY, print_partition_directory_name
+from exactlog.core.deltalog.wrong_times import TimeRange
 from exactlog.core.model.errors import DecodeError
 
 T = TypeVar("T")
@@ -168,7 +169,7 @@ class PartitionEntry(Struct, frozen=True, array_like=True, gc=False):
         return print_partition_directory_name(self.topic, self.partition)
 
 
-class Manifest(Struct, frozen=True, kw_only=True):
+class Manifest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One cut.
 
     Attributes:
@@ -176,6 +177,10 @@ class Manifest(Struct, frozen=True, kw_only=True):
         writer: a random id of the process that wrote the cut.
         time_ms: when the cut was taken. It rises with the number.
         size_bytes: roughly the size of all files of the cut.
+        clock_ms: the writer's time, if an earlier cut has forced `time_ms` into the future. Otherwise 0.
+        behind_since: with `clock_ms`, the first of the consecutive cuts in which that time rises. Otherwise 0.
+        wrong_times: the ranges of `time_ms` that a wrong clock has produced, in this cut and all earlier ones.
+        test_clock: whether a test broker took the cut, so that a time in the future is no mistake.
     """
 
     series: str
@@ -187,6 +192,15 @@ class Manifest(Struct, frozen=True, kw_only=True):
     size_bytes: _Count
     catalog: Extent
     partitions: tuple[PartitionEntry, ...]
+    clock_ms: _Count = 0
+    behind_since: _Count = 0
+    wrong_times: tuple[TimeRange, ...] = ()
+    test_clock: bool = False
+
+    @property
+    def taken_ms(self) -> int:
+        """What the writer's clock showed."""
+        return self.clock_ms or self.time_ms
 
 
 def print_cut_name(number: int) -> str:

@@ -7,6 +7,7 @@ than the commits written since.
 
 import msgspec
 
+from exactlog.core.deltalog.wrong_times import is_ahead
 from exactlog.core.model.ids import DeltaVersion, TimestampMs
 
 
@@ -46,4 +47,5 @@ def decide_checkpoint(
         return False
     if min_interval_ms == 0 or last is None:
         return True
-    return now_ms - last.written_ms >= min_interval_ms and commit_bytes_since >= last.size_bytes
+    is_recent = now_ms - last.written_ms < min_interval_ms and not is_ahead(last.written_ms, now_ms=now_ms)
+    return not is_recent and commit_bytes_since >= last.size_bytes

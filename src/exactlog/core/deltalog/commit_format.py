@@ -78,6 +78,9 @@ class TableMetadata(JsonObject, frozen=True, kw_only=True, gc=False):
         created: the topic's creation timestamp.
         format_version: the format version of the directory.
         config: the topic's overrides under Kafka's key names. Defaults are omitted.
+        test_clock: whether a test broker created the table, so that times in the future are no mistake.
+        wrong_times: the ranges of stored times that a wrong clock has produced. See `wrong_times`.
+        written_by: end offsets, each with a time by which it was reached, for segments with a future timestamp.
     """
 
     topic: str
@@ -86,6 +89,9 @@ class TableMetadata(JsonObject, frozen=True, kw_only=True, gc=False):
     created: str
     format_version: Annotated[int, msgspec.Meta(ge=1)]
     config: dict[str, str]
+    test_clock: bool | UnsetType = UNSET
+    wrong_times: tuple[tuple[Count, Count], ...] | UnsetType = UNSET
+    written_by: tuple[tuple[Count, Count], ...] | UnsetType = UNSET
 
 
 class DeltaCommit(JsonObject, frozen=True, kw_only=True, gc=False):

@@ -161,7 +161,7 @@ class VersionUnknownError(ExactlogError):
 
 
 class AmbiguousTimeError(ExactlogError):
-    """No longer raised, because the log stores the time of each write. It remains for programs that catch it."""
+    """The state at the requested time is unknown, because the writer's clock was wrong around that time."""
 
     code = "usage"
 

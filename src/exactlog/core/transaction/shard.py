@@ -33,6 +33,7 @@ from exactlog.core.transaction.requests import (
     WriteMarkers,
 )
 from exactlog.core.transaction.states import ONGOING
+from exactlog.core.transaction.timeouts import TransactionTimeouts
 from exactlog.core.transaction.timer_keys import DeferralTimer, ExpiryCheck, TimeoutCheck
 from exactlog.core.transaction.transaction_record import TransactionRecord, decode_record
 from exactlog.core.transaction.transaction_table import DecidedTransactions, TransactionTable
@@ -48,6 +49,7 @@ class TransactionShard:
     Args:
         coordinator_epoch: the epoch that markers carry. It increases with every broker startup.
         new_producer_id: returns an unused producer id, or None if none is available yet.
+        monotonic_ms: returns the time that measures timeouts. By default, `now_ms` does.
 
     Attributes:
         ids_with_deferred_requests: a live view. An EndTxn for one of these ids must go through `queue_end`.
@@ -59,7 +61,10 @@ class TransactionShard:
         *,
         coordinator_epoch: int,
         new_producer_id: Callable[[], ProducerId | None],
+        monotonic_ms: Callable[[], int] | None = None,
     ) -> None:
+        self._monotonic_ms = monotonic_ms
+        self._timeouts = TransactionTimeouts()
         self._limits = limits
         self._coordinator_epoch = coordinator_epoch
         self._new_producer_id = new_producer_id
@@ -290,11 +295,9 @@ class TransactionShard:
     def _timed_out(self, now_ms: int) -> list[TransactionEntry]:
         """Return the ongoing transactions that have exceeded their timeout."""
         entries = (self._head.get(transactional_id) for transactional_id in self._head.open_ids)
-        return [
-            entry
-            for entry in entries
-            if entry is not None and entry.state is ONGOING and entry.start_time_ms + entry.timeout_ms < now_ms
-        ]
+        ongoing = [entry for entry in entries if entry is not None and entry.state is ONGOING]
+        monotonic_ms = now_ms if self._monotonic_ms is None else self._monotonic_ms()
+        return self._timeouts.check(ongoing, now_ms=now_ms, monotonic_ms=monotonic_ms)
 
     # --- queries ------------------------------------------------------------------------------------------------
 

@@ -23,6 +23,7 @@ from exactlog.http.limits import IDEMPOTENCY_KEY_RETENTION_MS, IDEMPOTENCY_KEYS_
 from exactlog.http.operations.log_scan import DATA_STATES, Found, scan
 from exactlog.http.operations.receipt_offsets import ReceiptOffsets
 from exactlog.http.problems import unavailable
+from exactlog.storage.guarded_clock import deletion_time_ms
 from exactlog.storage.partition.partition_log import PartitionLog
 
 KEYS_TOPIC: Final = "__http_idempotency_keys"
@@ -112,7 +113,7 @@ def receipt_record(key: str, receipt: Receipt) -> NewRecord:
 def valid_receipt(caller: Caller, found: Found) -> Receipt | None:
     """Decode a committed receipt, or return None if it is older than the topic's retention.ms."""
     retention_ms = caller.topic(KEYS_TOPIC, Operation.WRITE).config.retention_ms
-    if 0 <= retention_ms <= caller.services.clock.now_ms() - found.record.timestamp_ms:
+    if 0 <= retention_ms <= deletion_time_ms(caller.services.clock) - found.record.timestamp_ms:
         return None
     where = f"the receipt at offset {found.record.offset} of {KEYS_TOPIC}"
     try:

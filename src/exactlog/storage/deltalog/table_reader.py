@@ -15,14 +15,16 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from exactlog.client.host_process import unfrozen_time_ms
 from exactlog.core.deltalog.checkpoint_format import SegmentEntry
 from exactlog.core.deltalog.commit_format import DeltaCommit, TableMetadata
 from exactlog.core.deltalog.log_path import parse_partition_directory_name
 from exactlog.core.deltalog.table_state import TableSegment, TableSnapshot, TableState
 from exactlog.core.deltalog.timestamps import parse_timestamp
+from exactlog.core.deltalog.wrong_times import is_ahead, is_ambiguous
 from exactlog.core.log.commit_spans import CommitSpan
 from exactlog.core.log.cutoff import Cutoff, OpenTransaction
-from exactlog.core.model.errors import DamageError, OffsetOutOfRangeError, VersionExpiredError
+from exactlog.core.model.errors import AmbiguousTimeError, DamageError, OffsetOutOfRangeError, VersionExpiredError
 from exactlog.core.model.ids import DeltaVersion, Offset, TimestampMs
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP
@@ -150,11 +152,30 @@ class TableReader:
 
         Raises:
             VersionExpiredError: the time is before the oldest readable version.
+            AmbiguousTimeError: see `check_time`.
         """
+        self.check_time(timestamp_ms)
         return self._versions.at(timestamp_ms)
 
+    def check_time(self, timestamp_ms: int) -> None:
+        """Raise `AmbiguousTimeError` if a wrong clock has dated the versions around a time."""
+        metadata = self.metadata
+        now_ms = None if metadata.test_clock else unfrozen_time_ms()
+        has_future_time = now_ms is not None and is_ahead(parse_timestamp(self._snapshot.timestamp), now_ms=now_ms)
+        if not metadata.wrong_times and not has_future_time:
+            return
+        before_ms, after_ms = self._versions.times_around(timestamp_ms)
+        if is_ambiguous(metadata.wrong_times or (), before_ms=before_ms, after_ms=after_ms, now_ms=now_ms):
+            raise AmbiguousTimeError(
+                f"cannot read topic {metadata.topic}, partition {metadata.partition} as of that time, because a wrong "
+                "clock has dated the writes around it",
+                hint="Read as of a version; `exactlog log history` lists them. Check this machine's clock too, and see "
+                "'Wrong clock' in docs/operations.md.",
+            )
+
     def was_created_after(self, timestamp_ms: int) -> bool:
-        """Return whether the table is known not to have existed at a time."""
+        """Return whether the table is known not to have existed at a time. Raises as `check_time` does."""
+        self.check_time(timestamp_ms)
         return self.oldest_version == 0 and parse_timestamp(self.bounds(0).timestamp) > timestamp_ms
 
     def oldest_untrimmed_version(self) -> DeltaVersion:

@@ -126,6 +126,13 @@ class TableVersions:
             raise VersionExpiredError(self._table, oldest=found.oldest)
         return found.version
 
+    def times_around(self, timestamp_ms: int) -> tuple[int, int | None]:
+        """Return the time of the last version up to a time, or 0, and that of the next version, or None."""
+        later = self.first_where(lambda bounds: parse_timestamp(bounds.timestamp) > timestamp_ms)
+        earlier = self.newest if later is None else later - 1
+        before_ms = parse_timestamp(self.bounds(earlier).timestamp) if earlier >= self.oldest else 0
+        return before_ms, None if later is None else parse_timestamp(self.bounds(later).timestamp)
+
     def first_from(self, log_start_offset: int) -> DeltaVersion:
         """Return the first version whose log start offset is at least the given one, or else the newest version."""
         found = self.first_where(lambda bounds: bounds.log_start_offset >= log_start_offset)

@@ -39,7 +39,9 @@ def find_cutoff(
 
     Raises:
         VersionExpiredError: compaction has replaced the records of that time.
+        AmbiguousTimeError: a wrong clock has dated the writes around that time.
     """
+    table.check_time(time_ms)  # The search for `base` has not seen the unpublished tail.
     version, end_offset = _written_by(table, base, time_ms)
     if isolation is not IsolationLevel.READ_COMMITTED:
         return version, Cutoff(base.log_start_offset, end_offset), set()

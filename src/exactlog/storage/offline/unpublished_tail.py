@@ -223,6 +223,9 @@ def _open_provisional(
     directory = table.directory
     snapshot = table.snapshot()
     end_offset = Offset(adds[-1].offset_end + 1)
+    resolved = resolve_times(times, snapshot.next_offset, end_offset)
+    if resolved:
+        version_ms = max(version_ms, resolved[-1][2])
     commit = DeltaCommit(
         version=DeltaVersion(snapshot.version + 1),
         timestamp=max(snapshot.timestamp, format_timestamp(TimestampMs(version_ms))),
@@ -235,7 +238,7 @@ def _open_provisional(
         leader_epoch=max(snapshot.leader_epoch, _leader_epoch(filesystem, directory, adds[0])),
         data_crc=NO_CRC,
         prev_crc=snapshot.chain_crc,
-        times=pack_times(resolve_times(times, snapshot.next_offset, end_offset)),
+        times=pack_times(resolved),
     )
     overlay = OverlayFilesystem(filesystem)
     path = f"{directory}/{DELTA_LOG_DIRECTORY}/{print_commit_name(commit.version)}"

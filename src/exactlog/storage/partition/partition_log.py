@@ -19,7 +19,7 @@ All methods run on the event loop. Only the values that the `take_*` methods ret
 
 import logging
 from asyncio.tasks import sleep
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -34,7 +34,7 @@ from exactlog.core.deltalog.append_conditions import (
     PayloadDiffers,
     Superseded,
 )
-from exactlog.core.deltalog.commit_format import FORMAT_VERSION
+from exactlog.core.deltalog.commit_format import FORMAT_VERSION, TableMetadata
 from exactlog.core.deltalog.commit_times import TimedRange, clip_times
 from exactlog.core.deltalog.log_path import CloseMarker
 from exactlog.core.deltalog.table_state import TableState
@@ -394,9 +394,12 @@ class PartitionLog:
             )
         return NO_ERROR
 
-    def apply_retention(self, retention: Retention, *, now_ms: int) -> bool:
+    def apply_retention(
+        self, retention: Retention, *, now_ms: int, written_ms: Mapping[str, int] | None = None
+    ) -> bool:
         """Remove whole segments that exceed the retention limits. Return whether that creates a version."""
-        start = find_retained_start(self._changes.segments_after(self.segments), retention, now_ms=now_ms)
+        segments = self._changes.segments_after(self.segments)
+        start = find_retained_start(segments, retention, now_ms=now_ms, written_ms=written_ms)
         return start is not None and self.move_log_start(start) is NO_ERROR
 
     def sweep_removed(self, *, now_ms: int, is_urgent: bool = False) -> bool:
@@ -425,6 +428,11 @@ class PartitionLog:
         before = self._changes.metadata
         if self.failure is None and before is not None and not settings.are_recorded_in(before):
             self.change(TableChange(metadata=settings.record_in(before)))
+
+    @property
+    def pending_metadata(self) -> TableMetadata | None:
+        """The table's metadata after all queued changes."""
+        return self._changes.metadata
 
     @property
     def has_current_format(self) -> bool:

@@ -8,7 +8,7 @@ table and producer state from the older one without the deleted data.
 
 import logging
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
@@ -29,16 +29,21 @@ class Retention(Struct, frozen=True, kw_only=True):
     bytes_max: int | None = None
 
 
-def find_retained_start(segments: Sequence[Segment], retention: Retention, *, now_ms: int) -> int | None:
+def find_retained_start(
+    segments: Sequence[Segment], retention: Retention, *, now_ms: int, written_ms: Mapping[str, int] | None = None
+) -> int | None:
     """Return the log start that retention requires, or None if no segment is to be removed.
 
     As in Apache Kafka, only whole segments are removed, oldest first. A segment is removed if its newest record is too
     old, or if the remaining segments still hold at least `retention.bytes`. A segment without timestamps never expires.
+
+    Args:
+        written_ms: the times that replace wrong timestamps, by segment name.
     """
     start = None
     size = sum(segment.size for segment in segments)
     for segment in segments:
-        is_old = retention.ms is not None and _is_older(segment, now_ms - retention.ms)
+        is_old = retention.ms is not None and _is_older(segment, now_ms - retention.ms, written_ms)
         is_too_much = retention.bytes_max is not None and size - segment.size >= retention.bytes_max
         if not is_old and not is_too_much:
             break
@@ -47,7 +52,9 @@ def find_retained_start(segments: Sequence[Segment], retention: Retention, *, no
     return start
 
 
-def _is_older(segment: Segment, time_ms: int) -> bool:
+def _is_older(segment: Segment, time_ms: int, written_ms: Mapping[str, int] | None) -> bool:
+    if written_ms and segment.name in written_ms:
+        return written_ms[segment.name] < time_ms
     # The first comparison needs no read.
     return segment.max_timestamp < time_ms and 0 <= segment.retention_timestamp() < time_ms
 
@@ -90,7 +97,8 @@ class RemovedFiles:
 
     def due(self, *, now_ms: int, delay_ms: int | None) -> int | None:
         """Return the version that removed the oldest queued segments, or None if their delay has not passed."""
-        if self._waiting and (delay_ms is None or now_ms - self._waiting[0].removed_ms >= delay_ms):
+        # The difference is negative after the clock was set back, which must not keep the files for that long.
+        if self._waiting and (delay_ms is None or abs(now_ms - self._waiting[0].removed_ms) >= delay_ms):
             return self._waiting[0].version
         return None
 

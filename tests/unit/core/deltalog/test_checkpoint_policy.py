@@ -42,3 +42,7 @@ def test_checkpoint_is_skipped_until_commits_outweigh_the_last_checkpoint(commit
 
 def test_zero_minimum_interval_writes_every_due_checkpoint():
     assert decided(min_interval_ms=0, now_ms=5_000, commit_bytes_since=0)
+
+
+def test_checkpoint_that_a_wrong_clock_dated_in_the_future_does_not_prevent_the_next():
+    assert decided(now_ms=-3_600_000)

@@ -65,6 +65,8 @@ class DescribeLogDirsResult(Structure):
     is_cordoned: Annotated[Bool, Field("5+", ignorable=True)] = False
     backup: Annotated[BackupHealth | None, Field("3+", tag=FIRST_TAG_OF_OUR_OWN, ignorable=True)] = None
     is_full: Annotated[Bool, Field("3+", tag=FIRST_TAG_OF_OUR_OWN + 1, ignorable=True)] = False
+    clock_jump_ms: Annotated[Int64, Field("3+", tag=FIRST_TAG_OF_OUR_OWN + 2, ignorable=True)] = 0
+    stored_ahead_ms: Annotated[Int64, Field("3+", tag=FIRST_TAG_OF_OUR_OWN + 3, ignorable=True)] = 0
 
 
 class BackupStatus(Structure):

@@ -1,0 +1,120 @@
+"""The clock of a broker, which doubts a jump of the system clock until the jump has lasted.
+
+The system time minus the elapsed time is an *offset* that is nearly constant, unless the system clock is set. The clock
+keeps three offsets, which are normally equal:
+
+- The *system* offset is the one that was measured last.
+- The *followed* offset gives `now_ms`, and so the stored times. It takes over a jump after `FOLLOW_AFTER_MS`.
+- The *settled* offset takes it over after `SETTLE_AFTER_MS`.
+
+While they differ, any of them may be right. So data expires only by the earliest, and a client's timestamp or token is
+valid by any. The first reading is trusted, because nothing shows how long the broker was stopped.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from exactlog.core.deltalog.wrong_times import CLOCK_TOLERANCE_MS
+from exactlog.core.model.clock import Clock
+from exactlog.core.model.ids import TimestampMs
+
+FOLLOW_AFTER_MS: Final = 600_000
+SETTLE_AFTER_MS: Final = 3_600_000
+
+
+class GuardedClock:
+    """A `Clock` that any thread may read. Read it regularly, because a jump is timed from its first reading.
+
+    Args:
+        elapsed_ms: returns a monotonic time that continues while the machine sleeps.
+
+    Attributes:
+        step_count: how often `now_ms` has followed a jump.
+        before_step_ms: what `now_ms` would have returned when it last did so.
+    """
+
+    def __init__(self, system: Clock, elapsed_ms: Callable[[], int]) -> None:
+        self._system = system
+        self._elapsed_ms = elapsed_ms
+        self._jumped_at_ms = elapsed_ms()
+        self._system_offset: int = system.now_ms() - self._jumped_at_ms
+        self._followed_offset = self._system_offset
+        self._settled_offset = self._system_offset
+        self._is_settled = True
+        self.step_count = 0
+        self.before_step_ms = 0
+
+    def now_ms(self) -> TimestampMs:
+        """Return the system time or, during the first minutes of a jump, the time without that jump."""
+        system_ms = self._system.now_ms()
+        elapsed_ms = self._elapsed_ms()
+        offset = system_ms - elapsed_ms
+        if self._is_settled and offset == self._settled_offset:
+            return system_ms
+        return TimestampMs(elapsed_ms + self._observe(offset, elapsed_ms))
+
+    def monotonic_ms(self) -> int:
+        """Return a monotonic time in milliseconds."""
+        return self._system.monotonic_ms()
+
+    def other_times_ms(self) -> list[int]:
+        """Return the system time and the settled time, or nothing if they agreed at the last reading."""
+        if self._is_settled:
+            return []
+        elapsed_ms = self._elapsed_ms()
+        return [elapsed_ms + self._system_offset, elapsed_ms + self._settled_offset]
+
+    def _observe(self, offset: int, elapsed_ms: int) -> int:
+        """Account for a measured offset, and return the one to follow."""
+        # There is no lock. The start of a jump is written before its offset and read after it, so that another thread
+        # never pairs a new jump with the start of an old one.
+        if not _is_near(offset, self._system_offset):
+            self._jumped_at_ms = elapsed_ms
+        self._system_offset = offset
+        lasted_ms = elapsed_ms - self._jumped_at_ms
+        is_settled = lasted_ms >= SETTLE_AFTER_MS or _is_near(offset, self._settled_offset)
+        if _is_near(offset, self._followed_offset):
+            self._followed_offset = offset
+        elif is_settled or lasted_ms >= FOLLOW_AFTER_MS:
+            self.before_step_ms = elapsed_ms + self._followed_offset
+            self._followed_offset = offset
+            self.step_count += 1
+        if is_settled:
+            self._settled_offset = offset
+        self._is_settled = is_settled
+        return self._followed_offset
+
+
+def _is_near(offset: int, other: int) -> bool:
+    return abs(offset - other) <= CLOCK_TOLERANCE_MS
+
+
+def is_test_clock(clock: Clock) -> bool:
+    """Return whether a broker's clock was supplied by a test. Such a clock is never doubted."""
+    return not isinstance(clock, GuardedClock)
+
+
+def other_times_ms(clock: Clock) -> list[int]:
+    """Return the times that may be right instead of the one that the caller has just read."""
+    return clock.other_times_ms() if isinstance(clock, GuardedClock) else []
+
+
+def possible_times_ms(clock: Clock) -> list[int]:
+    """Return every time that may be the right one, beginning with `now_ms`."""
+    return [clock.now_ms(), *other_times_ms(clock)]
+
+
+def is_in_doubt(clock: Clock) -> bool:
+    """Return whether the system clock has jumped, and has neither returned nor settled."""
+    return len(possible_times_ms(clock)) > 1
+
+
+def deletion_time_ms(clock: Clock) -> int:
+    """Return the time by which stored data expires."""
+    return min(possible_times_ms(clock))
+
+
+def time_left_ms(clock: Clock, expires_ms: int) -> int:
+    """Return the shortest time that may remain until a token expires, or 0 if it has certainly expired."""
+    remaining = [expires_ms - time_ms for time_ms in possible_times_ms(clock) if time_ms < expires_ms]
+    return min(remaining, default=0)

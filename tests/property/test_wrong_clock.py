@@ -1,0 +1,132 @@
+"""The system clock jumps both ways, between restarts and failovers. A read by the true time is right or fails."""
+
+import random
+from contextlib import suppress
+
+import pytest
+
+from exactlog.cluster.serving.leader_node import LeaderNode
+from exactlog.errors import AmbiguousTimeError
+from exactlog.testing import Cluster
+from tests.support.time_travel import values_at
+from tests.support.wrong_clock import DAY_MS, HOUR_MS, MINUTE_MS, YEAR_MS, Machine, World, commit, write
+
+pytestmark = pytest.mark.same_on_either
+
+TOPICS = ("orders", "payments")
+SHORT_MS = (2_000, 5 * MINUTE_MS)
+LONG_MS = (15 * MINUTE_MS, 50 * MINUTE_MS)
+ERRORS_MS = (YEAR_MS, 2 * HOUR_MS, 5 * MINUTE_MS, -5 * MINUTE_MS, -2 * HOUR_MS, -YEAR_MS)
+CONFIG = {"log.message.timestamp.after.max.ms": 2 * YEAR_MS}  # for a broker that starts a year behind its clients
+
+
+def seeds(total, *, quick):
+    return [pytest.param(seed, marks=[] if seed == quick else [pytest.mark.slow]) for seed in range(total)]
+
+
+class History:
+    """Writes to a broker or cluster, and notes what each topic truly held at moments in between."""
+
+    def __init__(self, world, server, seed):
+        self.dice = random.Random(seed)
+        self.world = world
+        self.server = server
+        self.written = {topic: [b"first"] for topic in TOPICS}
+        self.states = []
+        for topic in TOPICS:
+            write(server, topic, b"first")
+
+    def write(self):
+        self._note_state()
+        topic, value = self.dice.choice(TOPICS), b"%d" % len(self.states)
+        self.dice.choice([write, commit])(self.server, topic, value)
+        self.written[topic].append(value)
+        self._note_state()
+
+    def _note_state(self):
+        time_ms = self.world.moment()
+        self.states += [(topic, time_ms, list(values)) for topic, values in self.written.items()]
+
+    def check(self, root):
+        """Return the number of reads that failed."""
+        answered = 0
+        for topic, time_ms, values in self.states:
+            with suppress(AmbiguousTimeError):
+                assert values_at(root, topic, time_ms) == values, (topic, time_ms)
+                answered += 1
+        for topic, values in self.written.items():
+            assert values_at(root, topic, None) == values
+        return len(self.states) - answered
+
+
+def jump(history, machine, durations_ms, meanwhile=lambda: None):
+    machine.error_ms = history.dice.choice(ERRORS_MS)
+    history.write()
+    meanwhile()
+    machine.run_for(history.dice.choice(durations_ms))
+    history.write()
+    machine.error_ms = 0
+    machine.run_for(MINUTE_MS)
+    history.write()
+    machine.tick()
+
+
+@pytest.mark.parametrize("seed", seeds(16, quick=4))
+def test_broker_reads_by_time_are_right_or_fail_and_no_record_is_deleted(tmp_path, monkeypatch, seed):
+    machine = Machine(World(monkeypatch))
+    with machine.broker(tmp_path, CONFIG) as broker:
+        history = History(machine.world, broker, seed)
+
+        def restart():
+            history.dice.choice([broker.stop, broker.kill])()
+            broker.start()
+
+        for _ in range(3):
+            jump(history, machine, SHORT_MS)
+            restart()
+        assert history.check(tmp_path) == 0
+        right_count = len(history.states)
+
+        for _ in range(4):
+            if history.dice.random() < 0.5:
+                jump(history, machine, LONG_MS)
+            else:  # A startup trusts the clock, so its error stays below the retention.
+                machine.error_ms = history.dice.choice([3 * DAY_MS, 2 * HOUR_MS, -DAY_MS, -YEAR_MS])
+                restart()
+                history.write()
+                machine.error_ms = 0
+                machine.run_for(history.dice.choice(SHORT_MS + LONG_MS))
+            restart()
+            history.write()
+            machine.run_for(history.dice.choice([MINUTE_MS, 70 * MINUTE_MS]))
+            history.check(tmp_path)
+
+        machine.run_for(2 * HOUR_MS)
+        machine.run_for(4 * DAY_MS)
+        assert history.check(tmp_path) < len(history.states) - right_count // 4
+
+
+@pytest.mark.parametrize("seed", seeds(6, quick=0))
+def test_cluster_reads_by_time_are_right_or_fail_across_failovers(monkeypatch, seed):
+    machine = Machine(World(monkeypatch))
+    monkeypatch.setattr("exactlog.cluster.node.new_broker_clock", machine.new_clock)
+    monkeypatch.setattr(
+        "exactlog.testing.cluster._use_real_time", lambda node: isinstance(node, LeaderNode) and machine.host(node)
+    )
+    with Cluster(config=CONFIG) as cluster:
+        history = History(machine.world, cluster, seed)
+        first = cluster.leader
+
+        def fail_over():
+            cluster.kill(cluster.leader)
+            history.write()
+
+        jump(history, machine, SHORT_MS, meanwhile=fail_over)
+        cluster.restart(first)
+        cluster.wait_in_sync()
+        assert history.check(cluster.data_dir(cluster.leader)) == 0
+
+        jump(history, machine, LONG_MS, meanwhile=fail_over)
+        last = cluster.leader
+        cluster.stop(last)
+        assert 0 < history.check(cluster.data_dir(last)) < len(history.states)
