@@ -10,7 +10,7 @@ import signal
 import sys
 import threading
 from collections.abc import Iterable
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from confluent_kafka import Consumer, Producer
@@ -93,8 +93,9 @@ class Worker:
         self._consumer.close()
 
     def _sum_up(self, txn: SyncTransaction) -> int:
-        messages = self._consumer.consume(self._batch, POLL_SECONDS)
-        values = [message.value() or b"" for message in messages if message.error() is None]
+        messages: list[Any] = [each for each in self._consumer.consume(self._batch, POLL_SECONDS) if not each.error()]
+        txn.use_offsets({(message.topic(), message.partition()): message.offset() + 1 for message in messages})
+        values = [message.value() or b"" for message in messages]
         for carrier, sums in delays_by_carrier(values).items():
             txn.send(self._target, json.dumps(sums).encode(), key=carrier.encode())
         if values:

@@ -86,7 +86,14 @@ if TYPE_CHECKING:
         WalError,
         WriteOutcomeUnknownError,
     )
-    from exactlog.eos.errors import AbortableError, FatalError, RebalancedError, RetriableError, TransactionError
+    from exactlog.eos.errors import (
+        AbortableError,
+        FatalError,
+        RebalancedError,
+        RecordFailedError,
+        RetriableError,
+        TransactionError,
+    )
     from exactlog.journal.stores.errors import (
         DriverMissingError,
         NewerSchemaError,
@@ -186,6 +193,7 @@ __all__ = [
     "ProjectionFailed",
     "ReadOnlyError",
     "RebalancedError",
+    "RecordFailedError",
     "RecordsLostError",
     "RegionClosedError",
     "RegionDataLostError",

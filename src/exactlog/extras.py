@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from typing import Final
 
 _EXTRA_BY_PACKAGE: Final = {
+    "confluent_kafka": "kafka",
     "deltalake": "lakehouse",
     "eventsourcing": "eventsourcing",
     "numpy": "arrow",

@@ -1,10 +1,12 @@
 """Public API for exactly-once processing with confluent-kafka or aiokafka, on exactlog or Apache Kafka.
 
-    async with transaction(producer, consumer) as txn:
-        for record in await read(consumer):
-            await txn.send("invoices", priced(record), key=record.key)
+    def bill(order, transaction):
+        transaction.send("invoices", priced(order.value()), key=order.key())
 
-See docs/transactions.md. Only the library of the given producer is imported.
+    Processor({"bootstrap.servers": address}, group="billing", topics=["orders"], handle=bill).run()
+
+`transaction` and `transaction_sync` are for a loop of your own. See docs/transactions.md. A client library is imported
+only when it is used.
 """
 
 from exactlog.eos.blocks import SyncTransaction, Transaction, transaction, transaction_sync
@@ -14,16 +16,22 @@ from exactlog.eos.errors import (
     FencedError,
     OutcomeUnknownError,
     RebalancedError,
+    RecordFailedError,
     RetriableError,
     TransactionError,
 )
+from exactlog.eos.processing.batch import ProcessorTransaction
+from exactlog.eos.processing.processor import Processor
 
 __all__ = [
     "AbortableError",
     "FatalError",
     "FencedError",
     "OutcomeUnknownError",
+    "Processor",
+    "ProcessorTransaction",
     "RebalancedError",
+    "RecordFailedError",
     "RetriableError",
     "SyncTransaction",
     "Transaction",

@@ -5,24 +5,26 @@ It closes three gaps in aiokafka:
 - A failed delivery does not fail the commit. The adapter checks every delivery future.
 - Offsets are sent without the member's generation (aiokafka issue 844). The adapter sends a heartbeat after the
   offsets are pending and before it commits.
-- Reading committed offsets does not wait for a commit that is still completing. The adapter remembers its last commit.
+- Reading committed offsets does not wait for a commit that is still completing. See `aiokafka_offsets`.
 """
 
 import asyncio
-from collections.abc import Awaitable, Iterator, Mapping, MutableMapping
+from collections.abc import Awaitable, Collection, Iterator, Mapping, MutableMapping
 from contextlib import suppress
 from importlib import import_module
 from typing import Any, Final, TypeVar
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from exactlog.core.model.errors import ConfigError
-from exactlog.eos.client import Membership, Message, PartitionKey
+from exactlog.eos.aiokafka_offsets import require_stable_offsets
+from exactlog.eos.client import Message
+from exactlog.eos.consumer_state import ConsumerState, Membership, PartitionKey
 from exactlog.eos.errors import RebalancedError, TransactionError, code_of, error_of
 
 Result = TypeVar("Result")
 
-_committed_last: Final[MutableMapping[Any, tuple[Membership, dict[PartitionKey, int]]]] = WeakKeyDictionary()
-"""For each consumer, the offsets last committed and the membership that they belong to."""
+_states: Final[MutableMapping[Any, ConsumerState]] = WeakKeyDictionary()
+_with_checked_start: Final[WeakSet[Any]] = WeakSet()
 
 
 class AiokafkaClient:
@@ -38,7 +40,7 @@ class AiokafkaClient:
         self._producer = producer
         self._consumer = consumer
         self._deliveries = _Deliveries()
-        self._pending: tuple[Membership, dict[PartitionKey, int]] | None = None
+        self._positions_at_begin: Mapping[PartitionKey, int] = {}
         self.has_consumer = consumer is not None
         if self.has_consumer:
             self._check_consumer()
@@ -55,8 +57,29 @@ class AiokafkaClient:
     async def begin(self, *, timeout_s: float) -> None:
         """See `TransactionalClient`."""
         self._deliveries = _Deliveries()
-        self._pending = None
+        if self.has_consumer:
+            self._positions_at_begin = self.read_positions()
+            if self._consumer not in _with_checked_start:
+                await self._check_start(timeout_s)
         await self._transition(self._producer.begin_transaction(), timeout_s)
+
+    async def _check_start(self, timeout_s: float) -> None:
+        """Check the positions from before the consumer's first block, which it took from offsets that may be stale."""
+        stable = await self.committed((await self.membership()).partitions, timeout_s=timeout_s)
+        behind = []
+        for partition, offset in stable.items():
+            with suppress(self._errors.IllegalStateError):  # revoked meanwhile
+                if offset > 0 and await self._position(partition, timeout_s) < offset:
+                    behind.append(partition)
+        _with_checked_start.add(self._consumer)
+        if behind:
+            raise RebalancedError(
+                f"the consumer started before the committed offsets of {sorted(behind)}, and was moved to them",
+                hint="continue reading; to process records again, commit their offsets first",
+            )
+
+    async def _position(self, partition: PartitionKey, timeout_s: float) -> int:
+        return await self._with_timeout(self._consumer.position(self._kafka.TopicPartition(*partition)), timeout_s)
 
     async def send(self, message: Message, *, timeout_s: float) -> None:
         """See `TransactionalClient`."""
@@ -72,27 +95,57 @@ class AiokafkaClient:
     async def membership(self) -> Membership:
         """Return the member's generation, id and partitions."""
         coordinator = self._consumer._coordinator  # noqa: SLF001
-        generation = (coordinator.generation, coordinator.member_id)
+        # The generation changes some time before the new assignment resets the positions, so both are compared.
+        generation = (coordinator.generation, coordinator.member_id, id(self._assignment()))
         return Membership(
             generation, frozenset(tuple(topic_partition) for topic_partition in self._consumer.assignment())
         )
 
+    def _assignment(self) -> Any:  # noqa: ANN401  aiokafka's Assignment, or None
+        subscription = self._consumer._subscription.subscription  # noqa: SLF001
+        return None if subscription is None else subscription.assignment
+
+    def consumer_state(self) -> ConsumerState:
+        """Return the state. From the first call on, the consumer fetches stable offsets."""
+        if self._consumer not in _states:
+            require_stable_offsets(self._consumer)
+            _states[self._consumer] = ConsumerState()
+        return _states[self._consumer]
+
+    def locate(self, record: Any) -> tuple[PartitionKey, int]:  # noqa: ANN401  a ConsumerRecord
+        """See `TransactionalClient`."""
+        return (record.topic, record.partition), record.offset
+
+    def read_positions(self) -> Mapping[PartitionKey, int]:
+        """See `TransactionalClient`."""
+        assignment = self._assignment()
+        consumed = {} if assignment is None else assignment.all_consumed_offsets()
+        return {tuple(topic_partition): position.offset for topic_partition, position in consumed.items()}
+
     async def positions(self, *, timeout_s: float) -> Mapping[PartitionKey, int]:
         """Return the next offset of each partition, except those that are already committed."""
-        known = self._remembered(await self.membership())
-        found: dict[PartitionKey, int] = {}
-        for topic_partition in self._consumer.assignment():
-            position = await self._with_timeout(self._consumer.position(topic_partition), timeout_s)
-            if known.get(tuple(topic_partition)) != position:
-                found[tuple(topic_partition)] = position
-        return found
+        membership = await self.membership()
+        known = self.consumer_state().committed(membership)
+        if any(position > known.get(partition, position) for partition, position in self._positions_at_begin.items()):
+            self.consumer_state().warn_of_unchecked_positions()  # the consumer read before the block
+        try:
+            positions = {partition: await self._position(partition, timeout_s) for partition in membership.partitions}
+        except self._errors.IllegalStateError as error:
+            raise RebalancedError("the group reassigned this consumer's partitions") from error
+        return {partition: position for partition, position in positions.items() if position != known.get(partition)}
+
+    async def committed(self, partitions: Collection[PartitionKey], *, timeout_s: float) -> Mapping[PartitionKey, int]:
+        """See `TransactionalClient`."""
+        fetching = self._consumer._coordinator.fetch_committed_offsets(partitions)  # noqa: SLF001
+        found = await self._with_timeout(fetching, timeout_s)
+        return {partition: found[partition].offset if partition in found else -1 for partition in partitions}
 
     async def send_offsets(
         self, offsets: Mapping[PartitionKey, int], membership: Membership, *, timeout_s: float
     ) -> None:
         """Send the offsets, then confirm with a heartbeat that the consumer is still a member.
 
-        A member that gets these partitions after the heartbeat sees the offsets as pending.
+        A member that gets these partitions after the heartbeat waits until the transaction has ended.
         """
         topic_partitions = {
             self._kafka.TopicPartition(*topic_partition): offset for topic_partition, offset in offsets.items()
@@ -100,37 +153,33 @@ class AiokafkaClient:
         coordinator = self._consumer._coordinator  # noqa: SLF001
         sending = self._producer.send_offsets_to_transaction(topic_partitions, coordinator.group_id)
         await self._with_timeout(sending, timeout_s)
-        self._pending = (membership, dict(offsets))
-        if coordinator.member_id:  # empty with manual assignment
+        if self._consumer._subscription.partitions_auto_assigned():  # noqa: SLF001
             is_alive = await self._with_timeout(coordinator._do_heartbeat(), timeout_s)  # noqa: SLF001
             if await self.membership() != membership:
                 raise RebalancedError("the group reassigned this consumer's partitions")
+            if not coordinator.member_id:
+                raise RebalancedError("the consumer was removed from its group")
             if not is_alive:
                 raise self._errors.GroupCoordinatorNotAvailableError
 
     async def commit(self, *, timeout_s: float) -> None:
-        """Commit, and remember the committed offsets."""
+        """See `TransactionalClient`."""
         await self._transition(self._producer.commit_transaction(), timeout_s)
-        if self._pending is not None:
-            membership, offsets = self._pending
-            _committed_last[self._consumer] = (membership, self._remembered(membership) | offsets)
-
-    def _remembered(self, membership: Membership) -> dict[PartitionKey, int]:
-        as_member, offsets = _committed_last.get(self._consumer, (None, {}))
-        return offsets if as_member == membership else {}
 
     async def abort(self, *, timeout_s: float) -> None:
         """See `TransactionalClient`."""
         await self._transition(self._producer.abort_transaction(), timeout_s)
 
     async def rewind(self, *, timeout_s: float) -> None:
-        """Seek to the committed offsets. `auto_offset_reset` applies to a partition without one."""
-        known = self._remembered(await self.membership())
-        for topic_partition in self._consumer.assignment():
-            committed = await self._with_timeout(self._consumer.committed(topic_partition), timeout_s)
-            offset = max(-1 if committed is None else committed, known.get(tuple(topic_partition), -1))
-            if topic_partition not in self._consumer.assignment():
-                continue  # revoked meanwhile; a new assignment starts at the committed offset
+        """Seek to the committed offsets, or else to the first records, or else as `auto_offset_reset` says."""
+        assignment = self._assignment()
+        partitions = (await self.membership()).partitions
+        first_offsets = self.consumer_state().first_offsets
+        for partition, committed in (await self.committed(partitions, timeout_s=timeout_s)).items():
+            if self._assignment() is not assignment:
+                return  # a new assignment starts at the committed offsets
+            topic_partition = self._kafka.TopicPartition(*partition)
+            offset = committed if committed >= 0 else first_offsets.get(partition, committed)
             if offset >= 0:
                 self._consumer.seek(topic_partition, offset)
             elif self._consumer._auto_offset_reset == "earliest":  # noqa: SLF001

@@ -1,28 +1,36 @@
 """Context managers that commit a transaction on success and abort it on an error."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from time import sleep
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Self, TypeVar
 
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.aiokafka_client import AiokafkaClient
-from exactlog.eos.client import Headers, Message, PartitionKey, TransactionalClient, library_of
+from exactlog.eos.client import Headers, Message, TransactionalClient, library_of
 from exactlog.eos.confluent_client import ConfluentClient, called
+from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.errors import TransactionError
+from exactlog.eos.input_records import Records
 from exactlog.eos.steps import Steps, finished
 
 Result = TypeVar("Result")
 
 
 def transaction(
-    producer: object, consumer: object | None = None, *, timeout_ms: int = 30_000, retries: int = 0
+    producer: object,
+    consumer: object | None = None,
+    *,
+    records: Records | None = None,
+    timeout_ms: int = 30_000,
+    retries: int = 0,
 ) -> "Transaction":
     """Return a context manager that commits the sent records and the consumer's offsets atomically.
 
-        async with transaction(producer, consumer) as txn:
-            await txn.send("invoices", value, key=key)
+        async with transaction(producer, consumer, records=orders) as txn:
+            for order in orders:
+                await txn.send("invoices", priced(order))
 
     On any error, it aborts the transaction, rewinds the consumer to its committed offsets, and raises the error. The
     blocking calls of confluent-kafka run in a thread. A `TransactionError` has the client's exception as its cause.
@@ -37,13 +45,18 @@ def transaction(
     Args:
         producer: a `confluent_kafka.Producer` with a `transactional.id`, or a started `aiokafka.AIOKafkaProducer` with
             a `transactional_id`. It runs one transaction at a time.
-        consumer: an optional consumer of the same library, in a group and without auto-commit.
+        consumer: an optional consumer of the same library, in a group and without auto-commit. confluent-kafka does not
+            expose its settings, so auto-commit is not detected there; set `enable.auto.commit` to false yourself.
+        records: the consumed records that the block processes, as a list or as the result of aiokafka's `getmany`. The
+            block commits their offsets. It raises `RebalancedError` if one is listed twice, is already committed, or
+            was read before a rewind or a rebalance. Without them, it commits the consumer's positions.
         timeout_ms: the limit for each step. Keep it below the transaction timeout, or the coordinator aborts first.
         retries: how often `run` repeats its work. It must be 0 for a `with` block, whose body runs only once.
 
     Raises:
         TypeError: the objects come from an unsupported library, or from two libraries.
-        ConfigError: the consumer has no group, or has auto-commit enabled.
+        ConfigError: an aiokafka consumer has no group or has auto-commit enabled, or `records` is given without a
+            consumer or with `retries`.
         TransactionError: raised by the block; see `exactlog.eos.errors`.
     """
     client: TransactionalClient
@@ -51,34 +64,46 @@ def transaction(
         client = AiokafkaClient(producer, consumer)
     else:
         client = ConfluentClient(producer, consumer, asyncio.to_thread)
-    return Transaction(client, timeout_ms=timeout_ms, retries=retries)
+    return Transaction(client, timeout_ms=timeout_ms, retries=retries, records=records)
 
 
 def transaction_sync(
-    producer: object, consumer: object | None = None, *, timeout_ms: int = 30_000, retries: int = 0
+    producer: object,
+    consumer: object | None = None,
+    *,
+    records: Records | None = None,
+    timeout_ms: int = 30_000,
+    retries: int = 0,
 ) -> "SyncTransaction":
     """Return the blocking form of `transaction`, for confluent-kafka only.
 
-        with transaction_sync(producer, consumer) as txn:
-            txn.send("invoices", value, key=key)
+        with transaction_sync(producer, consumer, records=orders) as txn:
+            for order in orders:
+                txn.send("invoices", priced(order))
 
     Raises:
         TypeError: the objects do not come from confluent-kafka.
         TransactionError: raised by the block; see `exactlog.eos.errors`.
     """
     library_of(producer, consumer, is_sync=True)
-    return SyncTransaction(ConfluentClient(producer, consumer, called), timeout_ms=timeout_ms, retries=retries)
+    client = ConfluentClient(producer, consumer, called)
+    return SyncTransaction(client, timeout_ms=timeout_ms, retries=retries, records=records)
 
 
 class _Block:
     """The code that the async and blocking transactions share."""
 
-    def __init__(self, client: TransactionalClient, *, timeout_ms: int, retries: int) -> None:
+    def __init__(
+        self, client: TransactionalClient, *, timeout_ms: int, retries: int, records: Records | None = None
+    ) -> None:
         if timeout_ms <= 0 or retries < 0:
             raise ConfigError(
                 f"timeout_ms must be above 0 and retries at least 0, not timeout_ms={timeout_ms}, retries={retries}"
             )
+        if records is not None:
+            _check_records(records, has_consumer=client.has_consumer, retries=retries)
         self._client = client
+        self._records = records
         self._timeout_ms = timeout_ms
         self._retries = retries
         self._steps = self._new_steps()
@@ -91,7 +116,10 @@ class _Block:
         self._steps.offsets = {**(self._steps.offsets or {}), **offsets}
 
     def _new_steps(self) -> Steps:
-        return Steps(self._client, timeout_s=self._timeout_ms / 1000)
+        return Steps(self._client, timeout_s=self._timeout_ms / 1000, records=self._records)
+
+    def _new_attempt(self) -> Self:
+        return type(self)(self._client, timeout_ms=self._timeout_ms, retries=0, records=self._records)
 
     def _reject_retries(self) -> None:
         if self._retries:
@@ -125,28 +153,28 @@ class Transaction(_Block):
         attempt = 0
         while True:
             try:
-                async with type(self)(self._client, timeout_ms=self._timeout_ms, retries=0) as txn:
+                async with self._new_attempt() as txn:
                     return await work(txn)
             except TransactionError as error:
                 if not self._may_run_again(error, attempt):
                     raise
             attempt += 1
-            await asyncio.sleep(_pause_s(attempt))
+            await asyncio.sleep(retry_pause_s(attempt))
 
     async def __aenter__(self) -> Self:
         self._reject_retries()
         self._steps = self._new_steps()
         try:
-            await _uninterrupted(self._steps.begin())
+            await uninterrupted(self._steps.begin())
         except asyncio.CancelledError as error:
-            await _uninterrupted(self._steps.end(error))
+            await uninterrupted(self._steps.end(error))
             raise
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await _uninterrupted(self._steps.end(error))
+        await uninterrupted(self._steps.end(error))
 
 
 class SyncTransaction(_Block):
@@ -169,13 +197,13 @@ class SyncTransaction(_Block):
         attempt = 0
         while True:
             try:
-                with type(self)(self._client, timeout_ms=self._timeout_ms, retries=0) as txn:
+                with self._new_attempt() as txn:
                     return work(txn)
             except TransactionError as error:
                 if not self._may_run_again(error, attempt):
                     raise
             attempt += 1
-            sleep(_pause_s(attempt))
+            sleep(retry_pause_s(attempt))
 
     def __enter__(self) -> Self:
         self._reject_retries()
@@ -189,12 +217,25 @@ class SyncTransaction(_Block):
         finished(self._steps.end(error))
 
 
-def _pause_s(attempt: int) -> float:
+def _check_records(records: object, *, has_consumer: bool, retries: int) -> None:
+    # The block would exhaust an iterator, and then commit records that its body never saw.
+    if not isinstance(records, Collection):
+        raise TypeError(f"records must be a list of consumed records, not a {type(records).__name__}")
+    if not has_consumer:
+        raise ConfigError("records= needs the consumer that read them", hint="pass it after the producer")
+    if retries:
+        raise ConfigError(
+            "a block with records= cannot be retried, because a failure rewinds the consumer",
+            hint="use retries=0 and continue reading after a retryable error, or use exactlog.eos.Processor",
+        )
+
+
+def retry_pause_s(attempt: int) -> float:
     """Return the backoff. It reaches 3 s, the default heartbeat interval, so that a member notices a rebalance."""
-    return min(0.05 * 2.0**attempt, 3.0)
+    return min(0.05 * 2.0 ** min(attempt, 6), 3.0)
 
 
-async def _uninterrupted(steps: Coroutine[Any, Any, None]) -> None:
+async def uninterrupted(steps: Awaitable[None], *, on_cancel: Callable[[], None] = lambda: None) -> None:
     """Finish the steps even if the caller is cancelled, so that no transaction is left half ended."""
     task = asyncio.ensure_future(steps)
     is_cancelled = False
@@ -203,6 +244,7 @@ async def _uninterrupted(steps: Coroutine[Any, Any, None]) -> None:
             await asyncio.wait({task})
         except asyncio.CancelledError:
             is_cancelled = True
+            on_cancel()
     try:
         task.result()
     except TransactionError as error:

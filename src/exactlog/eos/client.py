@@ -1,21 +1,12 @@
 """The interface that a transaction needs from a client library, and detection of that library."""
 
-from collections.abc import Hashable, Mapping
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from collections.abc import Collection, Mapping
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
+from exactlog.eos.consumer_state import ConsumerState, Membership, PartitionKey
 from exactlog.eos.errors import TransactionError
 
-PartitionKey: TypeAlias = tuple[str, int]
-"""A topic and a partition."""
-
 Headers: TypeAlias = list[tuple[str, bytes]]
-
-
-class Membership(NamedTuple):
-    """A consumer's generation and assignment. While it is unchanged, no other member reads these partitions."""
-
-    generation: Hashable
-    partitions: frozenset[PartitionKey]
 
 
 class Message(NamedTuple):
@@ -49,8 +40,20 @@ class TransactionalClient(Protocol):
     async def membership(self) -> Membership:
         """Return the consumer's current generation and assignment."""
 
+    def consumer_state(self) -> ConsumerState:
+        """Return the state that all blocks of this consumer share."""
+
+    def locate(self, record: Any) -> tuple[PartitionKey, int]:  # noqa: ANN401  the library's record
+        """Return the partition and offset of a consumed record."""
+
+    def read_positions(self) -> Mapping[PartitionKey, int]:
+        """Return the next offset of each assigned partition in which the consumer has a position."""
+
     async def positions(self, *, timeout_s: float) -> Mapping[PartitionKey, int]:
-        """Return the next offset of each partition that the consumer has read from."""
+        """Return the offsets to commit for a block that was given neither records nor offsets."""
+
+    async def committed(self, partitions: Collection[PartitionKey], *, timeout_s: float) -> Mapping[PartitionKey, int]:
+        """Return the group's offsets, after waiting for transactions that commit them. A missing one is negative."""
 
     async def send_offsets(
         self, offsets: Mapping[PartitionKey, int], membership: Membership, *, timeout_s: float

@@ -1,19 +1,23 @@
 """The transaction adapter for confluent-kafka. Its calls block, so async code runs them in a thread."""
 
-from collections.abc import Awaitable, Callable, Mapping
-from functools import partial
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from functools import lru_cache, partial
 from importlib import import_module
 from time import monotonic, sleep
 from typing import Any, Final
 
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.eos.client import Membership, Message, PartitionKey
+from exactlog.core.model.errors import ConfigError
+from exactlog.eos.client import Message
+from exactlog.eos.consumer_state import ConsumerState, Membership, PartitionKey
 from exactlog.eos.errors import TransactionError, code_of, error_of
 
 Call = Callable[..., Awaitable[Any]]
 """Runs a blocking function, either directly or in a thread."""
 
 _ROOM_POLL_S: Final = 0.1
+_WRONG_STATE: Final = ("_STATE", "_CONFLICT")  # the second follows a call that timed out, until that call is resumed
+_CONSUMER_STATES_MAX: Final = 4_096
 
 
 class ConfluentClient:
@@ -33,7 +37,7 @@ class ConfluentClient:
         try:
             self._producer.begin_transaction()
         except self._kafka.KafkaException as rejection:
-            if rejection.args[0].code() != self._kafka.KafkaError._STATE:  # noqa: SLF001  a public client-side code
+            if rejection.args[0].name() not in _WRONG_STATE:
                 raise
             if not await self._was_initialised(timeout_s):
                 raise
@@ -44,7 +48,7 @@ class ConfluentClient:
         try:
             await self._call(self._producer.init_transactions, timeout_s)
         except self._kafka.KafkaException as error:
-            if error.args[0].code() != self._kafka.KafkaError._STATE:  # noqa: SLF001
+            if error.args[0].name() not in _WRONG_STATE:
                 raise
             return False
         return True
@@ -86,19 +90,45 @@ class ConfluentClient:
         )
         return Membership(self._consumer.consumer_group_metadata(), partitions)
 
+    def consumer_state(self) -> ConsumerState:
+        """See `TransactionalClient`."""
+        # A consumer that was assigned its partitions has no member id. Its group metadata never changes.
+        member = self._consumer.memberid() or self._consumer.consumer_group_metadata()
+        return _state_of(id(self._consumer), member)
+
+    def locate(self, record: Any) -> tuple[PartitionKey, int]:  # noqa: ANN401  a Message
+        """Reject an event, whose value is the text of an error, so that the block cannot publish it."""
+        if (error := record.error()) is None:
+            return (record.topic(), record.partition()), record.offset()
+        if error.code() == self._kafka.KafkaError._PARTITION_EOF:  # noqa: SLF001
+            raise ConfigError("records= has an end-of-partition event", hint="pass only messages without an error()")
+        raise error_of(
+            f"the consumer returned an error instead of a record: {error.str()}",
+            kafka_error=self._code_of(error.code()),
+            is_fatal=error.code() == self._kafka.KafkaError._FATAL,  # noqa: SLF001
+        )
+
+    def read_positions(self) -> Mapping[PartitionKey, int]:
+        """Return the positions. After a seek or a new assignment, a partition has none until it returns a record."""
+        positions = self._consumer.position(self._consumer.assignment())
+        return {(each.topic, each.partition): each.offset for each in positions if each.offset >= 0}
+
     async def positions(self, *, timeout_s: float) -> Mapping[PartitionKey, int]:  # noqa: ARG002  sends no request
         """See `TransactionalClient`."""
-        return {
-            (topic_partition.topic, topic_partition.partition): topic_partition.offset
-            for topic_partition in self._read_from()
-        }
+        positions = self.read_positions()
+        if positions:
+            self.consumer_state().warn_of_unchecked_positions()
+        return positions
 
-    def _read_from(self) -> list[Any]:
-        return [
-            topic_partition
-            for topic_partition in self._consumer.position(self._consumer.assignment())
-            if topic_partition.offset >= 0
-        ]
+    async def committed(self, partitions: Collection[PartitionKey], *, timeout_s: float) -> Mapping[PartitionKey, int]:
+        """Return the group's offsets. Only a read_committed consumer, which is the default, waits for stable ones."""
+        wanted = [self._kafka.TopicPartition(*partition) for partition in partitions]
+        offsets = {}
+        for each in await self._call(self._consumer.committed, wanted, timeout_s):
+            if each.error is not None:
+                raise self._kafka.KafkaException(each.error)
+            offsets[each.topic, each.partition] = each.offset
+        return offsets
 
     async def send_offsets(
         self, offsets: Mapping[PartitionKey, int], membership: Membership, *, timeout_s: float
@@ -118,20 +148,15 @@ class ConfluentClient:
         await self._call(self._producer.abort_transaction, timeout_s)
 
     async def rewind(self, *, timeout_s: float) -> None:
-        """Seek to the committed offsets. `auto.offset.reset` applies to a partition without one.
-
-        A read_committed consumer, which is the default, waits here for a commit that is still completing.
-        """
-        read_from = self._read_from()
+        """Seek to the committed offsets, or else to the first records, or else as `auto.offset.reset` says."""
+        read_from = self.read_positions()
         if not read_from:
             return
-        for topic_partition in await self._call(self._consumer.committed, read_from, timeout_s):
-            if topic_partition.error is not None:
-                raise self._kafka.KafkaException(topic_partition.error)
-            beginning = self._kafka.TopicPartition(
-                topic_partition.topic, topic_partition.partition, topic_partition.offset
-            )
-            await self._call(self._consumer.seek, beginning)
+        # Without a member id, the state may be that of an earlier consumer, whose first records were later ones.
+        first_offsets = self.consumer_state().first_offsets if self._consumer.memberid() else {}
+        for partition, committed in (await self.committed(read_from, timeout_s=timeout_s)).items():
+            offset = committed if committed >= 0 else first_offsets.get(partition, committed)
+            await self._call(self._consumer.seek, self._kafka.TopicPartition(*partition, offset))
 
     async def pause(self, seconds: float) -> None:
         """See `TransactionalClient`."""
@@ -171,6 +196,15 @@ class ConfluentClient:
             names._MSG_TIMED_OUT: ErrorCode.REQUEST_TIMED_OUT,  # noqa: SLF001
         }
         return local.get(number) or code_of(number)
+
+
+@lru_cache(_CONSUMER_STATES_MAX)
+def _state_of(_address: int, _member: str | bytes) -> ConsumerState:
+    """Return a consumer's state. The member id distinguishes it from an earlier consumer at the same address.
+
+    A `Consumer` supports neither attributes nor weak references, and a strong reference would keep it in its group.
+    """
+    return ConsumerState()
 
 
 def _note_error(errors: list[Any], error: object, _message: object) -> None:

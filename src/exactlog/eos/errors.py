@@ -1,6 +1,6 @@
 """Transaction errors, classified by what the caller should do next.
 
-Each error has `kafka_error` (the broker's code, if any), `retryable` (whether running the block again may succeed),
+Each error has `kafka_error` (the broker's code, if any), `retryable` (whether a new block may succeed),
 `hint` (the next step), and the client library's error as `__cause__`.
 """
 
@@ -20,7 +20,7 @@ class TransactionError(ExactlogError):
 
 
 class RetriableError(TransactionError):
-    """A transient failure, such as a timeout. Nothing was committed, and the block may run again."""
+    """A transient failure, such as a timeout. Nothing was committed, and the consumer was rewound."""
 
     code = "transaction-retriable"
     retryable = True
@@ -42,7 +42,7 @@ class AbortableError(TransactionError):
 
 
 class RebalancedError(AbortableError):
-    """The consumer's assignment changed, so the transaction was aborted: others may read the same records."""
+    """The consumer's assignment changed, or the block's records are stale. Discard them and continue reading."""
 
     code = "group-rebalanced"
 
@@ -71,6 +71,26 @@ class OutcomeUnknownError(FatalError, errors.OutcomeUnknownError):
     """
 
     code = "commit-outcome-unknown"
+
+
+class RecordFailedError(ExactlogError):
+    """A `Processor` stopped at a record that kept failing. The records before it are committed.
+
+    `__cause__` is the handler's exception, or the rejection of its output.
+
+    Attributes:
+        topic: the record's topic.
+        partition: its partition.
+        offset: its offset.
+    """
+
+    code = "record-failed"
+
+    def __init__(self, message: str, *, topic: str = "", partition: int = -1, offset: int = -1, hint: str = "") -> None:
+        super().__init__(message, hint=hint)
+        self.topic = topic
+        self.partition = partition
+        self.offset = offset
 
 
 _PERMANENT = frozenset(

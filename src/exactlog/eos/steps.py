@@ -6,7 +6,8 @@ from time import monotonic
 from typing import Any, Final, TypeVar
 
 from exactlog.core.model.errors import InvariantError
-from exactlog.eos.client import Membership, Message, PartitionKey, TransactionalClient
+from exactlog.eos.client import Message, TransactionalClient
+from exactlog.eos.consumer_state import ConsumerState, Membership, PartitionKey
 from exactlog.eos.errors import (
     AbortableError,
     FatalError,
@@ -16,6 +17,7 @@ from exactlog.eos.errors import (
     RetriableError,
     TransactionError,
 )
+from exactlog.eos.input_records import InputRecords, Records, stale_record
 
 Result = TypeVar("Result")
 
@@ -26,20 +28,63 @@ class Steps:
     """Runs one transaction from begin to commit or abort.
 
     Attributes:
-        offsets: the consumer offsets to commit. None selects the consumer's positions.
+        offsets: the consumer offsets to commit. They override those of the records. With neither, the consumer's
+            positions are committed.
     """
 
-    def __init__(self, client: TransactionalClient, *, timeout_s: float) -> None:
+    def __init__(self, client: TransactionalClient, *, timeout_s: float, records: Records | None = None) -> None:
         self._client = client
         self._timeout_s = timeout_s
+        self._records = None if records is None else InputRecords(records, client.locate)
         self._membership: Membership | None = None
+        self._state = ConsumerState()
         self.offsets: dict[PartitionKey, int] | None = None
 
     async def begin(self) -> None:
         """Begin the transaction, and record the consumer's membership, which must be unchanged at the commit."""
         if self._client.has_consumer:
+            self._state = self._client.consumer_state()
             self._membership = await self._client.membership()
-        await self._retry_step("cannot begin a transaction", self._client.begin)
+        try:
+            ranges = self._current_ranges()
+            await self._retry_step("cannot begin a transaction", self._client.begin)
+        except BaseException as error:
+            await self._rewind_if_known(error)
+            raise
+        # The group's offsets are checked last, because a new producer has only now ended its predecessor's transaction.
+        try:
+            if self._state.needs_rewind:
+                raise RebalancedError(
+                    "the consumer was not rewound after an earlier block failed, so it may have skipped records",
+                    hint="the consumer was rewound now; continue reading",
+                )
+            await self._check_not_committed(ranges)
+        except BaseException as error:
+            await self._undo(error)
+            raise
+
+    def _current_ranges(self) -> dict[PartitionKey, range]:
+        """Return the offsets of the block's records, and reject records that a consumer is going to read again."""
+        if self._records is None:
+            return {}
+        ranges = self._records.ranges()
+        positions = self._client.read_positions()
+        for partition, offsets in ranges.items():
+            if positions.get(partition, -1) < offsets.stop:
+                raise stale_record(partition, offsets[-1], "was read before a rewind or a rebalance")
+            self._state.first_offsets.setdefault(partition, offsets.start)
+        return ranges
+
+    async def _check_not_committed(self, ranges: Mapping[PartitionKey, range]) -> None:
+        """Reject records below the group's offsets. Only the first block of an assignment needs a request for that."""
+        if self._membership is None:
+            return
+        known = self._state.committed(self._membership)
+        if any(partition not in known or offsets.start < known[partition] for partition, offsets in ranges.items()):
+            known |= await self._retry_step("cannot fetch the group's offsets", self._client.committed, ranges.keys())
+        for partition, offsets in ranges.items():
+            if offsets.start < known[partition]:
+                raise stale_record(partition, offsets.start, "is already committed")
 
     async def send(self, message: Message) -> None:
         """Send a record in the transaction."""
@@ -59,8 +104,19 @@ class Steps:
 
     async def _commit(self) -> None:
         await self._typed("a record was not delivered", self._client.deliver(timeout_s=self._timeout_s))
-        if self._membership is not None:
-            await self._send_offsets(self._membership)
+        if self._membership is None:
+            await self._end_with_commit()
+            return
+        offsets = await self._send_offsets(self._membership)
+        known = self._state.committed(self._membership)
+        try:
+            await self._end_with_commit()
+        except BaseException:
+            known.clear()  # the commit may have succeeded
+            raise
+        known |= offsets
+
+    async def _end_with_commit(self) -> None:
         attempt_count = 0
 
         async def commit(*, timeout_s: float) -> None:
@@ -81,7 +137,7 @@ class Steps:
                 "consumer; the committed offsets of the group, or the records themselves, then show the outcome",
             ) from error
 
-    async def _send_offsets(self, membership: Membership) -> None:
+    async def _send_offsets(self, membership: Membership) -> Mapping[PartitionKey, int]:
         now = await self._client.membership()
         if now != membership:
             raise RebalancedError(
@@ -90,14 +146,20 @@ class Steps:
                 if membership.partitions
                 else "it had no partitions; with confluent-kafka, poll before the block",
             )
-        offsets: Mapping[PartitionKey, int] | None = self.offsets
-        if offsets is None:
-            reading = self._client.positions(timeout_s=self._timeout_s)
-            offsets = await self._typed("cannot get the consumer's positions", reading)
+        offsets = await self._offsets_to_commit()
         if foreign := offsets.keys() - membership.partitions:
             raise RebalancedError(f"cannot commit offsets of {sorted(foreign)}: not assigned to the consumer")
         if offsets:
             await self._retry_step("cannot send offsets", self._client.send_offsets, offsets, membership)
+        return offsets
+
+    async def _offsets_to_commit(self) -> Mapping[PartitionKey, int]:
+        if self._records is None and self.offsets is None:
+            reading = self._client.positions(timeout_s=self._timeout_s)
+            return await self._typed("cannot get the consumer's positions", reading)
+        ranges = self._current_ranges()  # again, because the body may have moved the consumer or added records
+        await self._check_not_committed(ranges)
+        return {partition: offsets.stop for partition, offsets in ranges.items()} | (self.offsets or {})
 
     async def _undo(self, error: BaseException) -> None:
         """Abort and rewind where that is safe, and report a failure of either to the caller."""
@@ -130,7 +192,10 @@ class Steps:
 
     async def _rewind_if_known(self, error: BaseException) -> None:
         """Rewind the consumer, except after an unknown outcome, when committed records could be read twice."""
-        if self._membership is None or isinstance(error, OutcomeUnknownError):
+        if self._membership is None:
+            return
+        self._state.needs_rewind = True
+        if isinstance(error, OutcomeUnknownError):
             return
         try:
             await self._retry_step("cannot rewind", self._client.rewind)
@@ -141,8 +206,10 @@ class Steps:
             )
             not_rewound.__cause__ = failure
             _report(not_rewound, error)
+        else:
+            self._state.needs_rewind = False
 
-    async def _retry_step(self, doing: str, step: Callable[..., Awaitable[None]], *arguments: object) -> None:
+    async def _retry_step(self, doing: str, step: Callable[..., Awaitable[Result]], *arguments: object) -> Result:
         """Run a step, retrying transient errors until the timeout."""
         deadline = monotonic() + self._timeout_s
         while True:

@@ -1,6 +1,6 @@
 """A fake client that records its calls and fails at the steps that a test chooses."""
 
-from exactlog.eos.client import Membership
+from exactlog.eos.consumer_state import ConsumerState, Membership
 
 PLACE = ("orders", 0)
 
@@ -23,6 +23,7 @@ class ScriptedClient:
         self.offset = 17
         self.has = Membership("generation 1", frozenset({PLACE}))
         self.now_s = 0.0
+        self.state = ConsumerState()
 
     def fail(self, step, *meanings, times=1):
         self.failures[step] = [meaning for meaning in meanings for _ in range(times)]
@@ -43,6 +44,9 @@ class ScriptedClient:
 
     async def membership(self):
         return self.has
+
+    def consumer_state(self):
+        return self.state
 
     async def positions(self, *, timeout_s):
         await self._step("positions")

@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 import pytest
-from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition, errors
+from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, errors
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, SerializingProducer
 
 from exactlog.core.model.error_code import ErrorCode
@@ -209,122 +209,23 @@ def test_error_codes_are_stable(code, kind):
     assert kind.code == code
 
 
-class Coordinator:
-    group_id = "g"
-    generation = 1
-    member_id = "m"
+async def test_aiokafka_consumer_that_is_not_started_is_rejected(aiokafka_producer, make_aiokafka_consumer):
+    consumer = make_aiokafka_consumer(group_id="g", enable_auto_commit=False)
 
-    async def _do_heartbeat(self):
-        return True
+    with pytest.raises(ConfigError, match="not started"):
+        await transaction(aiokafka_producer, consumer).__aenter__()
 
 
-class ConsumerByHand:
-    """A minimal fake aiokafka consumer. The group's committed offset changes only when the test sets it."""
-
-    _group_id = "g"
-    _enable_auto_commit = False
-    _auto_offset_reset = "earliest"
-
-    def __init__(self):
-        self._coordinator = Coordinator()
-        self.committed_offset = None
-        self.position_now = 5
-        self.sought = []
-
-    def assignment(self):
-        return frozenset({TopicPartition("orders", 0)})
-
-    async def position(self, _place):
-        return self.position_now
-
-    async def committed(self, _place):
-        return self.committed_offset
-
-    def seek(self, _place, offset):
-        self.sought.append(offset)
-
-    async def seek_to_beginning(self, _place):
-        self.sought.append("beginning")
-
-    async def seek_to_end(self, _place):
-        self.sought.append("end")
+def test_records_in_an_iterator_are_rejected(consumer):
+    with pytest.raises(TypeError, match="list"):
+        transaction_sync(Producer(NOWHERE), consumer, records=iter([]))
 
 
-@pytest.fixture
-def committing_client(aiokafka_producer, monkeypatch):
-    """A client with a fake consumer, and a producer whose transactional calls all succeed."""
-
-    async def agree(*_arguments):
-        return None
-
-    for step in ("begin_transaction", "send_offsets_to_transaction", "commit_transaction", "abort_transaction"):
-        monkeypatch.setattr(aiokafka_producer, step, agree)
-    return AiokafkaClient(aiokafka_producer, ConsumerByHand())
-
-
-async def commit_position(client):
-    membership = await client.membership()
-    await client.send_offsets(await client.positions(timeout_s=1), membership, timeout_s=1)
-    await client.commit(timeout_s=1)
-
-
-async def test_rewind_keeps_a_commit_that_is_not_visible_yet(committing_client):
-    await commit_position(committing_client)
-
-    await committing_client.rewind(timeout_s=1)
-
-    assert committing_client._consumer.sought == [5]
-
-
-async def test_commit_of_an_earlier_membership_is_ignored(committing_client):
-    await commit_position(committing_client)
-    committing_client._consumer._coordinator.generation = 2
-
-    await committing_client.rewind(timeout_s=1)
-
-    assert committing_client._consumer.sought == ["beginning"]
-
-
-async def test_committed_position_is_not_committed_again(committing_client):
-    await commit_position(committing_client)
-    assert await committing_client.positions(timeout_s=1) == {}
-
-    committing_client._consumer.position_now = 6
-
-    assert await committing_client.positions(timeout_s=1) == {("orders", 0): 6}
-
-
-async def test_rewind_prefers_a_newer_group_offset(committing_client):
-    await commit_position(committing_client)
-    committing_client._consumer.committed_offset = 9
-
-    await committing_client.rewind(timeout_s=1)
-
-    assert committing_client._consumer.sought == [9]
-
-
-async def test_failed_heartbeat_prevents_the_commit(committing_client, monkeypatch):
-    async def fail():
-        return False
-
-    monkeypatch.setattr(committing_client._consumer._coordinator, "_do_heartbeat", fail)
-
-    with pytest.raises(errors.GroupCoordinatorNotAvailableError) as caught:
-        await commit_position(committing_client)
-
-    assert type(committing_client.typed(caught.value, doing="cannot send offsets")) is RetriableError
-
-
-async def test_transaction_without_offsets_keeps_remembered_ones(committing_client):
-    membership = await committing_client.membership()
-    await committing_client.send_offsets({("orders", 0): 7}, membership, timeout_s=1)
-    await committing_client.abort(timeout_s=1)
-    await committing_client.begin(timeout_s=1)
-    await committing_client.commit(timeout_s=1)
-
-    await committing_client.rewind(timeout_s=1)
-
-    assert committing_client._consumer.sought == ["beginning"]
+def test_records_without_a_consumer_or_with_retries_are_rejected(consumer):
+    with pytest.raises(ConfigError, match="consumer"):
+        transaction_sync(Producer(NOWHERE), records=[])
+    with pytest.raises(ConfigError, match="retried"):
+        transaction_sync(Producer(NOWHERE), consumer, records=[], retries=1)
 
 
 class FencedProducer:

@@ -16,7 +16,7 @@ from exactlog.eos import (
     Transaction,
     steps,
 )
-from exactlog.eos.client import Membership
+from exactlog.eos.consumer_state import Membership
 from exactlog.eos.steps import RETRY_PAUSE_S, finished
 from tests.unit.eos.scripted_client import PLACE, ScriptedClient
 
@@ -142,7 +142,8 @@ def test_begin_fails_after_the_timeout(client):
     with pytest.raises(RetriableError):
         run_block(client)
 
-    assert set(client.asked) == {"begin"}
+    assert set(client.asked[:-1]) == {"begin"}
+    assert client.asked[-1] == "rewind"
     assert client.now_s < TIMEOUT_MS / 1000
 
 

@@ -1,0 +1,51 @@
+"""The facts about a consumer that one transaction block leaves for the next."""
+
+import logging
+from collections.abc import Hashable
+from dataclasses import dataclass, field
+from typing import NamedTuple, TypeAlias
+
+_logger = logging.getLogger("exactlog.eos")
+
+PartitionKey: TypeAlias = tuple[str, int]
+"""A topic and a partition."""
+
+
+class Membership(NamedTuple):
+    """A consumer's generation and assignment. While it is unchanged, no other member reads these partitions."""
+
+    generation: Hashable
+    partitions: frozenset[PartitionKey]
+
+
+@dataclass
+class ConsumerState:
+    """The state of one consumer.
+
+    Attributes:
+        first_offsets: the first record that a block got from each partition. A rewind returns to it while the group has
+            no offset there, because `auto.offset.reset=latest` would skip the aborted input.
+        needs_rewind: a block failed and could not rewind, so the consumer may be past records that are not committed.
+    """
+
+    first_offsets: dict[PartitionKey, int] = field(default_factory=dict)
+    needs_rewind: bool = False
+    _membership: Membership | None = None
+    _committed: dict[PartitionKey, int] = field(default_factory=dict)
+    _has_warned: bool = False
+
+    def committed(self, membership: Membership) -> dict[PartitionKey, int]:
+        """Return the cache of the group's offsets. A rebalance empties it, because other members may have committed."""
+        if membership != self._membership:
+            self._membership = membership
+            self._committed = {}
+        return self._committed
+
+    def warn_of_unchecked_positions(self) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            _logger.warning(
+                "A transaction block commits the consumer's positions without knowing which records it processed, "
+                "which can lose or duplicate records. Pass the block records=, call txn.use_offsets(), or use "
+                "exactlog.eos.Processor."
+            )

@@ -1,0 +1,1 @@
+"""`Processor`: an exactly-once loop on confluent-kafka."""

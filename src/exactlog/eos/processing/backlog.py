@@ -1,0 +1,48 @@
+"""Decides when a run with `follow=False` ends."""
+
+from collections.abc import Sequence
+from time import monotonic
+from typing import Final
+
+from confluent_kafka import Consumer, KafkaException, TopicPartition
+
+from exactlog.core.model.errors import ConfigError
+from exactlog.eos.consumer_state import PartitionKey
+from exactlog.eos.processing.settings import selects
+
+_REQUEST_TIMEOUT_S: Final = 10.0
+_CHECK_INTERVAL_S: Final = 1.0
+
+
+class Backlog:
+    """The records that the topics had when the run began. Any member of the group may commit them."""
+
+    def __init__(self, consumer: Consumer, topics: Sequence[str]) -> None:
+        self._ends: dict[PartitionKey, int] = {}
+        self._next_check = 0.0
+        existing = consumer.list_topics(timeout=_REQUEST_TIMEOUT_S).topics
+        for wanted in topics:
+            names = [name for name in existing if selects(wanted, name)]
+            if not names:
+                raise ConfigError(f"there is no topic {wanted}", hint="Check its name and your permissions.")
+            for partition in ((name, index) for name in names for index in existing[name].partitions):
+                start, end = consumer.get_watermark_offsets(TopicPartition(*partition), _REQUEST_TIMEOUT_S)
+                if start < end:
+                    self._ends[partition] = end
+
+    def is_consumed(self, consumer: Consumer, *, is_idle: bool) -> bool:
+        """Return whether the group has committed the backlog. A busy processor checks only once a second."""
+        if self._ends and (is_idle or monotonic() >= self._next_check):
+            for each in self._committed(consumer):
+                if each.offset >= self._ends[each.topic, each.partition]:
+                    del self._ends[each.topic, each.partition]
+            self._next_check = monotonic() + _CHECK_INTERVAL_S
+        return not self._ends
+
+    def _committed(self, consumer: Consumer) -> list[TopicPartition]:
+        try:
+            return consumer.committed([TopicPartition(*partition) for partition in self._ends], _CHECK_INTERVAL_S)
+        except KafkaException as error:
+            if error.args[0].name() not in {"_TIMED_OUT", "_WAIT_COORD"}:
+                raise
+            return []  # another member's transaction is open, or the broker is restarting

@@ -1,0 +1,227 @@
+"""A processor's producer and consumer, which are created and replaced together."""
+
+import logging
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from time import monotonic
+from typing import Any, Final
+
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
+
+from exactlog.core.model.errors import ConfigError
+from exactlog.eos.consumer_state import PartitionKey
+from exactlog.eos.errors import FatalError, FencedError, RetriableError, code_of
+from exactlog.eos.processing.batch import Handled
+from exactlog.eos.processing.settings import ClientSettings
+
+_logger = logging.getLogger("exactlog.eos")
+
+POLL_S: Final = 0.1
+_CONNECT_STEP_S: Final = 1.0
+_LEAVE_TIMEOUT_S: Final = 1.0
+
+# The errors have librdkafka's names. A leading underscore means that the client itself reports the error.
+_BAD_RECORD: Final = frozenset(
+    {
+        *("MSG_SIZE_TOO_LARGE", "RECORD_LIST_TOO_LARGE", "INVALID_RECORD", "INVALID_MSG", "INVALID_TIMESTAMP"),
+        *("TOPIC_EXCEPTION", "_UNKNOWN_PARTITION", "_INVALID_ARG"),
+    }
+)
+_MISSING_TOPIC: Final = frozenset({"UNKNOWN_TOPIC_OR_PART", "_UNKNOWN_TOPIC"})
+_FENCED: Final = frozenset({"_FENCED", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH", "FENCED_INSTANCE_ID"})
+_PERMANENT: Final = frozenset(
+    {
+        *(f"{resource}_AUTHORIZATION_FAILED" for resource in ("TOPIC", "GROUP", "CLUSTER", "TRANSACTIONAL_ID")),
+        *("INVALID_TRANSACTION_TIMEOUT", "INVALID_SESSION_TIMEOUT", "INVALID_GROUP_ID", "INCONSISTENT_GROUP_PROTOCOL"),
+        *("GROUP_MAX_SIZE_REACHED", "POLICY_VIOLATION", "UNSUPPORTED_VERSION", "UNSUPPORTED_COMPRESSION_TYPE"),
+        *("TOPIC_EXCEPTION", "_AUTO_OFFSET_RESET", "_BAD_COMPRESSION", "_BAD_MSG", "_NOT_IMPLEMENTED"),
+    }
+)
+
+
+class AbortedError(Exception):
+    """The transaction is certainly not committed, so the same output may be sent again."""
+
+
+class OutputRejectedError(AbortedError):
+    """The client or the broker rejected a record of the output."""
+
+
+class Clients:
+    """A producer and a consumer. After a `KafkaException`, only the group's offsets show which input is committed."""
+
+    def __init__(self, settings: ClientSettings) -> None:
+        self.committed_offsets: dict[PartitionKey, int] = {}
+        self._settings = settings
+        self._timeout_s = settings.producer["transaction.timeout.ms"] / 1000
+        self._reports = _Reports(settings.producer.get("error_cb"))
+        callbacks = {"error_cb": self._reports.on_error, "on_delivery": self._reports.on_delivery}
+        try:
+            self._producer: Any = Producer(settings.producer | callbacks)
+            self.consumer: Any = Consumer(settings.consumer)
+        except KafkaException as error:
+            raise ConfigError(f"confluent-kafka rejects the settings: {error.args[0].str()}") from error
+
+    def initialize(self, *, timeout_s: float | None, is_stopping: Callable[[], bool]) -> None:
+        """Fence the previous producer and end its transaction. Without a timeout, outlast any connection error."""
+        began = monotonic()
+        servers = self._settings.producer.get("bootstrap.servers")
+        while not is_stopping():
+            try:
+                self._producer.init_transactions(_CONNECT_STEP_S)
+            except KafkaException as error:
+                if not error.args[0].retriable():
+                    raise
+                self.serve_callbacks()
+                reason = self._reports.connection_error or error.args[0]
+            else:
+                return
+            if timeout_s is not None and reason.name() == "_AUTHENTICATION":
+                raise FatalError(f"cannot log in to {servers}: {reason.str()}", hint="Check the SASL settings.")
+            if timeout_s is not None and monotonic() - began > timeout_s:
+                raise RetriableError(
+                    f"cannot start transactions on {servers} within {timeout_s:g} s: {reason.str()}",
+                    hint="Check that the broker runs, and check bootstrap.servers and the security settings.",
+                )
+
+    def serve_callbacks(self) -> None:
+        self._producer.poll(0)
+
+    def commit(self, batch: Sequence[Handled]) -> None:
+        """Commit a batch's output and offsets in one transaction. Raises `AbortedError` or `KafkaException`."""
+        membership = self.consumer.consumer_group_metadata()
+        # An expelled consumer forgets its member id, and a coordinator does not check offsets that come without one.
+        if not self.consumer.memberid():
+            raise AbortedError("the consumer was removed from its group")
+        next_offsets = {(record.topic(), record.partition()): offset for record, offset, _ in batch}
+        offsets = [TopicPartition(*partition, offset) for partition, offset in next_offsets.items()]
+        self._reports.undelivered = None
+        self._producer.begin_transaction()
+        try:
+            self._produce(batch)
+            self._producer.send_offsets_to_transaction(offsets, membership, self._timeout_s)
+            self._producer.flush(self._timeout_s)
+            if self._reports.undelivered is not None:
+                raise KafkaException(self._reports.undelivered[1])
+        except KafkaException as error:
+            if error.args[0].retriable():
+                raise  # the call timed out and is still in progress, so librdkafka would reject an abort
+            self._producer.abort_transaction(self._timeout_s)
+            raise self._reason_for_abort(error.args[0]) from error
+        # No error of the commit is taken as an abort, because an earlier attempt of it may have succeeded.
+        self._producer.commit_transaction(self._timeout_s)
+        self.committed_offsets |= next_offsets
+
+    def _produce(self, batch: Sequence[Handled]) -> None:
+        produce = self._producer.produce
+        for _, _, outputs in batch:
+            for topic, value, key, partition, timestamp_ms, headers in outputs:
+                while True:
+                    try:
+                        if headers or timestamp_ms:
+                            produce(topic, value, key, partition, timestamp=timestamp_ms, headers=headers)
+                        else:
+                            produce(topic, value, key, partition)  # keyword arguments are slow to parse
+                        break
+                    except (BufferError, KafkaException, TypeError, ValueError, OverflowError) as error:
+                        self._wait_for_room(topic, error)
+
+    def _wait_for_room(self, topic: str, error: Exception) -> None:
+        """Return if `produce` failed only because the queue was full. Otherwise raise a `KafkaException`."""
+        if isinstance(error, BufferError) and len(self._producer):
+            self._producer.flush(POLL_S)
+            return
+        self.serve_callbacks()  # an earlier record's error is the cause of this one
+        invalid = KafkaError(KafkaError._INVALID_ARG, str(error))  # noqa: SLF001  a public client-side code
+        reported = error.args[0] if isinstance(error, KafkaException) else invalid
+        self._reports.undelivered = self._reports.undelivered or (topic, reported)
+        raise KafkaException(reported) from error
+
+    def _reason_for_abort(self, error: KafkaError) -> Exception:
+        if self._reports.undelivered is None:
+            raise_if_permanent(error, "cannot commit offsets")
+            return AbortedError(error.str())
+        topic, error = self._reports.undelivered
+        problem = f"cannot send to {topic}: {error.str()}"
+        if error.name() in _BAD_RECORD:
+            return OutputRejectedError(problem)
+        if error.name() in _MISSING_TOPIC:
+            return FatalError(problem, kafka_error=code_of(error.code()), hint="Create the topic.")
+        raise_if_permanent(error, f"cannot send to {topic}")
+        return AbortedError(problem)
+
+    def check_consumer_error(self, error: KafkaError) -> None:
+        """Return only if the consumer may continue. After some errors, librdkafka would skip a batch."""
+        if error.name() in _MISSING_TOPIC:
+            _logger.warning("The processor waits for a topic: %s", error.str())
+            return
+        if error.name() != "_FATAL":
+            raise KafkaException(error)
+        if "group.instance.id" in self._settings.consumer:  # its only fatal error with the classic protocol
+            raise self._replaced(error)
+        raise FatalError(f"the consumer failed: {error.str()}")
+
+    def check_not_replaced(self, error: KafkaError) -> None:
+        """Raise `FencedError` if a processor with the same name has taken over, so that the two do not take turns.
+
+        A transaction timeout also fences the producer. Only a successor fences the static group member as well.
+        """
+        if error.name() not in _FENCED:
+            return
+        if "group.instance.id" not in self._settings.consumer:
+            raise self._replaced(error)
+        deadline = monotonic() + 1 + 2 * int(self._settings.consumer["heartbeat.interval.ms"]) / 1000
+        while monotonic() < deadline:
+            message = self.consumer.poll(POLL_S)
+            if message is not None and message.error() and message.error().name() == "_FATAL":
+                raise self._replaced(error)
+
+    def _replaced(self, error: KafkaError) -> FencedError:
+        return FencedError(
+            f"another processor has taken over as {self._settings.producer['transactional.id']}: {error.str()}",
+            hint="Give each running processor its own name.",
+        )
+
+    def close(self) -> None:
+        """Leave the group. A static member leaves only if it unsubscribes first."""
+        with suppress(KafkaException):  # there is usually no transaction; otherwise its timeout ends it
+            self._producer.abort_transaction(_LEAVE_TIMEOUT_S)
+        with suppress(KafkaException):  # a producer reports its fatal error once more
+            self._producer.purge(blocking=False)
+            self._producer.poll(0)
+        self._producer = None
+        with suppress(KafkaException):  # a fenced consumer has already been removed
+            self.consumer.unsubscribe()
+            deadline = monotonic() + _LEAVE_TIMEOUT_S
+            while self.consumer.assignment() and monotonic() < deadline:
+                self.consumer.poll(0.01)
+        self.consumer.close()
+
+
+class _Reports:
+    """Receives the producer's callbacks. It does not refer to the producer, which is closed by its last reference."""
+
+    def __init__(self, users_callback: Callable[[KafkaError], object] | None) -> None:
+        self._users_callback = users_callback
+        self.connection_error: KafkaError | None = None
+        self.undelivered: tuple[str | None, KafkaError] | None = None
+
+    def on_error(self, error: KafkaError) -> None:
+        if error.name() != "_ALL_BROKERS_DOWN":
+            self.connection_error = error
+        if self._users_callback is not None:
+            self._users_callback(error)
+
+    def on_delivery(self, error: KafkaError, message: Message) -> None:
+        if self.undelivered is None and not error.name().startswith("_PURGE"):  # an abort purges the other records
+            self.undelivered = (message.topic(), error)
+
+
+def raise_if_permanent(error: KafkaError, doing: str) -> None:
+    """Raise `FatalError` if new clients would get the same error."""
+    if error.name() in _PERMANENT:
+        raise FatalError(
+            f"{doing}: {error.str()}",
+            kafka_error=code_of(error.code()),
+            hint="Correct the settings or the permissions, and start the processor again.",
+        )

@@ -1,0 +1,121 @@
+"""Derives the settings of a processor's two clients from the user's, and rejects unsafe ones."""
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+from uuid import uuid4
+
+from exactlog.core.model.errors import ConfigError
+from exactlog.eos.processing.batch import ProcessorTransaction
+
+_TRUE: Final = ("true", "t", "1")
+_FALSE: Final = ("false", "f", "0")
+_EARLIEST: Final = ("earliest", "smallest", "beginning")
+_SAFE_VALUES: Final = {
+    "enable.auto.commit": (_FALSE, "it would commit the offsets of aborted transactions"),
+    "isolation.level": (("read_committed",), "it would process aborted records, and start from stale offsets"),
+    "auto.offset.reset": ((*_EARLIEST, "error"), "a failure before the first commit would skip records"),
+    "enable.idempotence": (_TRUE, "a retry would duplicate records"),
+    "acks": (("all", "-1"), "a committed record could be lost"),
+    "request.required.acks": (("all", "-1"), "a committed record could be lost"),
+    "metadata.recovery.strategy": (("none",), "librdkafka could hang after a broker restart"),
+}
+_RESERVED: Final = {
+    "transactional.id": "Pass name=, which must differ between the running processors.",
+    "group.instance.id": "Pass name=, which must differ between the running processors.",
+    "default.topic.config": "Move its settings to the top level.",
+    "on_delivery": "Remove it. The processor checks every delivery.",
+}
+# librdkafka warns about a setting of the other kind of client, so settings with these prefixes go to only one.
+_CONSUMER_PREFIXES: Final = (
+    *("auto.commit.", "auto.offset.", "check.crcs", "coordinator.", "enable.auto.", "enable.partition.", "fetch."),
+    *("group.", "heartbeat.", "isolation.", "max.partition.", "max.poll.", "on_commit", "partition.", "queued."),
+    "session.",
+)
+_PRODUCER_PREFIXES: Final = (
+    *("acks", "batch.", "compression.", "delivery.", "enable.gapless.", "enable.idempotence", "linger."),
+    *("message.send.", "message.timeout.", "partitioner", "queue.", "request.", "retries", "sticky.", "transaction."),
+)
+_TRANSACTION_TIMEOUT_MS: Final = 10_000
+"""A crashed processor's transaction blocks readers for this long. The handler's time does not count."""
+_BOUNDED_BY_TRANSACTION: Final = ("delivery.timeout.ms", "message.timeout.ms", "socket.timeout.ms")
+_FIRST_WITH_RECOVERY_STRATEGY: Final = 0x020A0000  # librdkafka 2.10
+
+
+class ClientSettings(NamedTuple):
+    producer: dict[str, Any]
+    consumer: dict[str, Any]
+
+
+@dataclass(kw_only=True)
+class Job:
+    """A processor's checked arguments, and its stop flag. The flag takes no lock, because signal handlers set it."""
+
+    settings: ClientSettings
+    group: str
+    topics: Sequence[str]
+    handle: Callable[[Any, ProcessorTransaction], object]
+    is_named: bool
+    dead_letter_topic: str | None
+    retries: int
+    batch_records_max: int
+    is_stopping: bool = False
+
+
+def selects(subscription: str, topic: str) -> bool:
+    """Return whether an entry of `topics` selects a topic. As in librdkafka, `^` begins a regular expression."""
+    return bool(re.match(subscription, topic)) if subscription.startswith("^") else subscription == topic
+
+
+def client_settings(config: Mapping[str, Any], *, group: str, name: str | None, librdkafka: int) -> ClientSettings:
+    """Return the settings of both clients, for this version of librdkafka. Raises `ConfigError`."""
+    _check(config, group)
+    common: dict[str, Any] = {"reconnect.backoff.max.ms": max(1_000, int(config.get("reconnect.backoff.ms", 0)))}
+    if librdkafka >= _FIRST_WITH_RECOVERY_STRATEGY:
+        common["metadata.recovery.strategy"] = "none"
+    timeouts_ms = [int(config.get(key, 0)) for key in _BOUNDED_BY_TRANSACTION]
+    timeout_ms = int(config.get("transaction.timeout.ms", max(_TRANSACTION_TIMEOUT_MS, *timeouts_ms)))
+    producer = {
+        **common,
+        "topic.metadata.propagation.max.ms": timeout_ms // 2,  # a missing topic is reported as such, not as a timeout
+        **{key: value for key, value in config.items() if not key.startswith(_CONSUMER_PREFIXES)},
+        "transaction.timeout.ms": timeout_ms,
+        "transactional.id": f"{group}-{name or uuid4()}",
+        "delivery.report.only.error": True,
+    }
+    consumer = {
+        **common,
+        "auto.offset.reset": "earliest",
+        "queued.min.messages": 20_000,
+        "fetch.queue.backoff.ms": 10,  # by default, a full queue pauses fetching for a second
+        "topic.metadata.refresh.interval.ms": 10_000,
+        **{key: value for key, value in config.items() if not key.startswith(_PRODUCER_PREFIXES)},
+        "group.id": group,
+        "enable.auto.commit": False,
+        "enable.partition.eof": True,
+        "isolation.level": "read_committed",
+    }
+    # With the consumer protocol, the broker sets the timeouts, and a static member cannot replace its predecessor.
+    if consumer.get("group.protocol", "classic") == "classic":
+        consumer.setdefault("session.timeout.ms", min(10_000, int(consumer.get("max.poll.interval.ms", 10_000))))
+        consumer.setdefault("heartbeat.interval.ms", 500)
+        if name is not None:
+            consumer["group.instance.id"] = name
+    return ClientSettings(producer, consumer)
+
+
+def _check(config: Mapping[str, Any], group: str) -> None:
+    if not config.get("bootstrap.servers") and not config.get("metadata.broker.list"):
+        raise ConfigError("the settings have no bootstrap.servers", hint='Pass {"bootstrap.servers": "HOST:PORT"}.')
+    if config.get("group.id", group) != group:
+        raise ConfigError(f"group.id={config['group.id']} differs from group={group!r}", hint="Remove group.id.")
+    for key, hint in _RESERVED.items():
+        if key in config:
+            raise ConfigError(f"a processor does not accept the setting {key}", hint=hint)
+    for key, (safe_values, reason) in _SAFE_VALUES.items():
+        if key in config and str(config[key]).lower() not in safe_values:
+            raise ConfigError(
+                f"a processor cannot run with {key}={config[key]}, because {reason}",
+                hint=f"Remove the setting, or set it to {safe_values[0]}.",
+            )
