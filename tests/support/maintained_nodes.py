@@ -81,7 +81,7 @@ class Maintained:
 
     def start_cleaning(self):
         self.upkeep.cleaner.start()
-        return self.upkeep.cleaner._running
+        return self.upkeep.cleaner.running
 
     async def clean(self):
         await self.start_cleaning()

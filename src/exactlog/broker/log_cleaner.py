@@ -89,7 +89,7 @@ class LogCleaner:
         self._on_sync_failed = on_sync_failed
         self._progress: WeakKeyDictionary[Lifetime, _Progress] = WeakKeyDictionary()
         self._thread = services.runtime.thread_pool(1, thread_name_prefix="exactlog-cleaner")
-        self._running: asyncio.Task[None] | None = None
+        self.running: asyncio.Task[None] | None = None
         self._is_stopped = False
         self._turn = asyncio.Lock()
         metrics = services.metrics
@@ -104,14 +104,14 @@ class LogCleaner:
 
     def start(self) -> None:
         """Start compacting the partitions that are due, unless the previous run is still in progress."""
-        if not self._is_stopped and (self._running is None or self._running.done()):
-            self._running = asyncio.ensure_future(self._clean_all())
+        if not self._is_stopped and (self.running is None or self.running.done()):
+            self.running = asyncio.ensure_future(self._clean_all())
 
     def stop(self) -> None:
         """Abandon the running pass and wait for the thread. The next startup deletes any files that it leaves."""
         self._is_stopped = True
-        if self._running is not None:
-            self._running.cancel()
+        if self.running is not None:
+            self.running.cancel()
         self._thread.shutdown(wait=True, cancel_futures=True)
 
     async def _clean_all(self) -> None:

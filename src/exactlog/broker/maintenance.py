@@ -68,6 +68,11 @@ class TopicMaintenance:
             if found:
                 self._sweeping = asyncio.ensure_future(self._sweep_all(found, now_ms=self._clock.now_ms()))
 
+    async def wait(self) -> None:
+        """Wait for the running tasks."""
+        if running := [task for task in (self._retaining, self._sweeping, self.cleaner.running) if task is not None]:
+            await asyncio.wait(running)
+
     def stop(self) -> None:
         """Cancel the running tasks."""
         self.cleaner.stop()

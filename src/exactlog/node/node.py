@@ -279,6 +279,11 @@ class Node:
             self._parts.timers.fire_due()
             self._parts.server.sweep()
 
+    async def wait_for_maintenance(self) -> None:
+        """Wait for the retention, compaction and file deletion that timers have started."""
+        if self._parts is not None:
+            await self._parts.upkeep.wait()
+
     def metrics(self) -> dict[str, float]:
         """Return all metrics by their Prometheus names."""
         return self.metrics_registry.snapshot()

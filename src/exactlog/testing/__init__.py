@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from exactlog.testing.fs.ordered_failures import Crashed
     from exactlog.testing.loop_thread import StalledError, StandsStillError
     from exactlog.testing.security import Security
+    from exactlog.testing.sweep.fixture import Sweep
 
 __all__ = [
     "AsyncBroker",
@@ -34,6 +35,7 @@ __all__ = [
     "Security",
     "StalledError",
     "StandsStillError",
+    "Sweep",
 ]
 
 __getattr__, __dir__ = lazy_exports()

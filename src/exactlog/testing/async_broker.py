@@ -1,7 +1,7 @@
 """The asyncio wrapper of the test broker."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from functools import partial, wraps
 from pathlib import Path
@@ -76,7 +76,11 @@ class AsyncBroker:
     ) -> None:
         await self.stop()
 
-    start = _awaited(Broker.start)
+    async def start(self) -> Self:
+        """Start the broker, wait until it accepts requests, and return it. Startup errors are raised."""
+        await self._in_a_thread(self._broker.start)
+        return self
+
     stop = _awaited(Broker.stop)
     kill = _awaited(Broker.kill)
     restart = _awaited(Broker.restart)
@@ -88,11 +92,20 @@ class AsyncBroker:
     describe = _awaited(Broker.describe)
     client_config = _awaited(Broker.client_config)
 
+    # The waits take no lock, so that other calls, such as `produce`, can run meanwhile.
+
     async def records(self, topic: str, count: int = 0, *, timeout_s: float = 10) -> list[TopicRecord]:
-        # It takes no lock, so that other calls, such as `produce`, can run while it waits.
         return await asyncio.to_thread(self._broker.records, topic, count, timeout_s=timeout_s)
 
+    async def wait_until_consumed(self, group: str, topics: str | Iterable[str], *, timeout_s: float = 30) -> None:
+        await asyncio.to_thread(self._broker.wait_until_consumed, group, topics, timeout_s=timeout_s)
+
+    async def wait_for_assignment(self, group: str, members: int | None = None, *, timeout_s: float = 30) -> None:
+        await asyncio.to_thread(self._broker.wait_for_assignment, group, members, timeout_s=timeout_s)
+
     records.__doc__ = Broker.records.__doc__
+    wait_until_consumed.__doc__ = Broker.wait_until_consumed.__doc__
+    wait_for_assignment.__doc__ = Broker.wait_for_assignment.__doc__
 
     @property
     def bootstrap_servers(self) -> str:

@@ -1,7 +1,7 @@
 """A real broker, with sockets and files, that runs in a thread of the test process."""
 
 import tempfile
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
@@ -25,9 +25,10 @@ from exactlog.node.clock import SystemClock
 from exactlog.node.config import load_config
 from exactlog.node.config_paths import with_absolute_paths
 from exactlog.node.node import Node
-from exactlog.testing import inherited_sockets
+from exactlog.testing import group_progress, inherited_sockets
 from exactlog.testing.broker_description import describe
 from exactlog.testing.clock import MovableClock, RealClock
+from exactlog.testing.due_work import finish_due_work
 from exactlog.testing.faults import Faults
 from exactlog.testing.loop_thread import LoopDiedError, LoopThread, StalledError
 from exactlog.testing.security import Security
@@ -139,18 +140,17 @@ class Broker:
     # Lifecycle
 
     def __enter__(self) -> Self:
-        self.start()
-        return self
+        return self.start()
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.stop()
 
-    def start(self) -> None:
-        """Start the broker and wait until it accepts requests. Startup errors are raised."""
+    def start(self) -> Self:
+        """Start the broker, wait until it accepts requests, and return it. Startup errors are raised."""
         if self._thread is not None:
-            return
+            return self
         config = replace(self._config, data_dir=self._data_dir(), port=self._port)
         self._thread = LoopThread("exactlog-broker", on_death=self._kill_node)
         try:
@@ -168,6 +168,7 @@ class Broker:
             self._config = replace(self._config, listeners=self._node.pinned_config.listeners)
         if config.has_http:
             self._config, self._http_url = replace(self._config, http_port=self._node.http_port), self._node.http_url
+        return self
 
     def stop(self) -> None:
         """Shut the broker down cleanly and delete a temporary data directory.
@@ -228,7 +229,7 @@ class Broker:
             raise _not_running()
         return self._bootstrap_servers
 
-    def client_config(self, user: str | None = None) -> dict[str, str]:
+    def client_config(self, user: str | None = None) -> dict[str, Any]:
         """Return librdkafka's properties for connecting. With `security`, the default user is the first one."""
         properties = self.security.client_config(user) if self.security else {}
         return {"bootstrap.servers": self.bootstrap_servers, **properties}
@@ -324,7 +325,8 @@ class Broker:
         A missing topic has no records. Faults do not apply.
 
         Args:
-            count: wait until there are at least this many.
+            count: wait until there are at least this many. To check that no more follow, first call
+                `wait_until_consumed`.
 
         Raises:
             TimeoutError: there are fewer after `timeout_s`. The message shows them.
@@ -335,10 +337,41 @@ class Broker:
                 return await wait_for_records(client, topic, count=count, timeout_s=timeout_s)
 
         __tracebackhide__ = True  # pytest then shows the test's line
-        try:
-            return self._call(read)
-        except TimeoutError as error:
-            raise TimeoutError(f"{error}{blocked_loop_advice('broker.records')}") from None
+        return self._wait("records", read)
+
+    def wait_until_consumed(self, group: str, topics: str | Iterable[str], *, timeout_s: float = 30) -> None:
+        """Wait until a group has committed every record of a topic, or of several, and no transaction is open.
+
+        The output of a service that commits after it writes is then complete, so a test can check for duplicates.
+
+        Raises:
+            TimeoutError: that did not happen within `timeout_s`. The message says what remains.
+        """
+        names = [topics] if isinstance(topics, str) else list(topics)
+
+        async def wait() -> None:
+            services = self._running_node().services
+            await group_progress.wait_until_consumed(services, self._connect, group, names, timeout_s=timeout_s)
+
+        __tracebackhide__ = True
+        self._wait("wait_until_consumed", wait)
+
+    def wait_for_assignment(self, group: str, members: int | None = None, *, timeout_s: float = 30) -> None:
+        """Wait until a group has finished rebalancing, and its members have begun to fetch their partitions.
+
+        Args:
+            members: also wait until the group has exactly this many members.
+
+        Raises:
+            TimeoutError: that did not happen within `timeout_s`.
+        """
+
+        async def wait() -> None:
+            services = self._running_node().services
+            await group_progress.wait_for_assignment(services, self.faults, group, members=members, timeout_s=timeout_s)
+
+        __tracebackhide__ = True
+        self._wait("wait_for_assignment", wait)
 
     def metrics(self) -> dict[str, float]:
         """Return the broker's metrics, keyed in Prometheus style: `name{label="value"}`."""
@@ -371,6 +404,19 @@ class Broker:
             raise _not_running()
         return self._thread.call(work)
 
+    def _wait(self, method: str, work: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+        __tracebackhide__ = True
+        try:
+            return self._call(work)
+        except TimeoutError as error:
+            raise TimeoutError(f"{error}{blocked_loop_advice(f'broker.{method}')}") from None
+
+    def _group_progress(self, group: str, topics: Sequence[str]) -> group_progress.GroupProgress:
+        return self._call(lambda: group_progress.observe(self._running_node().services, group, topics))
+
+    def _remaining_work(self, progress: group_progress.GroupProgress) -> list[str]:
+        return self._call(lambda: group_progress.remaining_work(progress, self._connect))
+
     def _query_node(self, query: Callable[[HostedNode], Result]) -> Result:
         async def run_query() -> Result:
             return query(self._running_node())
@@ -379,7 +425,13 @@ class Broker:
 
     def _run_due_timers(self) -> None:
         with suppress(BrokerNotRunningError, LoopDiedError):  # a stopped broker has no timers
-            self._query_node(lambda node: node.run_due_timers())
+            self._call(self._finish_due_work)
+
+    async def _finish_due_work(self) -> None:
+        node = self._running_node()
+        node.run_due_timers()
+        if isinstance(node, Node):
+            await finish_due_work(node)
 
     async def _start_node(self, config: BrokerConfig) -> HostedNode:
         node = self._make_node(config, self.clock)

@@ -44,7 +44,7 @@ class MovableClock:
         self._moving = threading.Lock()
 
     def advance_ms(self, duration_ms: float) -> None:
-        """Move the clock forward. Timers that become due have fired when this returns.
+        """Move the clock forward. The work that becomes due, such as retention, is done when this returns.
 
         Raises:
             ValueError: the duration is negative.

@@ -27,6 +27,11 @@ class Faults(ResponseFaults):
         """Execute matching requests, then close the connection instead of responding. An alias of `drop_answer`."""
         return self.drop_answer(api, **only)
 
+    def _keep_only(self, kept: tuple[Fault, ...]) -> None:
+        """Remove all other faults, including those that are used up but still delay a response."""
+        for fault in {*self.orders, *self._delayed_responses.copy().values()}.difference(kept):
+            fault.remove()
+
     def rebalance(self, group_id: str) -> None:
         """Force a rebalance of a consumer group, as if a member had joined. It has begun when this returns.
 

@@ -1,6 +1,7 @@
 """Encodes the records of `Broker.produce`, and reads those of `Broker.records`."""
 
 import asyncio
+import logging
 from asyncio.tasks import sleep
 from datetime import date
 from typing import Final
@@ -10,6 +11,8 @@ import msgspec
 
 from exactlog.client.ports import EARLIEST, LATEST, Client, IsolationLevel
 from exactlog.core.model.ids import Offset, TopicPartition
+
+_logger = logging.getLogger(__name__)
 
 _POLL_S: Final = 0.01
 _SHOWN_RECORDS_MAX: Final = 10
@@ -60,6 +63,8 @@ async def wait_for_records(client: Client, topic: str, *, count: int, timeout_s:
             partitions = [TopicPartition(topic, index) for index in range(counts[topic])]
             records += await _read_new(client, partitions, positions)
         if len(records) >= count:
+            if topic not in counts:  # a test that expects no records would pass with a mistyped name
+                _logger.warning("topic %s has no records because it does not exist; there are %s", topic, list(counts))
             return sorted(records, key=lambda record: (record.partition, record.offset))
         if loop.time() >= deadline:
             lines = [f"topic {topic} has {len(records)} committed records after {timeout_s:g} s; expected {count}"]

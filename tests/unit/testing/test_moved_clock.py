@@ -80,4 +80,18 @@ def test_retention_deletes_expired_records(broker):
     broker.clock.advance_ms(HOUR_MS)
 
     with RawClient(broker.port) as raw:
-        wait_until(lambda: raw.list_offset(topic, -2).offset == 1)
+        assert raw.list_offset(topic, -2).offset == 1
+
+
+def test_retention_and_compaction_on_disk_are_done_on_return():
+    with Broker() as broker:
+        broker.create_topic("orders", config={"retention.ms": 60_000})
+        broker.create_topic("prices", config={"cleanup.policy": "compact", "max.compaction.lag.ms": 60_000})
+        for value in ("old", "new"):
+            broker.produce("orders", value)
+            broker.produce("prices", value, key="tea")
+
+        broker.clock.advance_ms(HOUR_MS)
+
+        assert "orders: 0: 2 to 2" in broker.describe()
+        assert [record.value for record in broker.records("prices")] == [b"new"]

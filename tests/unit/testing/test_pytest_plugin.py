@@ -180,4 +180,73 @@ def test_passes(exactlog_broker):
     assert "topics" not in third.split("short test summary")[0]
 
 
+def test_faults_end_with_their_test_and_the_broker_is_not_recompiled(run_suite):
+    shown = run_suite(
+        """
+import sys
+import pytest
+
+pytest.register_assert_rewrite("exactlog.node")  # as pytest does for every module of an installed wheel
+
+@pytest.fixture(scope="module")
+def lasting(exactlog_broker):
+    return exactlog_broker.faults.delay("Fetch", 1)
+
+@pytest.fixture
+def brief(exactlog_broker):
+    exactlog_broker.faults.drop("EndTxn")
+
+def test_adds(exactlog_broker, brief, lasting):
+    exactlog_broker.faults.drop("Produce")
+    assert len(exactlog_broker.faults.orders) == 3
+
+def test_next(exactlog_broker, lasting):
+    assert exactlog_broker.faults.orders == (lasting,)
+    assert type(sys.modules["exactlog.node.node"].__loader__).__name__ == "SourceFileLoader"
+"""
+    )
+
+    assert "2 passed" in shown, shown
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("options", "arguments"), [({}, ()), ({"config": {"num.partitions": 3}}, ("-n2",))])
+def test_env_option_names_a_running_broker_before_any_import(run_suite, tmp_path, options, arguments):
+    (tmp_path / "conftest.py").write_text(f"""
+import os
+import pytest
+from confluent_kafka import Producer
+
+ADDRESS = os.environ["KAFKA"]
+PRODUCER = Producer({{"bootstrap.servers": ADDRESS}})
+PRODUCER.list_topics(timeout=30)
+
+@pytest.fixture(scope="session")
+def exactlog_options():
+    return {options}
+""")
+    shown = run_suite(
+        f"""
+import os
+import pytest
+from conftest import ADDRESS, PRODUCER
+
+def test_without_a_fixture():
+    PRODUCER.produce("orders", b"a")
+    assert PRODUCER.flush(30) == 0
+    assert len(PRODUCER.list_topics(timeout=30).topics["orders"].partitions) == {3 if options else 1}
+
+@pytest.mark.exactlog_sweep(faults=[])
+def test_sweep(exactlog_sweep):
+    assert os.environ["KAFKA"] == exactlog_sweep.broker.bootstrap_servers != ADDRESS
+
+def test_address(exactlog_broker):
+    assert ADDRESS == os.environ["KAFKA"] == os.environ["OTHER"] == exactlog_broker.bootstrap_servers
+""",
+        *("--exactlog-env", "KAFKA", "--exactlog-env=OTHER", *arguments),
+    )
+
+    assert "2 passed, 1 skipped in" in shown, shown
+
+
 FAILING = ("test_fails", "test_of_another_broker", "test_without_a_broker")
