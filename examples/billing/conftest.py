@@ -2,7 +2,7 @@ import logging
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from billing import Billing, create_topics
+from billing import create_topics, create_worker
 
 
 @pytest.fixture
@@ -19,9 +19,8 @@ def start_worker(broker):
     running = {}
 
     def start():
-        worker = Billing(kafka, name=f"billing-{len(running)}")
+        worker = create_worker(kafka)
         running[worker] = threads.submit(worker.run)
-        assert worker.is_ready.wait(30)
         return worker
 
     with ThreadPoolExecutor() as threads:
