@@ -11,7 +11,7 @@ Output: TypeAlias = tuple[str, Data, Data, int, int, list[tuple[str, Data]] | No
 
 ANY_PARTITION: Final = -1
 CURRENT_TIME: Final = 0
-_DATA_TYPES: Final = (bytes, str, type(None))
+_DATA_TYPES: Final[tuple[type, ...]] = (bytes, str, type(None))
 
 
 class _Done:

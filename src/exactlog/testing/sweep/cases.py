@@ -35,7 +35,7 @@ def select_cases(
 ) -> list[Case | None]:
     """Return the cases for the arguments of the marker. The first, None, has no fault. Raises `ValueError`."""
     numbers = [occurrences] if isinstance(occurrences, int) else list(occurrences)
-    if not all(isinstance(number, int) and number >= 1 for number in numbers):
+    if any(number < 1 for number in numbers):
         raise ValueError(f"occurrences count from 1, so {numbers} is invalid")
     combinations = product(_known(requests, ERROR_BY_REQUEST), numbers, _known(faults, FAULTS))
     return [None, *(Case(fault, request, number) for request, number, fault in combinations)]
