@@ -1,0 +1,91 @@
+"""`Processor` against a hand-written loop, its memory with a larger backlog, and the slowest case of a fault sweep."""
+
+import json
+import re
+import subprocess
+import sys
+from functools import cache
+from typing import Final
+
+from confluent_kafka import Producer
+
+from bench.loads import TIMEOUT_S, client_settings, create_topic, delete_topic, end_offset
+from bench.rows import VALUE, Figures, MeasurementError, Row, Run, Session, Side
+from bench.systems import shared_broker
+from tests.peers import PROJECT
+
+_ORDER: Final = json.dumps({"quantity": 3, "unit_cents": 250, "note": "x" * 50})
+
+
+@cache
+def _backlog(session: Session, count: int) -> str:
+    address = shared_broker(session).address
+    topic = create_topic(address)
+    producer = Producer(client_settings(address) | {"queue.buffering.max.messages": 0})
+    for number in range(count):
+        producer.produce(topic, _ORDER, str(number))
+        producer.poll(0)
+    if producer.flush(TIMEOUT_S):
+        raise MeasurementError("the backlog was not delivered")
+    return topic
+
+
+def _copying(loop: str, *, times: int = 1) -> Side:
+    def prepare(session: Session) -> Run:
+        address = shared_broker(session).address
+        count = times * session.size(100_000, quick=3_000)
+        source = _backlog(session, count)
+
+        def run(_seconds: float) -> Figures:
+            target = create_topic(address)
+            figures: Figures = json.loads(_python("bench.processor_worker", loop, address, source, target, str(count)))
+            if end_offset(address, target) < count:
+                raise MeasurementError("some orders have no invoice")
+            delete_topic(address, target)
+            return figures
+
+        return run
+
+    return prepare
+
+
+def _slowest_case(session: Session) -> Run:
+    cases = "freeze-EndTxn" if session.options.is_quick else "billed_once"
+
+    def run(_seconds: float) -> Figures:
+        shown = _python("pytest", "examples/billing", "-p", "no:cacheprovider", "--durations=0", "-k", cases)
+        return {VALUE: max(map(float, re.findall(r"([\d.]+)s call", shown)))}
+
+    return run
+
+
+def _python(module: str, *arguments: str) -> str:
+    ran = subprocess.run(
+        [sys.executable, "-m", module, *arguments], cwd=PROJECT, capture_output=True, text=True, check=False
+    )
+    if ran.returncode:
+        raise MeasurementError(f"{module} failed: {ran.stdout}{ran.stderr}")
+    return ran.stdout
+
+
+_PROCESSOR: Final = _copying("processor")
+ROWS: Final = (
+    Row(
+        "processor",
+        "Bill JSON orders with Processor, 1,000 in a transaction",
+        "records/s",
+        _PROCESSOR,
+        _copying("by-hand"),
+        "A hand-written loop",
+    ),
+    Row(
+        "processor-memory",
+        "Peak memory of Processor, with a backlog of 1,000,000 orders",
+        "MB",
+        _copying("processor", times=10),
+        _PROCESSOR,
+        "A tenth of the backlog",
+        figures=("peak_mb", "peak_mb"),
+    ),
+    Row("sweep", "The slowest case of a fault sweep, with a session timeout of 10 s", "s", _slowest_case, rounds_max=1),
+)

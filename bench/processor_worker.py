@@ -1,0 +1,74 @@
+"""Copies a backlog in transactions, with `Processor` or by hand, and prints the rate and the peak memory as JSON."""
+
+import json
+import re
+import sys
+import time
+from pathlib import Path
+from typing import Any, Final
+
+from confluent_kafka import Consumer, KafkaException, Producer
+
+from exactlog.eos import Processor
+
+BATCH_RECORDS: Final = 1_000
+TIMEOUT_S: Final = 60
+SETTINGS: Final = {"log_level": 0, "fetch.queue.backoff.ms": 10}
+"""Both sides get the short pause, without which the hand-written loop would idle for seconds."""
+
+
+def invoice(order: bytes) -> str:
+    fields = json.loads(order)
+    return json.dumps({"cents": fields["quantity"] * fields["unit_cents"]})
+
+
+def with_processor(kafka: dict[str, Any], source: str, target: str, count: int) -> float:
+    """Return the time from the first record of the second batch to the last record, as `by_hand` does."""
+    times = []
+    timed_offsets = {BATCH_RECORDS, count - 1}
+
+    def bill(order: Any, transaction: Any) -> None:
+        transaction.send(target, invoice(order.value()), key=order.key())
+        if order.offset() in timed_offsets:
+            times.append(time.perf_counter())
+
+    Processor(kafka, group=target, topics=[source], handle=bill, batch_records_max=BATCH_RECORDS).run(follow=False)
+    return times[-1] - times[0]
+
+
+def by_hand(kafka: dict[str, Any], source: str, target: str, count: int) -> float:
+    times: list[float] = []
+    timed_offsets = {BATCH_RECORDS, count - 1}
+    producer = Producer({**kafka, "transactional.id": target})
+    producer.init_transactions(TIMEOUT_S)
+    consumer: Any = Consumer(
+        {**kafka, "group.id": target, "auto.offset.reset": "earliest", "enable.auto.commit": False}
+    )
+    consumer.subscribe([source])
+    while len(times) < len(timed_offsets):
+        orders = consumer.consume(BATCH_RECORDS, TIMEOUT_S)
+        producer.begin_transaction()
+        for order in orders:
+            if order.error():
+                raise KafkaException(order.error())
+            producer.produce(target, invoice(order.value()), key=order.key())
+            if order.offset() in timed_offsets:
+                times.append(time.perf_counter())
+        offsets = consumer.position(consumer.assignment())
+        producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), TIMEOUT_S)
+        producer.commit_transaction(TIMEOUT_S)
+    consumer.close()
+    return times[-1] - times[0]
+
+
+def main() -> None:
+    loop, address, source, target, count = sys.argv[1:]
+    copy = with_processor if loop == "processor" else by_hand
+    seconds = copy({"bootstrap.servers": address, **SETTINGS}, source, target, int(count))
+    # getrusage would include the peak of the parent process.
+    [peak_kib] = re.findall(r"VmHWM:\s*(\d+)", Path("/proc/self/status").read_text())
+    print(json.dumps({"value": (int(count) - BATCH_RECORDS) / seconds, "peak_mb": int(peak_kib) * 1024 / 1e6}))
+
+
+if __name__ == "__main__":
+    main()
