@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from exactlog.journal.journals import Journals
     from exactlog.journal.projections.projection import Projection
     from exactlog.journal.projections.projection_transaction import ProjectionTransaction
+    from exactlog.journal.projections.sqlalchemy_table import positions_table
     from exactlog.journal.projections.status import PartitionStatus
     from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
     from exactlog.journal.scans.event_feed import SubscribedEvent
@@ -113,6 +114,7 @@ __all__ = [
     "UnavailableError",
     "UnreadableEventError",
     "UnreplicatedRecordsLost",
+    "positions_table",
 ]
 
 __getattr__, __dir__ = lazy_exports()

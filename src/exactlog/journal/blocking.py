@@ -23,7 +23,7 @@ from exactlog.journal.projections.projection import Projection, ProjectionOption
 from exactlog.journal.projections.target import Handler
 from exactlog.journal.scans.event_feed import SubscribedEvent
 from exactlog.journal.scans.queries import TaggedEvent
-from exactlog.journal.update import Decision, UpdateOptions
+from exactlog.journal.update import Decision, UpdateOptions, decide_here
 from exactlog.node.event_loop import new_event_loop
 
 State = TypeVar("State")
@@ -79,12 +79,10 @@ class BlockingJournal(BlockingWrapper[Journal]):
         check_function(decide, what="decide", hint="pass a plain function of a state")
         update = self.original.new_update(initial, evolve, decide, options)
         with self.loop.within(update.turn()):
-            while True:
-                events = decide(self.loop.wait(update.load()))
-                if isinstance(events, Iterator):  # a generator must run in this thread too
-                    events = list(events)
-                if (entity := self.loop.wait(update.commit(events))) is not None:
-                    return entity
+            while (entity := self.loop.wait(update.load())).appended is None:
+                if self.loop.wait(update.commit(decide_here(decide, entity.state))):
+                    break
+            return entity
 
 
 class BlockingTransaction:
@@ -116,13 +114,34 @@ class BlockingTransaction:
         revision: int | None = None,
     ) -> Iterator[Entity[State]]:
         """See `JournalTransaction.for_writing`."""
-        if not isinstance(cast("object", journal), BlockingJournal):
-            raise JournalInputError("the first argument must be a journal", hint='pass journals["topic", "id"]')
+        _check_is_blocking(journal)
         block = self._transaction.for_writing(
             journal.original, initial, evolve, allow_deleted=allow_deleted, revision=revision
         )
         with journal.loop.within(block) as entity:
             yield entity
+
+    def update(
+        self,
+        journal: BlockingJournal,
+        initial: Callable[[], State],
+        evolve: Callable[[State, object], State],
+        decide: Callable[[State], Decision],
+        **options: Unpack[UpdateOptions],
+    ) -> Entity[State]:
+        """See `JournalTransaction.update`. `decide` runs in the caller's thread, so it may block."""
+        _check_is_blocking(journal)
+        check_function(decide, what="decide", hint="pass a plain function of a state")
+        loading = self._transaction.begin_update(journal.original, initial, evolve, decide, options)
+        entity, queue = journal.loop.wait(loading)
+        if queue is not None:
+            queue(decide_here(decide, entity.state))
+        return entity
+
+
+def _check_is_blocking(journal: object) -> None:
+    if not isinstance(journal, BlockingJournal):
+        raise JournalInputError("the first argument must be a journal", hint='pass journals["topic", "id"]')
 
 
 class BlockingProjection(BlockingWrapper[Projection]):
@@ -130,6 +149,7 @@ class BlockingProjection(BlockingWrapper[Projection]):
 
     run = blocking_method(Projection.run)
     rebuild = blocking_method(Projection.rebuild)
+    retry_set_aside = blocking_method(Projection.retry_set_aside)
     status = blocking_method(Projection.status)
     delete = blocking_method(Projection.delete)
     wait_for = blocking_method(Projection.wait_for)

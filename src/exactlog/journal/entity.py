@@ -5,17 +5,21 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from exactlog.core.journal.append_outcome import Appended
-from exactlog.core.journal.errors import JournalInputError
+from exactlog.core.journal.append_outcome import Appended, in_topic
+from exactlog.core.journal.commands import CommandId
+from exactlog.core.journal.errors import JournalInputError, SnapshotMissing
 from exactlog.core.journal.events import NO_HEADERS
 from exactlog.core.journal.expectation import NO_STREAM, Expectation
 from exactlog.core.journal.expiry import ExpireAfter
-from exactlog.core.journal.keys import JournalKey, SeqNr
+from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey, SeqNr, SeqRange
 from exactlog.core.journal.new_actions import NewEvent
 from exactlog.journal.append.appender import AppendOptions
+from exactlog.journal.append.event_ids import Original
 from exactlog.journal.encoding.typed_events import EventCodec
 from exactlog.journal.entities.loading import replay
+from exactlog.journal.event_record import readable_records
 from exactlog.journal.parts import Fold, Parts
+from exactlog.journal.read.view import JournalView
 
 State = TypeVar("State")
 
@@ -85,26 +89,74 @@ class Entity(Generic[State]):
 
 
 async def load_entity(
-    key: JournalKey, parts: Parts, fold: Fold, encode: Callable[[object, object], NewEvent]
+    key: JournalKey,
+    parts: Parts,
+    fold: Fold,
+    encode: Callable[[object, object], NewEvent],
+    command: CommandId | None = None,
 ) -> tuple[Entity[Any], Expectation]:
     """Return the current entity, and the expectation that an append decided from it must carry.
 
-    `encode` is called with the entity's state and an event.
+    `encode` is called with the entity's state and an event. If the journal has the append of `command`, the entity is
+    that command's result instead, and has `appended`. The command is looked up in the view that gives the expectation,
+    so of two concurrent attempts one gets a conflict.
 
     Raises:
         SnapshotMissing: early events are deleted, and no usable snapshot covers them.
     """
-    view = await parts.views.load(key)
-    found = view.state
-    parts.remember_fold(key, fold)
-    if found is None:
-        initial = fold.initial()
-        return Entity(initial, None, partial(encode, initial)), NO_STREAM
+    while True:
+        view = await parts.views.load(key)
+        found = view.state
+        parts.remember_fold(key, fold)
+        if found is None:
+            initial = fold.initial()
+            return Entity(initial, None, partial(encode, initial)), NO_STREAM
+        expect = Expectation(seq_nr=SeqNr(found.seq_nr), record_id=found.record_id)
+        original = None if command is None else await parts.appender.find_command(key, command, view)
+        try:
+            if original is not None:
+                return await _first_result(key, parts, fold, view, original), expect
+            state = await _state_at(key, parts, fold, view, SEQ_NR_MAX)
+        except SnapshotMissing:
+            if not await _may_have_lost_snapshot(key, parts, view):
+                raise
+        else:
+            if not fold.allow_deleted or not await _may_have_lost_snapshot(key, parts, view):
+                return Entity(state, found.seq_nr, partial(encode, state)), expect
+
+
+async def _state_at(key: JournalKey, parts: Parts, fold: Fold, view: JournalView, seq_nr: int) -> object:
     state = None
-    async for _, folded in replay(key, parts, fold, view):
+    async for _, folded in replay(key, parts, fold, view, to_seq_nr=seq_nr):
         state = folded
-    expect = Expectation(seq_nr=SeqNr(found.seq_nr), record_id=found.record_id)
-    return Entity(state, found.seq_nr, partial(encode, state)), expect
+    return state
+
+
+async def _first_result(
+    key: JournalKey, parts: Parts, fold: Fold, view: JournalView, original: Original
+) -> Entity[Any]:
+    """Return the entity as a command left it. If deleted events prevent that, it has the current state."""
+    assert view.state is not None
+    try:
+        state = await _state_at(key, parts, fold._replace(allow_deleted=False), view, original.last)
+        entity = Entity(state, original.last)
+    except SnapshotMissing:
+        entity = Entity(await _state_at(key, parts, fold, view, SEQ_NR_MAX), view.state.seq_nr)
+    numbers = SeqRange(SeqNr(original.first), SeqNr(original.last))
+    rows = [row async for row in parts.reader.read_view(key, view, numbers)]
+    entity._events = [record.event for record in readable_records(key, rows, parts.codec)]  # noqa: SLF001  it is built here
+    entity.appended = in_topic(Appended(original.last, *original.position), key.topic)
+    entity.close()
+    return entity
+
+
+async def _may_have_lost_snapshot(key: JournalKey, parts: Parts, view: JournalView) -> bool:
+    """Return whether a writer has stored a snapshot after the view, which replaces the one that a load needed."""
+    found = view.state
+    if found is None or not found.delete_to:
+        return False
+    newest = await parts.store.latest_snapshot(key, record_id=found.record_id)
+    return newest is not None and newest.seq_nr > found.seq_nr and (await parts.views.load(key)).state != found
 
 
 def advance(entity: Entity[Any], events: Sequence[NewEvent], fold: Fold, codec: EventCodec) -> None:

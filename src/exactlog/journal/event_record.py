@@ -7,6 +7,7 @@ from datetime import timedelta
 import msgspec
 from msgspec import Struct
 
+from exactlog.core.journal.commands import own_headers
 from exactlog.core.journal.errors import JournalInputError, UnreadableEventError
 from exactlog.core.journal.events import NO_HEADERS, EventRow
 from exactlog.core.journal.expire_after_text import parse_expire_after
@@ -129,7 +130,7 @@ def event_record_of(
         origin=row.origin,
         version=row.version,
         metadata=None if header_data is None else msgspec.json.decode(header_data),
-        headers=row.headers,
+        headers=own_headers(row.headers),
         event_id=row.event_id,
     )
 

@@ -11,7 +11,8 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from exactlog.core.journal.actions import Append, Purge
-from exactlog.core.journal.append_outcome import Appended
+from exactlog.core.journal.append_outcome import Appended, in_topic
+from exactlog.core.journal.commands import CommandId
 from exactlog.core.journal.conflict import Conflict
 from exactlog.core.journal.errors import CursorMismatch, JournalInputError, NotYetReplicated
 from exactlog.core.journal.events import NO_HEADERS, RecordMetadata
@@ -43,6 +44,7 @@ from exactlog.journal.encoding.state_shape import shape_of
 from exactlog.journal.encoding.typed_events import TypedEvents
 from exactlog.journal.entities.loading import current_snapshots, decode_snapshot
 from exactlog.journal.entities.snapshot_checks import SeenStates, check_not_erased, remove_if_overtaken
+from exactlog.journal.entities.snapshot_pruning import remove_replaced
 from exactlog.journal.entity import Entity, advance, load_entity
 from exactlog.journal.event_record import (
     Envelope,
@@ -119,11 +121,11 @@ class Journal:
         draft = self.draft(
             events, expect, event_ids=event_ids, metadata=metadata, headers=headers, expire_after=expire_after
         )
-        warn_if_in_transaction(self._parts)
+        warn_if_in_transaction(self._parts, can_double=not draft.is_idempotent)
         appended = await self._parts.appender.append(self.key, draft)
         if self._seen.seq_nr in {None, appended.seq_nr - len(draft.events)} or draft.expect.seq_nr is not None:
             self._seen.seq_nr = appended.seq_nr
-        return appended
+        return in_topic(appended, self.key.topic)
 
     def draft(
         self,
@@ -220,23 +222,28 @@ class Journal:
             evolve: see `for_writing`.
             decide: returns a list of events, or None, and raises to reject the command. It may be async. It can run
                 several times, and must not change the state.
-            **options: the keyword arguments of `append` and `for_writing`, and `snapshot_every`, the number of events
-                between snapshots. A snapshot that fails is logged, because the events are written by then.
+            **options: the keyword arguments of `append` and `for_writing`, and two more.
+                `idempotency_key` is a text or a UUID that identifies the command in this journal. If an append has that
+                key, or the given `event_ids`, its result is returned and `decide` is not called. A key is remembered
+                until its events are deleted.
+                `snapshot_every` is the number of events between snapshots, each of which replaces the previous one. A
+                snapshot that fails is logged, because the events are written by then.
 
         Returns:
-            The entity. Its `state` and `seq_nr` include the new events.
+            The entity. Its `state` and `seq_nr` include the command's events.
 
         Raises:
             Retriable: other writers were first in all attempts. Nothing was written.
         """
         update = self.new_update(initial, evolve, decide, options)
         async with update.turn():
-            while True:
-                events = decide(await update.load())
+            while (entity := await update.load()).appended is None:
+                events = decide(entity.state)
                 if isinstance(events, Awaitable):
                     events = await events
-                if (entity := await update.commit(events)) is not None:
-                    return entity
+                if await update.commit(events):
+                    break
+            return entity
 
     def new_update(
         self,
@@ -250,12 +257,16 @@ class Journal:
             raise JournalInputError(f"decide must be a function, not a {type(decide).__name__} object")
         return Update(self, self._parts, initial, evolve, **options)
 
-    async def load_entity(self, fold: Fold, queued: Sequence[NewEvent] = ()) -> tuple[Entity[Any], Expectation]:
+    async def load_entity(
+        self, fold: Fold, queued: Sequence[NewEvent] = (), command: CommandId | None = None
+    ) -> tuple[Entity[Any], Expectation]:
         """Return the entity after `queued` events, and its next append's expectation. This is internal too."""
         check_function(fold.initial, what="initial", hint="pass the state's class, or lambda: value")
         check_function(fold.evolve, what="evolve", hint="pass a plain function of a state and an event")
         fold = fold._replace(revision=_check_revision(fold.revision))
-        entity, expect = await load_entity(self.key, self._parts, fold, self._encoded_for_entity)
+        entity, expect = await load_entity(self.key, self._parts, fold, self._encoded_for_entity, command)
+        if entity.appended is not None:
+            return entity, expect
         self._seen.note_load(entity.state, expect)
         if queued:
             advance(entity, queued, fold, self._parts.codec)
@@ -441,6 +452,23 @@ class Journal:
             JournalInputError: the state would not be read back equal, the journal or the event does not exist, the
                 event is erased, or the number cannot be inferred or is not the state's.
         """
+        return (await self._save_snapshot(state, seq_nr=seq_nr, metadata=metadata, revision=revision)).seq_nr
+
+    async def replace_snapshot(self, entity: Entity[Any], fold: Fold) -> None:
+        """Save a snapshot for `snapshot_every`, and remove its predecessors. This is internal to the library."""
+        self._parts.remember_fold(self.key, fold)
+        row = await self._save_snapshot(entity.state, seq_nr=entity.seq_nr, automatic=fold.names())
+        await remove_replaced(self._parts.store, self.key, row)
+
+    async def _save_snapshot(
+        self,
+        state: object,
+        *,
+        seq_nr: int | None,
+        metadata: object = None,
+        revision: int | None = None,
+        automatic: tuple[str, str] | None = None,
+    ) -> SnapshotRow:
         parts = self._parts
         if isinstance(state, Snapshot | Entity):
             raise JournalInputError(
@@ -454,6 +482,7 @@ class Journal:
             revision=_check_revision(revision),
             data=metadata_text(metadata),
             unlisted=tuple(sorted(parts.unlisted.get(self.key, ()))),
+            automatic=automatic,
         )
         now_ms = parts.clock.now_ms()  # before the load, so that an erasure that the view misses deletes this snapshot
         view = await parts.views.load(self.key)
@@ -482,7 +511,7 @@ class Journal:
         await parts.topics.bind_store(view.topic_partition, view.end)
         await parts.store.save_snapshot(self.key, row)
         await remove_if_overtaken(parts, self.key, row, deleted_to=found.delete_to)
-        return number
+        return row
 
     async def latest_snapshot(
         self,

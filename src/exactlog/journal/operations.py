@@ -80,7 +80,8 @@ class OpenJournals:
         finally:
             transaction.close()
         if transaction.appends:
-            warn_if_in_transaction(self.parts)
+            can_double = not all(pending.draft.is_idempotent for pending in transaction.appends)
+            warn_if_in_transaction(self.parts, can_double=can_double)
         await self._transactor.execute(transaction, transactional_id)
 
     async def commit(self, transaction: Transaction, transactional_id: str | None = None) -> None:

@@ -1,11 +1,13 @@
 """The transaction that an application fills with appends and consumer offsets."""
 
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from typing import Any, TypeVar, Unpack, cast
 
+from exactlog.core.journal.append_outcome import in_topic
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.expectation import ANY, Expectation
+from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import NewEvent
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import TopicPartition
@@ -14,6 +16,7 @@ from exactlog.journal.commit.transactor import PendingAppend, Transaction
 from exactlog.journal.entity import Entity
 from exactlog.journal.journal import Journal
 from exactlog.journal.parts import Fold, Parts
+from exactlog.journal.update import Decision, Update, UpdateOptions
 
 __all__ = ["JournalTransaction", "PendingAppend", "Transaction"]
 
@@ -28,6 +31,7 @@ class JournalTransaction(Transaction):
         self._parts = parts
         self._is_closed = False
         self._entities: list[tuple[Entity[Any], PendingAppend]] = []
+        self._due_snapshots: dict[JournalKey, Update] = {}
 
     @property
     def has_block(self) -> bool:
@@ -80,30 +84,111 @@ class JournalTransaction(Transaction):
         Raises:
             JournalInputError: the transaction got other events for this journal while the block was open.
         """
-        check_flags(allow_deleted=allow_deleted)
-        self._check_journal(journal)
-        queued = self._queued_events(journal)
-        entity, expect = await journal.load_entity(Fold(initial, evolve, allow_deleted, revision), queued)
-        try:
+        with await self.begin_writing(journal, Fold(initial, evolve, allow_deleted, revision)) as entity:
             yield entity
-        finally:
-            events = entity.close()
-        if not events:
-            return
-        if len(self._queued_events(journal)) != len(queued):
-            raise JournalInputError(
-                f"cannot write entity {journal.key}: this transaction has appended to it since it was loaded",
-                hint="end one block for an entity before you begin the next",
-            )
-        self._entities.append((entity, self.append(journal, events, expect, **entity.append_options())))
+
+    async def update(
+        self,
+        journal: Journal,
+        initial: Callable[[], State],
+        evolve: Callable[[State, object], State],
+        decide: Callable[[State], Decision | Awaitable[Decision]],
+        **options: Unpack[UpdateOptions],
+    ) -> Entity[State]:
+        """Run a command as `Journal.update` does, and add its events to this transaction.
+
+        The state includes the events that the transaction has queued. `decide` runs at most once, so the commit raises
+        `Conflict` if the entity has changed since, and the caller repeats the whole block.
+
+        Returns:
+            The entity with the command's events. It gets `appended` at the commit, or immediately if an earlier append
+            has the `idempotency_key`. A block's other writes then need keys or event ids too.
+        """
+        entity, queue = await self.begin_update(journal, initial, evolve, decide, options)
+        if queue is not None:
+            events = decide(entity.state)
+            queue(await events if isinstance(events, Awaitable) else events)
+        return entity
+
+    async def begin_writing(self, journal: Journal, fold: Fold) -> AbstractContextManager[Entity[Any]]:
+        """Load an entity, and return the block of `for_writing`. This is internal to the library."""
+        check_flags(allow_deleted=fold.allow_deleted)
+        self._check_journal(journal)
+        queued = self._queued(journal)
+        entity, expect = await journal.load_entity(fold, _events_of(queued))
+
+        @contextmanager
+        def block() -> Iterator[Entity[Any]]:
+            try:
+                yield entity
+            finally:
+                events = entity.close()
+            if events:
+                self._check_unchanged(journal, queued)
+                self._entities.append((entity, self.append(journal, events, expect, **entity.append_options())))
+
+        return block()
+
+    async def begin_update(
+        self,
+        journal: Journal,
+        initial: Callable[[], State],
+        evolve: Callable[[State, object], State],
+        decide: object,
+        options: UpdateOptions,
+    ) -> tuple[Entity[State], Callable[[Decision], None] | None]:
+        """Return the entity, and a function that queues the decision, or None for a repetition. This is internal."""
+        self._check_journal(journal)
+        update = journal.new_update(initial, evolve, decide, options)
+        queued = self._queued(journal)
+        for count, earlier in enumerate(queued, start=1):
+            if update.command is not None and update.command.matches(earlier.draft.events, earlier.draft.headers):
+                entity = await update.load(_events_of(queued[:count]))
+                entity.close()
+                self._entities.append((entity, earlier))
+                return entity, None
+        entity = await update.load(_events_of(queued))
+        if entity.appended is not None:
+            self._note_repeat(journal.key)
+            return entity, None
+
+        def queue(decision: Decision) -> None:
+            events, expect = update.apply(decision)
+            if events:
+                self._check_unchanged(journal, queued)
+                pending = self.append(journal, events, expect, **update.options)
+                pending.is_update = True
+                self._entities.append((entity, pending))
+                if update.is_snapshot_due:
+                    self._due_snapshots[journal.key] = update
+
+        return entity, queue
 
     def on_committed(self) -> None:
         """Give each entity the result of its append."""
+        for pending in self.appends:
+            if pending.appended is not None:
+                in_topic(pending.appended, pending.key.topic)
         for entity, pending in self._entities:
             entity.appended = pending.appended
 
-    def _queued_events(self, journal: Journal) -> list[NewEvent]:
-        return [event for pending in self.appends if pending.key == journal.key for event in pending.draft.events]
+    async def after_commit(self) -> None:
+        """Take the due snapshots. They load their entities again, because the caller may have changed the states."""
+        for update in self._due_snapshots.values():
+            await update.take_snapshot()
+
+    def _note_repeat(self, key: JournalKey) -> None:
+        self.repeats.append(key)
+
+    def _queued(self, journal: Journal) -> list[PendingAppend]:
+        return [pending for pending in self.appends if pending.key == journal.key]
+
+    def _check_unchanged(self, journal: Journal, queued: list[PendingAppend]) -> None:
+        if self._queued(journal) != queued:
+            raise JournalInputError(
+                f"cannot write entity {journal.key}: this transaction has appended to it since it was loaded",
+                hint="end one block or update for an entity before you begin the next",
+            )
 
     def _check_journal(self, journal: Journal) -> None:
         self._check_open()
@@ -121,3 +206,7 @@ class JournalTransaction(Transaction):
                 "cannot write to a transaction after its block has ended or its commit has begun",
                 hint="move the call into the block, or begin another transaction",
             )
+
+
+def _events_of(appends: Iterable[PendingAppend]) -> list[NewEvent]:
+    return [event for pending in appends for event in pending.draft.events]

@@ -1,18 +1,21 @@
-"""The options and steps of `Journal.update`. The caller runs `decide` between the steps, in its own thread."""
+"""The options and steps of an `update`. The caller runs `decide` between the steps, in its own thread."""
 
 import asyncio
 import logging
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, Final, Protocol, TypeAlias, Unpack
+from uuid import UUID
 
 from exactlog.core.journal.append_outcome import Appended
+from exactlog.core.journal.commands import IDEMPOTENCY_HEADER, CommandId, command_id
 from exactlog.core.journal.conflict import Conflict
-from exactlog.core.journal.errors import JournalInputError, Retriable
+from exactlog.core.journal.errors import EventIdReused, JournalInputError, Retriable
 from exactlog.core.journal.expectation import Expectation
 from exactlog.core.journal.keys import JournalKey
-from exactlog.core.journal.validation import check_integer, check_ordered_items
+from exactlog.core.journal.new_actions import NewEvent
+from exactlog.core.journal.validation import check_headers, check_integer, check_ordered_items
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.flags import check_flags
 from exactlog.journal.append.appender import AppendOptions
@@ -31,6 +34,7 @@ Decision: TypeAlias = Iterable[object] | None
 class UpdateOptions(AppendOptions, total=False):
     """The keyword arguments of `Journal.update`."""
 
+    idempotency_key: str | UUID | None
     snapshot_every: int | None
     allow_deleted: bool
     revision: int | None
@@ -39,16 +43,29 @@ class UpdateOptions(AppendOptions, total=False):
 class _Journal(Protocol):
     key: JournalKey
 
-    async def load_entity(self, fold: Fold) -> tuple[Entity[Any], Expectation]: ...
+    async def load_entity(
+        self, fold: Fold, queued: Sequence[NewEvent] = (), command: CommandId | None = None
+    ) -> tuple[Entity[Any], Expectation]: ...
 
     @property
     def append(self) -> Callable[..., Awaitable[Appended]]: ...
 
-    async def snapshot(self, state: object, *, seq_nr: int | None) -> int: ...
+    async def replace_snapshot(self, entity: Entity[Any], fold: Fold) -> None: ...
+
+
+def decide_here(decide: Callable[[Any], Decision], state: object) -> Decision:
+    """Call a plain `decide`, and exhaust a generator, so that all of it runs in the caller's thread."""
+    events = decide(state)
+    return list(events) if isinstance(events, Iterator) else events
 
 
 class Update:
-    """One call of `Journal.update`."""
+    """One call of `Journal.update` or of a transaction's `update`.
+
+    Attributes:
+        command: identifies a repetition, or None.
+        options: the keyword arguments of the append.
+    """
 
     def __init__(
         self,
@@ -57,6 +74,7 @@ class Update:
         initial: Callable[[], Any],
         evolve: Callable[[Any, object], Any],
         *,
+        idempotency_key: str | UUID | None = None,
         snapshot_every: int | None = None,
         allow_deleted: bool = False,
         revision: int | None = None,
@@ -69,7 +87,12 @@ class Update:
         self._parts = parts
         self._fold = Fold(initial, evolve, allow_deleted, revision)
         self._snapshot_every = snapshot_every
-        self._options = options
+        self.command = command_id(idempotency_key, options.get("event_ids"))
+        self.options = options
+        if self.command is not None:
+            options["event_ids"] = self.command.event_ids
+            if self.command.key is not None:
+                options["headers"] = {**check_headers(options.get("headers", {})), IDEMPOTENCY_HEADER: self.command.key}
         self._conflicts = 0
         self._loaded: tuple[Entity[Any], Expectation] | None = None
 
@@ -79,34 +102,62 @@ class Update:
         async with self._parts.update_locks.setdefault(self._journal.key, asyncio.Lock()):
             yield
 
-    async def load(self) -> Any:  # noqa: ANN401  the application's state
-        """Return the current state."""
-        self._loaded = await self._journal.load_entity(self._fold)
-        return self._loaded[0].state
+    async def load(self, queued: Sequence[NewEvent] = ()) -> Entity[Any]:
+        """Return the entity to decide from. If it has `appended`, it is the result of an earlier attempt instead."""
+        self._loaded = await self._journal.load_entity(self._fold, queued, self.command)
+        return self._loaded[0]
 
-    async def commit(self, events: Decision) -> Entity[Any] | None:
-        """Append the events that were decided from the last load. Return None if the caller must load again."""
+    def apply(self, events: Decision) -> tuple[list[NewEvent], Expectation]:
+        """Apply a decision to the loaded entity, and return its append. No event is stored on which `evolve` fails."""
         assert self._loaded is not None, "the entity is loaded"
         entity, expect = self._loaded
         if events is not None:
             entity.append(*check_ordered_items(events, what="the result of decide"))
-        encoded = entity.close()
+        if encoded := entity.close():
+            advance(entity, encoded, self._fold, self._parts.codec)
+            self._check_state_is_listed(type(entity.state))
+        return encoded, expect
+
+    async def commit(self, events: Decision) -> bool:
+        """Append the events that were decided from the last load. Return False if the caller must load again."""
+        assert self._loaded is not None, "the entity is loaded"
+        entity, _ = self._loaded
+        encoded, expect = self.apply(events)
         if not encoded:
-            return entity
-        advance(entity, encoded, self._fold, self._parts.codec)  # first, so that no event is stored on which it fails
-        self._check_state_is_listed(type(entity.state))
+            return True
         try:
-            entity.appended = await self._journal.append(encoded, expect, **self._options)
+            entity.appended = await self._journal.append(encoded, expect, **self.options)
         except Conflict as conflict:
             await self._back_off(conflict)
-            return None
-        if entity.appended.seq_nr == entity.seq_nr:
-            await self._snapshot_if_due(entity.state, expect.seq_nr or 0, entity.appended.seq_nr)
-        else:  # its event ids repeat an earlier append
+            return False
+        except EventIdReused:
+            if (await self.load()).appended is None:
+                raise
+            return False  # another process has just executed this command, and decided on other payloads
+        if entity.appended.seq_nr != entity.seq_nr:  # the ids of its envelopes repeat an earlier append
             current, _ = await self._journal.load_entity(self._fold)
             entity.state = current.state
             entity.seq_nr = current.seq_nr
-        return entity
+        elif self.is_snapshot_due:
+            await self.take_snapshot(entity)
+        return True
+
+    @property
+    def is_snapshot_due(self) -> bool:
+        """Whether the applied decision has reached a multiple of `snapshot_every`."""
+        assert self._loaded is not None, "the entity is loaded"
+        entity, expect = self._loaded
+        every = self._snapshot_every
+        return every is not None and (entity.seq_nr or 0) // every != (expect.seq_nr or 0) // every
+
+    async def take_snapshot(self, entity: Entity[Any] | None = None) -> None:
+        """Save this entity, or else the current one."""
+        try:
+            if entity is None:
+                entity, _ = await self._journal.load_entity(self._fold)
+            await self._journal.replace_snapshot(entity, self._fold)
+        except ExactlogError as error:  # raising it would make the caller repeat a command that has succeeded
+            _log.warning("journal %s: the command is written, but its snapshot failed: %s", self._journal.key, error)
 
     def _check_state_is_listed(self, kind: type) -> None:
         codec = self._parts.codec
@@ -125,15 +176,3 @@ class Update:
             ) from conflict
         longest_s = _BACKOFF_S * 2 ** min(self._conflicts, _BACKOFF_DOUBLINGS_MAX)
         await asyncio.sleep(random.uniform(0, longest_s))  # noqa: S311  jitter
-
-    async def _snapshot_if_due(self, state: object, loaded_seq_nr: int, seq_nr: int) -> None:
-        every = self._snapshot_every
-        if every is None or seq_nr // every == loaded_seq_nr // every:
-            return
-        self._parts.remember_fold(self._journal.key, self._fold)
-        try:
-            await self._journal.snapshot(state, seq_nr=seq_nr)
-        except ExactlogError as error:  # raising it would make the caller repeat a command that has succeeded
-            _log.warning(
-                "journal %s: event %d is written, but its snapshot failed: %s", self._journal.key, seq_nr, error
-            )

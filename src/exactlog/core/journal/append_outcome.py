@@ -16,7 +16,7 @@ from exactlog.core.journal.state import JournalState, next_free_seq_nr
 from exactlog.core.model.errors import InvariantError
 
 
-class Appended(Struct, frozen=True):
+class Appended(Struct, frozen=True, dict=True):
     """The result of a successful append.
 
     Attributes:
@@ -28,6 +28,17 @@ class Appended(Struct, frozen=True):
     seq_nr: int
     partition: int
     offset: int
+
+
+def in_topic(appended: Appended, topic: str) -> Appended:
+    """Note a result's topic. It is not a field, because applications construct, compare and unpack the three fields."""
+    vars(appended)["_topic"] = topic
+    return appended
+
+
+def topic_of(written: object) -> str | None:
+    """Return the topic that `in_topic` has noted, or None."""
+    return getattr(written, "_topic", None)
 
 
 class ExpectationFailed(Struct, frozen=True):

@@ -93,6 +93,11 @@ def position_key(partition: int) -> str:
     return f"{_POSITION}{partition}"
 
 
+def set_aside_key(event: FailedEvent) -> str:
+    """Return the key of an event that was set aside."""
+    return f"{_SET_ASIDE}{event.partition}/{event.offset}/{event.seq_nr}"
+
+
 def partition_of_key(key: str) -> int | None:
     """Return the partition that an entry belongs to, or None for the header."""
     return int(key.split("/")[1]) if key.startswith((_POSITION, _SET_ASIDE)) else None
@@ -112,7 +117,7 @@ def encode_progress(partition: int, progress: Progress, set_aside: FailedEvent |
     """Return the entries that one commit writes."""
     entries = {position_key(partition): encode_entry(progress)}
     if set_aside is not None:
-        entries[f"{_SET_ASIDE}{partition}/{set_aside.offset}/{set_aside.seq_nr}"] = encode_entry(set_aside)
+        entries[set_aside_key(set_aside)] = encode_entry(set_aside)
     return entries
 
 

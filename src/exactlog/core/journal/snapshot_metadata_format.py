@@ -26,6 +26,7 @@ class SnapshotMetadata(Struct, frozen=True, kw_only=True):
         data: the writer's metadata, as JSON text.
         fold: the names of the initial state's class and of `evolve`, if they led to a state of another class.
         unlisted: the stored names of the event classes that the writer lacked, so that `evolve` got dicts.
+        automatic: the names as in `fold`, if `snapshot_every` took the snapshot and may therefore remove it.
     """
 
     is_checked: bool = True
@@ -34,6 +35,7 @@ class SnapshotMetadata(Struct, frozen=True, kw_only=True):
     data: str | None = None
     fold: tuple[str, str] | None = None
     unlisted: tuple[str, ...] = ()
+    automatic: tuple[str, str] | None = None
 
 
 class _Stored(Struct, omit_defaults=True):
@@ -43,12 +45,19 @@ class _Stored(Struct, omit_defaults=True):
     metadata: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
     fold: tuple[str, str] | None = None
     unlisted: tuple[str, ...] = ()
+    automatic: tuple[str, str] | None = None
 
 
 def encode_snapshot_metadata(metadata: SnapshotMetadata) -> str:
     """Return the text of the column."""
     stored = _Stored(
-        VERSION, metadata.shape, metadata.revision, raw_data(metadata.data), metadata.fold, metadata.unlisted
+        VERSION,
+        metadata.shape,
+        metadata.revision,
+        raw_data(metadata.data),
+        metadata.fold,
+        metadata.unlisted,
+        metadata.automatic,
     )
     return msgspec.json.encode(stored).decode()
 
@@ -72,4 +81,5 @@ def decode_snapshot_metadata(text: str | None) -> SnapshotMetadata:
         data=data_of(stored.metadata),
         fold=stored.fold,
         unlisted=stored.unlisted,
+        automatic=stored.automatic,
     )

@@ -24,6 +24,7 @@ from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.core.journal.action_fold import apply_action
 from exactlog.core.journal.actions import ActionRecord, Append
 from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, Overtaken, append_outcome, original_result
+from exactlog.core.journal.commands import IDEMPOTENCY_HEADER, CommandId
 from exactlog.core.journal.conflict import Conflict
 from exactlog.core.journal.errors import ForkedJournalError, HeadLost, JournalInputError, Retriable
 from exactlog.core.journal.event_rows import rows_of
@@ -35,7 +36,7 @@ from exactlog.core.journal.new_actions import NewEvent, Writer, new_append
 from exactlog.core.journal.state import JournalState
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.journal.append.event_ids import EventIds, check_same_events
+from exactlog.journal.append.event_ids import EventIds, Original, check_same_events
 from exactlog.journal.encoding.typed_events import EventCodec
 from exactlog.journal.event_record import readable_records
 from exactlog.journal.log.action_log import ActionLog
@@ -79,6 +80,11 @@ class Draft(Struct, frozen=True, kw_only=True):
     def has_ids(self) -> bool:
         """Whether the events have ids. Either all of them do or none does."""
         return self.events[0].event_id is not None
+
+    @property
+    def is_idempotent(self) -> bool:
+        """Whether a repetition is recognized, by event ids or an idempotency key."""
+        return self.has_ids or IDEMPOTENCY_HEADER in self.headers
 
 
 class _CacheEntry(Struct, frozen=True):
@@ -172,7 +178,7 @@ class Appender:
                     raise outcome_unknown(record, error) from error
                 result = await self._result(key, draft, record, before)
                 if result is not None:
-                    if draft.has_ids and result.offset == record.offset and known.state is not None:
+                    if draft.is_idempotent and result.offset == record.offset and known.state is not None:
                         self._event_ids.add_own(key, rows_of(record), before=before, after=known.state)
                     return result
                 self._metrics.renumbered.inc()
@@ -186,6 +192,11 @@ class Appender:
     async def find_original(self, key: JournalKey, draft: Draft, view: JournalView) -> Appended | None:
         """Return the result of the earlier append that a draft repeats, if any. Raises `EventIdReused`."""
         return await self._event_ids.find(key, draft.events, draft.expect, view) if draft.has_ids else None
+
+    async def find_command(self, key: JournalKey, command: CommandId, view: JournalView) -> Original | None:
+        """Return the append of a command that a view includes, if any."""
+        async with self.states.lock(key):
+            return await self._event_ids.find_command(key, command, view)
 
     async def reject_if_stale(self, key: JournalKey, draft: Draft, state: JournalState | None) -> None:
         """Raise `Conflict` without a write if an entity's incarnation has had events since the entity was loaded."""
@@ -385,7 +396,7 @@ def outcome_unknown(record: ActionRecord, error: ExactlogError) -> OutcomeUnknow
     return OutcomeUnknownError(
         f"journal {record.key}: the action was written at offset {record.offset}, but whether it took effect is "
         f"unknown: {error}",
-        hint="read the journal, or retry the append with the same event_ids",
+        hint="read the journal, or retry with the same idempotency_key or event_ids",
     )
 
 

@@ -1,4 +1,4 @@
-"""Finds the earlier append that a retry with `event_ids` repeats.
+"""Finds the earlier append that a retry with `event_ids` or an idempotency key repeats.
 
 The first append with ids to a journal reads that journal once to index its ids. Later appends read only the events
 that other writers have added since. The ids of events that were deleted before they were indexed are not found.
@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from exactlog.core.journal.append_outcome import Appended
+from exactlog.core.journal.commands import IDEMPOTENCY_HEADER, CommandId
 from exactlog.core.journal.errors import EventIdReused
 from exactlog.core.journal.events import Event, EventRow
 from exactlog.core.journal.expectation import Expectation
@@ -21,7 +22,7 @@ from exactlog.journal.read.reading import EventReader
 from exactlog.journal.read.view import JournalView
 
 _IDS_MAX: Final = 200_000
-"""Ids kept across all journals, about 60 MB. An evicted journal is read again when it is next needed."""
+"""Ids and keys kept across all journals, about 60 MB. An evicted journal is read again when it is next needed."""
 
 
 class _Indexed(NamedTuple):
@@ -30,17 +31,43 @@ class _Indexed(NamedTuple):
     fingerprint: int
 
 
+class Original(NamedTuple):
+    """The events that a command has appended, and the position of that append."""
+
+    first: int
+    last: int
+    position: LogPosition
+
+
 class _Index:
-    """The ids of one incarnation of a journal, complete up to event `seq_nr`."""
+    """The ids and keys of one incarnation of a journal, complete up to event `seq_nr`."""
 
     def __init__(self, record_id: UUID | None) -> None:
         self.record_id = record_id
         self.seq_nr = 0
         self.ids: dict[str, _Indexed] = {}
+        self.keys: dict[str, Original] = {}
+
+    @property
+    def size(self) -> int:
+        return len(self.ids) + len(self.keys) + 1
 
     def add(self, row: EventRow, codec: EventCodec) -> None:
         if row.event_id is not None:
             self.ids.setdefault(row.event_id, _Indexed(row.seq_nr, row.place, _fingerprint(row.event, codec)))
+        if (key := row.headers.get(IDEMPOTENCY_HEADER)) is not None:
+            known = self.keys.get(key)
+            first = known.first if known is not None and known.position == row.place else row.seq_nr
+            self.keys[key] = Original(first, row.seq_nr, row.place)
+
+    def original_of(self, command: CommandId) -> Original | None:
+        if command.key in self.keys:
+            return self.keys[command.key]
+        found = [self.ids[event_id] for event_id in command.event_ids if event_id in self.ids]
+        if len(found) < len(command.event_ids) or len({each.position for each in found}) != 1:
+            return None
+        numbers = [each.seq_nr for each in found]
+        return Original(min(numbers), max(numbers), found[0].position)
 
 
 class EventIds:
@@ -50,7 +77,7 @@ class EventIds:
         self._reader = reader
         self._codec = codec
         self._indexes: OrderedDict[JournalKey, _Index] = OrderedDict()
-        self._size = 0  # ids, plus one per journal
+        self._size = 0
 
     def clear(self) -> None:
         """Drop all indexes."""
@@ -76,13 +103,7 @@ class EventIds:
         state = view.state
         if state is None:
             return None
-        indexes, index = self._indexes, self._take(key, state.record_id)
-        if index.seq_nr < state.seq_nr:
-            async for row in self._reader.read_view(key, view, SeqRange(SeqNr(index.seq_nr + 1), SEQ_NR_MAX)):
-                index.add(row, self._codec)
-            index.seq_nr = state.seq_nr
-        if indexes is self._indexes:  # otherwise they were cleared during the read
-            self._put(key, index)
+        index = await self._index_of(key, view, state)
         found = [(event, index.ids[event.event_id]) for event in events if event.event_id in index.ids]
         if not found or (len(found) < len(events) and not expect.holds(state)):  # the second case ends in a Conflict
             return None
@@ -95,6 +116,23 @@ class EventIds:
         if len(found) < len(events) or not is_one_append:
             raise event_id_reused(key, first_event, first.seq_nr, "in an append of other events")
         return Appended(numbers[-1], *first.position)
+
+    async def find_command(self, key: JournalKey, command: CommandId, view: JournalView) -> Original | None:
+        """Return a command's append if the view includes it, whatever its payloads are."""
+        if view.state is None:
+            return None
+        original = (await self._index_of(key, view, view.state)).original_of(command)
+        return original if original is not None and original.last <= view.state.seq_nr else None
+
+    async def _index_of(self, key: JournalKey, view: JournalView, state: JournalState) -> _Index:
+        indexes, index = self._indexes, self._take(key, state.record_id)
+        if index.seq_nr < state.seq_nr:
+            async for row in self._reader.read_view(key, view, SeqRange(SeqNr(index.seq_nr + 1), SEQ_NR_MAX)):
+                index.add(row, self._codec)
+            index.seq_nr = state.seq_nr
+        if indexes is self._indexes:  # otherwise they were cleared during the read
+            self._put(key, index)
+        return index
 
     def add_own(
         self, key: JournalKey, rows: Sequence[EventRow], *, before: JournalState | None, after: JournalState
@@ -109,14 +147,14 @@ class EventIds:
 
     def _take(self, key: JournalKey, record_id: UUID | None) -> _Index:
         index = self._indexes.pop(key, None)
-        self._size -= 0 if index is None else len(index.ids) + 1
+        self._size -= 0 if index is None else index.size
         return index if index is not None and index.record_id == record_id else _Index(record_id)
 
     def _put(self, key: JournalKey, index: _Index) -> None:
         self._indexes[key] = index
-        self._size += len(index.ids) + 1
+        self._size += index.size
         while self._size > _IDS_MAX and len(self._indexes) > 1:
-            self._size -= len(self._indexes.popitem(last=False)[1].ids) + 1
+            self._size -= self._indexes.popitem(last=False)[1].size
 
 
 def check_same_events(key: JournalKey, events: Sequence[NewEvent], rows: Sequence[EventRow], codec: EventCodec) -> None:

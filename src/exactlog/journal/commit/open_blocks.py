@@ -13,15 +13,16 @@ from exactlog.journal.parts import Parts
 
 class _Block(Struct):
     parts: Parts | None  # None after its end, which a task that has inherited the block must see too
+    is_handler: bool
 
 
 _blocks: Final[ContextVar[tuple[_Block, ...]]] = ContextVar("exactlog_transaction_blocks", default=())
 
 
 @contextmanager
-def transaction_block(parts: Parts) -> Iterator[None]:
-    """Note that the current task or thread is in a transaction block. The block may end in another context."""
-    block = _Block(parts)
+def transaction_block(parts: Parts, *, is_handler: bool = False) -> Iterator[None]:
+    """Note that the current task or thread is in a transaction block or a handler. It may end in another context."""
+    block = _Block(parts, is_handler)
     enclosing = [each for each in _blocks.get() if each.parts is not None]
     _blocks.set((*enclosing, block))
     try:
@@ -30,12 +31,24 @@ def transaction_block(parts: Parts) -> Iterator[None]:
         block.parts = None
 
 
-def warn_if_in_transaction(parts: Parts) -> None:
-    """Issue a `RuntimeWarning` if the caller is about to write on its own inside a block of the same `Journals`."""
-    if any(block.parts is parts for block in _blocks.get()):
+def warn_if_in_transaction(parts: Parts, *, can_double: bool = False) -> None:
+    """Issue a `RuntimeWarning` if the caller is about to write on its own inside a block of the same `Journals`.
+
+    A projection's handler is repeated until it commits, so there the warning is only for a write that `can_double`.
+    """
+    blocks = [block for block in _blocks.get() if block.parts is parts]
+    if any(not block.is_handler for block in blocks):
         warnings.warn(
             "this write is inside a journals.transaction() block but is not part of it, so it stays if the transaction "
             "fails; use transaction.for_writing or transaction.append, or move the write out of the block",
+            RuntimeWarning,
+            stacklevel=3,
+        )
+    elif blocks and can_double:
+        warnings.warn(
+            "this write is in a projection's handler but is not part of its transaction, so it is written again if the "
+            "batch is repeated; use transaction.update, transaction.for_writing or transaction.append, or give the "
+            "write an idempotency_key or event_ids",
             RuntimeWarning,
             stacklevel=3,
         )

@@ -20,6 +20,7 @@ class PendingAppend:
     def __init__(self, key: JournalKey, draft: Draft) -> None:
         self.key = key
         self.draft = draft
+        self.is_update = False
         self.appended: Appended | None = None
 
 

@@ -62,6 +62,7 @@ class Transaction:
         self.appends: list[PendingAppend] = []
         self.offsets: dict[str, dict[TopicPartition, Offset]] = {}
         self.records: dict[tuple[str, int | None], list[NewRecord]] = {}  # plain records, by topic and partition
+        self.repeats: list[JournalKey] = []  # the journals whose update was left out, because it is already stored
 
     @property
     def has_only_appends(self) -> bool:
@@ -70,6 +71,9 @@ class Transaction:
 
     def on_committed(self) -> None:
         """Let a subclass pass on the results of the appends."""
+
+    async def after_commit(self) -> None:
+        """Let a subclass do more work, when the journals are no longer locked."""
 
     def add(self, key: JournalKey, draft: Draft) -> PendingAppend:
         """Queue an append for the commit."""
@@ -140,6 +144,8 @@ class Transactor:
         if not transaction.appends and transaction.has_only_appends:
             return
         name = check_text("a transactional id", transactional_id or self._own_id)
+        if transaction.repeats:
+            _check_all_idempotent(transaction, transaction.repeats[0])
         grouped = by_key(transaction.appends)
         for topic in sorted({key.topic for key in grouped}):
             await self._views.topics.prepare_write(topic)
@@ -154,6 +160,7 @@ class Transactor:
         finally:
             for lock in held:
                 lock.release()
+        await transaction.after_commit()
 
     async def _commit_with_retries(self, transaction: Transaction, name: str) -> None:
         for attempt in range(self._settings.append_attempts_max):
@@ -197,6 +204,9 @@ class Transactor:
         for key, pending in by_key(transaction.appends).items():
             check_event_ids([event for one in pending if one.draft.has_ids for event in one.draft.events])
             view, new = await self._views.load(key), []
+            if pending[0].is_update and not pending[0].draft.expect.holds(view.state):
+                # The other writer may have executed the same command, which the caller's next attempt finds.
+                raise await self._appender.conflict(key, pending[0].draft, view.state)
             for one in pending:
                 if (original := await self._appender.find_original(key, one.draft, view)) is None:
                     new.append(one)
@@ -205,12 +215,8 @@ class Transactor:
             if new:
                 await self._appender.reject_if_stale(key, new[0].draft, view.state)
                 numbered.append(number(self._appender, key, new, self._appender.remember(key, view)))
-        if repeated and (unidentified := [one for one in transaction.appends if not one.draft.has_ids]):
-            raise EventIdReused(
-                f"the transaction was not committed: its append to journal {repeated[0][0].key} repeats earlier event "
-                f"ids, so its append without ids to journal {unidentified[0].key} may already be written too",
-                hint="give every append of a transaction event_ids, so that a retry writes each of them once",
-            )
+        if repeated:
+            _check_all_idempotent(transaction, repeated[0][0].key)
         if numbered or not transaction.has_only_appends:
             await self._commit(transaction, numbered, name, is_retry=is_retry)
         for one, original in repeated:
@@ -386,6 +392,18 @@ class Transactor:
         if before != one.known.state and any(pending.draft.has_ids for pending in one.pending):
             raise OvertakenError  # the other writer may have used the same ids, which the next attempt checks
         return before
+
+
+def _check_all_idempotent(transaction: Transaction, repeated: JournalKey) -> None:
+    """Reject a repeated transaction with an append that would not be recognized, and so would be written twice."""
+    for one in transaction.appends:
+        if not one.draft.is_idempotent:
+            raise EventIdReused(
+                f"the transaction was not committed: its append to journal {repeated} repeats earlier event ids or an "
+                f"idempotency key, so its append without ids to journal {one.key} may already be written too",
+                hint="give every write of a transaction an idempotency_key or event_ids, so that a retry writes each "
+                "of them once",
+            )
 
 
 def _actions_of(numbered: Sequence[Numbered]) -> list[tuple[JournalKey, Action]]:

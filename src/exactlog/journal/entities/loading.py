@@ -81,11 +81,14 @@ async def current_snapshots(
             _log.info("journal %s: skipping snapshot %d, whose revision or class has changed", key, row.seq_nr)
 
 
-async def replay(key: JournalKey, parts: Parts, fold: Fold, view: JournalView) -> AsyncIterator[tuple[int, object]]:
+async def replay(
+    key: JournalKey, parts: Parts, fold: Fold, view: JournalView, *, to_seq_nr: int = SEQ_NR_MAX
+) -> AsyncIterator[tuple[int, object]]:
     """Yield (seq_nr, state) for the newest usable snapshot or the initial state, and then after each later event."""
     found = view.state
     assert found is not None
-    seq_nr, state, unlisted = await _starting_point(key, parts, found, fold)
+    last = min(found.seq_nr, to_seq_nr)
+    seq_nr, state, unlisted = await _starting_point(key, parts, found, fold, last)
     for inherited in unlisted:
         parts.remember_unlisted(key, inherited)
     if seq_nr < found.delete_to and not fold.allow_deleted and not await _has_first_event(key, parts, view, found):
@@ -97,8 +100,8 @@ async def replay(key: JournalKey, parts: Parts, fold: Fold, view: JournalView) -
             "and save it again; or pass allow_deleted=True if the state does not depend on the deleted events",
         )
     yield seq_nr, state
-    if seq_nr < found.seq_nr:
-        async for row in parts.reader.read_view(key, view, SeqRange(SeqNr(seq_nr + 1), SEQ_NR_MAX)):
+    if seq_nr < last:
+        async for row in parts.reader.read_view(key, view, SeqRange(SeqNr(seq_nr + 1), SeqNr(to_seq_nr))):
             event = event_record_of(key, row, parts.codec, is_strict=True, state=state).event
             if (name := _unlisted_name_of(event, parts.codec)) is not None:
                 parts.remember_unlisted(key, name)
@@ -139,11 +142,11 @@ async def _has_first_event(key: JournalKey, parts: Parts, view: JournalView, fou
 
 
 async def _starting_point(
-    key: JournalKey, parts: Parts, found: JournalState, fold: Fold
+    key: JournalKey, parts: Parts, found: JournalState, fold: Fold, to_seq_nr: int
 ) -> tuple[int, object, tuple[str, ...]]:
     """Return the number, state and unlisted classes of the snapshot to load from, or 0 and the initial state."""
     initial = fold.initial()
-    snapshots = current_snapshots(parts, key, found, revision=fold.revision, to_seq_nr=found.seq_nr)
+    snapshots = current_snapshots(parts, key, found, revision=fold.revision, to_seq_nr=to_seq_nr)
     async with closing(snapshots):
         async for snapshot, recorded in snapshots:
             state = snapshot.state

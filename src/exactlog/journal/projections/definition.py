@@ -1,6 +1,8 @@
 """The definition of a projection: its name, events, handlers and rules for failures."""
 
 import logging
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -36,6 +38,7 @@ class Definition(Struct, frozen=True, kw_only=True):
 
     Attributes:
         selection: filters and decodes the events, exactly as `subscribe` does.
+        handler_block: surrounds the calls of handlers, so that their writes outside the transaction warn.
     """
 
     name: str
@@ -43,6 +46,7 @@ class Definition(Struct, frozen=True, kw_only=True):
     selection: EventFeed
     handle: Handler
     forget: Handler
+    handler_block: Callable[[], AbstractContextManager[None]]
     attempts: int
     sets_aside: bool
     starts_at_end: bool

@@ -2,39 +2,43 @@
 
 import sqlite3
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from sqlalchemy import Connection, Engine, Result, StaticPool, event, exc
 
 from exactlog.core.journal.errors import JournalInputError, Retriable
 from exactlog.journal.projections import postgres_rules, sqlite_database
 from exactlog.journal.projections.sql_target import TABLE, Database
-from exactlog.journal.projections.target import RejectedError
+from exactlog.journal.projections.target import HandlerRunner, HandlerThread, RejectedError
+
+_HINT: Final = "pass an engine for a SQLite file, or for PostgreSQL with psycopg, psycopg2 or asyncpg"
 
 
 def engine_database(engine: object) -> Database:
     """Return the database of an engine, without connecting to it. Raises `JournalInputError`."""
-    hint = "pass create_engine(URL) for a SQLite file, or for PostgreSQL with psycopg or psycopg2"
     if not isinstance(engine, Engine) or engine.dialect.is_async:
         raise JournalInputError(
-            f"database must be a URL or a synchronous Engine, not {type(engine).__name__}", hint=hint
+            f"database must be a URL, an Engine or an AsyncEngine, not {type(engine).__name__}", hint=_HINT
         )
-    if engine.driver in {"psycopg", "psycopg2"}:
-        return _PostgresEngine(engine)
-    if engine.driver != "pysqlite":
-        raise JournalInputError(f"a projection cannot use the driver {engine.name}+{engine.driver}", hint=hint)
+    return for_driver(engine, {"psycopg": PostgresEngine, "psycopg2": PostgresEngine, "pysqlite": SqliteEngine})
+
+
+def for_driver(engine: Engine, classes: Mapping[str, Callable[[Engine], Database]]) -> Database:
+    """Return the database of the class for an engine's driver. Raises `JournalInputError`."""
+    if engine.driver not in classes:
+        raise JournalInputError(f"a projection cannot use the driver {engine.name}+{engine.driver}", hint=_HINT)
     is_in_memory = ":memory:" in (engine.url.database or ":memory:") or engine.url.query.get("mode") == "memory"
-    if is_in_memory or isinstance(engine.pool, StaticPool):
+    if engine.name == "sqlite" and (is_in_memory or isinstance(engine.pool, StaticPool)):
         raise JournalInputError(
-            "a projection needs a connection of its own, which an in-memory database or a StaticPool lacks", hint=hint
+            "a projection needs a connection of its own, which an in-memory database or a StaticPool lacks", hint=_HINT
         )
-    return _SqliteEngine(engine)
+    return classes[engine.driver](engine)
 
 
-class _EngineDatabase(ABC):
+class EngineDatabase(ABC):
     """See `Database`. A reader borrows a pooled connection, and a writer takes its own out of the pool for good."""
 
     error: type[Exception] = exc.DBAPIError
@@ -50,7 +54,7 @@ class _EngineDatabase(ABC):
         self._is_lent = False
 
     def execute(self, statement: str, parameters: Sequence[str] = ()) -> Result[Any]:
-        statement = statement.replace("?", self._placeholder)
+        statement = self._with_placeholders(statement)
         if self._connection is None:
             with self._connect() as borrowed:
                 return borrowed.exec_driver_sql(statement, tuple(parameters)).freeze()()
@@ -59,8 +63,11 @@ class _EngineDatabase(ABC):
         with self._connection.begin():
             return self._connection.exec_driver_sql(statement, tuple(parameters)).freeze()()
 
-    def has_table(self) -> bool:
-        return bool(self.execute(self._has_table, [TABLE]).fetchall())
+    def runner(self, name: str) -> HandlerRunner:
+        return HandlerThread(name)
+
+    def has_table(self, name: str = TABLE) -> bool:
+        return bool(self.execute(self._has_table, [name]).fetchall())
 
     @contextmanager
     def transaction(self, lock: str, *, is_exclusive: bool) -> Iterator[None]:
@@ -77,7 +84,7 @@ class _EngineDatabase(ABC):
             raise
 
     @contextmanager
-    def lent(self) -> Iterator[Connection]:
+    def lent(self) -> Iterator[Any]:
         self._is_lent = True
         try:
             yield self._own_connection()
@@ -106,6 +113,9 @@ class _EngineDatabase(ABC):
     def _begin(self, lock: str, *, is_exclusive: bool) -> None:
         """Take the locks of a new transaction."""
 
+    def _with_placeholders(self, statement: str) -> str:
+        return statement.replace("?", self._placeholder)
+
     def _connect(self) -> Connection:
         try:
             return self._engine.connect()
@@ -127,7 +137,9 @@ class _EngineDatabase(ABC):
             raise exc.InvalidRequestError(postgres_rules.NO_COMMIT)
 
 
-class _SqliteEngine(_EngineDatabase):
+class SqliteEngine(EngineDatabase):
+    """An engine for a SQLite file."""
+
     _placeholder = "?"
     _has_table = sqlite_database.HAS_TABLE
     _isolation_level = "SERIALIZABLE"
@@ -164,7 +176,9 @@ class _SqliteEngine(_EngineDatabase):
         return sqlite3.SQLITE_OK
 
 
-class _PostgresEngine(_EngineDatabase):
+class PostgresEngine(EngineDatabase):
+    """An engine for PostgreSQL."""
+
     _placeholder = "%s"
     _has_table = postgres_rules.HAS_TABLE
     _isolation_level = "READ COMMITTED"
@@ -173,7 +187,7 @@ class _PostgresEngine(_EngineDatabase):
         return str([tuple(self.execute(postgres_rules.IDENTITY, [TABLE]).one())])
 
     @contextmanager
-    def lent(self) -> Iterator[Connection]:
+    def lent(self) -> Iterator[Any]:
         self.execute(postgres_rules.FORBID_COMMIT)
         with super().lent() as connection:
             yield connection

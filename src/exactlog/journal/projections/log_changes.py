@@ -63,6 +63,16 @@ def positions_lost(name: str, positions_topic: str) -> CursorMismatch:
     )
 
 
+def table_lost(name: str, database: str) -> CursorMismatch:
+    """Build the error for a projection that has run in a database which no longer has its positions."""
+    return CursorMismatch(
+        f"projection {name} has run in {database}, but its positions in the table exactlog_projections were deleted, "
+        "so it would apply every event again",
+        hint="if a migration dropped the table, add positions_table(Base.metadata) to your models; then empty the view "
+        "and call the projection's delete() to start afresh, or restore the view and the table from one backup",
+    )
+
+
 def deleted(name: str) -> CursorMismatch:
     """Build the error for a worker whose projection was deleted while it ran."""
     return CursorMismatch(f"projection {name} was deleted", hint="stop its workers; another run starts it afresh")

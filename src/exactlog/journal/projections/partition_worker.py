@@ -23,7 +23,7 @@ from exactlog.journal.projections.log_changes import (
     skipped_reason,
 )
 from exactlog.journal.projections.partition_feed import PartitionFeed
-from exactlog.journal.projections.target import Call, Claim, ContentionError, RejectedError, Target
+from exactlog.journal.projections.target import Call, Claim, Conflicts, ContentionError, RejectedError, Target
 from exactlog.journal.scans.event_feed import Step
 
 _log = logging.getLogger(__name__)
@@ -51,6 +51,10 @@ class _Batch:
         self._steps = steps
 
     def apply(self, call: Call) -> Progress:
+        with self._definition.handler_block():
+            return self._apply(call)
+
+    def _apply(self, call: Call) -> Progress:
         handle, forget = self._definition.handle, self._definition.forget
         self.done = 0  # the target may repeat a batch that it has rolled back
         deadline = time.monotonic() + _BATCH_S
@@ -95,6 +99,7 @@ class PartitionWorker:
         self._first_progress: Progress | None = None  # from the header, while the partition has none
         self._steps_max = _BATCH_STEPS_MAX
         self._retry_at = 0.0
+        self._conflicts = Conflicts()
 
     @property
     def has_backlog(self) -> bool:
@@ -220,7 +225,10 @@ class PartitionWorker:
             _log.info("projection %s repeats a batch at half its size: %s", self._definition.name, error)
             self._steps_max = (batch.done + 1) // 2
         except RejectedError as rejected:
-            if batch.current is None and batch.done > 1:  # the commit failed, so bisect to find the step
+            if self._conflicts.is_contention(rejected.cause):
+                _log.info("projection %s repeats a batch after a conflict: %s", self._definition.name, rejected.cause)
+                self._steps_max = max(1, batch.done // 2)
+            elif batch.current is None and batch.done > 1:  # the commit failed, so bisect to find the step
                 self._steps_max = batch.done // 2
             elif batch.current is not None and batch.done and rejected.is_limit:  # it may succeed alone
                 batch.current.error = rejected.cause
@@ -230,6 +238,7 @@ class PartitionWorker:
                 raise rejected.cause from None
         else:
             feed.remove(batch.done)
+            self._conflicts = Conflicts()
             self._steps_max = min(_BATCH_STEPS_MAX, self._steps_max * 2)
 
     def _note_failure(self, step: Step, error: Exception) -> None:

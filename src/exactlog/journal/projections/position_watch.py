@@ -75,7 +75,7 @@ class PositionWatch:
             if (failed.partition, failed.offset) == (written.partition, written.offset):
                 raise ProjectionFailed(
                     f"projection {self._name} has set aside event {failed.seq_nr} of journal {failed.key_id!r}",
-                    hint="the write is stored; fix the handler and call rebuild()",
+                    hint="the write is stored; fix the handler and call retry_set_aside()",
                     event=failed,
                 )
         return True

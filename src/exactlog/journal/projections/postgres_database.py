@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from exactlog.journal.projections import postgres_rules as rules
 from exactlog.journal.projections.sql_target import TABLE
-from exactlog.journal.projections.target import RejectedError
+from exactlog.journal.projections.target import HandlerRunner, HandlerThread, RejectedError
 from exactlog.journal.stores.errors import StoreUrlError
 from exactlog.journal.stores.postgres_driver import check_parameters, connection_error, is_pooled, psycopg
 from exactlog.journal.stores.postgres_location import PostgresLocation, postgres_location
@@ -39,9 +39,13 @@ class PostgresDatabase:
         cursor = self._connected().cursor(row_factory=psycopg.rows.tuple_row)
         return cursor.execute(statement.replace("?", "%s"), parameters or None)
 
-    def has_table(self) -> bool:
+    def runner(self, name: str) -> HandlerRunner:
         """See `Database`."""
-        return bool(self.execute(rules.HAS_TABLE, [TABLE]).fetchall())
+        return HandlerThread(name)
+
+    def has_table(self, name: str = TABLE) -> bool:
+        """See `Database`."""
+        return bool(self.execute(rules.HAS_TABLE, [name]).fetchall())
 
     def identity(self) -> str:
         """See `Database`."""

@@ -7,21 +7,25 @@ import sys
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Final, Literal, TypedDict, cast
+from typing import TYPE_CHECKING, Final, Literal, TypedDict, TypeGuard, cast
+
+from msgspec.structs import replace
 
 from exactlog.client.tasks import stop_task
-from exactlog.core.journal.append_outcome import Appended
+from exactlog.core.journal.append_outcome import Appended, topic_of
 from exactlog.core.journal.errors import HeadLost, JournalInputError
 from exactlog.core.journal.keys import LogPosition
-from exactlog.core.journal.projection_format import HEADER_KEY
+from exactlog.core.journal.projection_format import HEADER_KEY, FailedEvent
 from exactlog.core.journal.validation import check_integer, check_text, check_topic
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.metrics import Registry
+from exactlog.journal.commit.open_blocks import transaction_block
 from exactlog.journal.parts import Parts
 from exactlog.journal.projections.definition import Definition, MissingForget
 from exactlog.journal.projections.position_watch import PositionWatch
+from exactlog.journal.projections.set_aside import SetAsideRetry
 from exactlog.journal.projections.sql_target import Database, SqlTarget
 from exactlog.journal.projections.sqlite_database import SqliteDatabase
 from exactlog.journal.projections.status import PartitionStatus, status_of
@@ -35,6 +39,7 @@ from exactlog.journal.stores.store_url import sqlite_path
 
 if TYPE_CHECKING:
     from sqlalchemy import Engine
+    from sqlalchemy.ext.asyncio import AsyncEngine
 
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,200}")
 _URL_HINT: Final = "for example sqlite:///view.db or postgresql://USER@HOST:PORT/DATABASE"
@@ -44,7 +49,7 @@ _STOP_POLL_S: Final = 0.1
 class ProjectionOptions(TypedDict, total=False):
     """The keyword arguments of `Projection`."""
 
-    database: "str | Engine | None"
+    database: "str | Engine | AsyncEngine | None"
     reset: Reset | None
     forget: Handler | None
     types: Collection[type]
@@ -68,8 +73,9 @@ class Projection:
             an open transaction, or a `ProjectionTransaction` if there is no `database`. The handler may use savepoints
             and commit a `Session(db)`, but must not commit or roll back `db`. PostgreSQL allows it a pause of 30 s.
         database: the URL or SQLAlchemy `Engine` of the SQLite or PostgreSQL database that holds the view and the
-            positions. The first run needs the right to create a table. A SQLite file is switched to WAL mode, and with
-            a URL its foreign keys are enforced.
+            positions. With an `AsyncEngine`, `db` is an `AsyncConnection`, and all handlers must be async. The first
+            run needs the right to create a table and a view. A SQLite file is switched to WAL mode, and with a URL its
+            foreign keys are enforced.
         reset: `reset(db)` creates the empty view. It is called when the projection is new, and by `rebuild`.
         forget: `forget(event, db)` is called when a journal was purged or erased, whatever the filter. The event is an
             `Erased`, and is never set aside. The view may have nothing or only a part of that journal.
@@ -77,7 +83,7 @@ class Projection:
         tags: handle only events with one of these tags. Empty means all.
         attempts: how often a failing event is tried, with pauses that double from 0.1 s to 30 s.
         on_error: whether that event then stops the projection, or is recorded and skipped.
-        start: with "latest", the first run passes the events that exist by then. `rebuild` applies them too.
+        start: with "latest", the first run skips the events that exist by then. `rebuild` applies them too.
 
     Raises:
         JournalInputError: an argument is invalid.
@@ -93,7 +99,7 @@ class Projection:
         topic: str,
         handle: Handler,
         *,
-        database: "str | Engine | None" = None,
+        database: "str | Engine | AsyncEngine | None" = None,
         reset: Reset | None = None,
         forget: Handler | None = None,
         types: Collection[type] = (),
@@ -109,6 +115,8 @@ class Projection:
             _check_function(reset, what="reset", parameters=("db",))
         if database is not None:
             database_at(database)
+            if _is_async_engine(database):
+                _check_are_async(handle=handle, forget=forget, reset=reset)
         elif reset is not None:
             raise JournalInputError("reset needs a database", hint=f"pass database=URL, {_URL_HINT}")
         if check_text("on_error", on_error) not in {"stop", "set_aside"}:
@@ -121,6 +129,7 @@ class Projection:
             selection=EventFeed(parts.codec, types, tags, is_strict=True),
             handle=handle,
             forget=MissingForget(name) if forget is None else forget,
+            handler_block=partial(transaction_block, parts, is_handler=True),
             attempts=check_integer("attempts", attempts, lowest=1),
             sets_aside=on_error == "set_aside",
             starts_at_end=start == "latest",
@@ -143,7 +152,7 @@ class Projection:
         Raises:
             ProjectionFailed: an event failed in all attempts, has a class that only other workers know, or was
                 skipped by an earlier worker although this one handles its class.
-            CursorMismatch: the topic was recreated or restored, or the topic of the positions was deleted.
+            CursorMismatch: the topic was recreated or restored, or the positions were lost and there is no `reset`.
             HeadLost: records were deleted before they were applied.
             Retriable: the database is unreachable at the start. With `follow`, later outages are waited out.
         """
@@ -186,6 +195,18 @@ class Projection:
         async with self._target() as target:
             await target.rebuild(self._definition.new_header())
 
+    async def retry_set_aside(self) -> list[FailedEvent]:
+        """Try each set-aside event again with this object's handler, and return those that stay set aside.
+
+        Workers may keep running. An event takes effect once, after the later events of its journal. It is dropped if
+        it was erased, or if its journal was purged and the projection has a `forget` handler. Failures are logged.
+
+        Raises:
+            Fenced: a concurrent retry or rebuild has taken over. This happens only without a database.
+        """
+        async with self._target() as target:
+            return await SetAsideRetry(self._parts, self._definition, target).run()
+
     async def delete(self) -> None:
         """Delete the positions and the workers' consumer group, so that the name is new again. The view stays.
 
@@ -194,10 +215,9 @@ class Projection:
         """
         async with self._target() as target, self._parts.brokers() as client:
             group = await target.group()
-            if group is None:
-                return
             try:
-                await client.delete_group(group)
+                if group is not None:
+                    await client.delete_group(group)
             except ExactlogError as error:
                 if error.kafka_error is ErrorCode.NON_EMPTY_GROUP:
                     raise JournalInputError(
@@ -216,6 +236,7 @@ class Projection:
             timeout_s: the longest wait.
 
         Raises:
+            JournalInputError: the append went to another topic.
             NotYetReplicated: the time is over. The write is stored nevertheless.
             ProjectionFailed: an event of the write was set aside.
         """
@@ -226,6 +247,12 @@ class Projection:
             )
         if type(timeout_s) not in {int, float} or not timeout_s > 0:
             raise JournalInputError(f"timeout_s must be a number above 0, not {timeout_s!r:.80}")
+        if (topic := topic_of(written)) not in {None, self._definition.topic}:
+            raise JournalInputError(
+                f"projection {self._definition.name} reads topic {self._definition.topic}, so it never applies this "
+                f"append to topic {topic}",
+                hint=f"call wait_for on a projection of topic {topic}",
+            )
         if written is not None:
             await self._watch.wait_for(written, timeout_s)
 
@@ -235,7 +262,10 @@ class Projection:
             entries = await target.entries()
             if HEADER_KEY in entries:
                 checked_header(entries[HEADER_KEY], name=self._definition.name, topic=self._definition.topic)
-            return await status_of(client, self._definition.topic, entries)
+            statuses = await status_of(client, self._definition.topic, entries)
+            if not entries and isinstance(target, SqlTarget) and await target.has_lost_positions():
+                return [replace(status, problem="the stored positions were deleted") for status in statuses]
+            return statuses
 
     async def _work(self, *, is_followed: bool, accepts_loss: bool) -> None:
         parts = self._parts
@@ -263,13 +293,19 @@ class Projection:
             await target.aclose()
 
 
-def target_of(parts: Parts, name: str, database: "str | Engine | None", reset: Reset | None = None) -> Target:
+def target_of(
+    parts: Parts, name: str, database: "str | Engine | AsyncEngine | None", reset: Reset | None = None
+) -> Target:
     """Return the stored state of a projection. The caller closes it."""
     return TopicTarget(parts, name) if database is None else SqlTarget(database_at(database), name, reset)
 
 
 def database_at(location: object) -> Database:
     """Return the database of a URL or an engine, without connecting to it. Raises the errors of `Projection`."""
+    if _is_async_engine(location):
+        from exactlog.journal.projections import async_engine_database  # noqa: PLC0415  optional dependency
+
+        return async_engine_database.async_engine_database(location)
     if not isinstance(location, str) and "sqlalchemy" in sys.modules:
         from exactlog.journal.projections.engine_database import engine_database  # noqa: PLC0415  optional dependency
 
@@ -293,6 +329,21 @@ def check_name(name: object) -> str:
             f"the projection name {text!r:.80} is invalid", hint="use 1 to 200 ASCII letters, digits, '.', '_' and '-'"
         )
     return text
+
+
+def _is_async_engine(database: object) -> TypeGuard["AsyncEngine"]:
+    module = sys.modules.get("sqlalchemy.ext.asyncio")
+    return module is not None and isinstance(database, module.AsyncEngine)
+
+
+def _check_are_async(**functions: Handler | Reset | None) -> None:
+    """Reject a plain function. It cannot await its statements, so the position would commit without them."""
+    for what, function in functions.items():
+        if function is not None and not any(map(inspect.iscoroutinefunction, (function, type(function).__call__))):
+            raise JournalInputError(
+                f"{what} must be an async function, because the database is an AsyncEngine",
+                hint="define it with `async def`; `await db.run_sync(function)` calls blocking SQLAlchemy code",
+            )
 
 
 def _check_function(function: object, *, what: str, parameters: tuple[str, ...]) -> None:

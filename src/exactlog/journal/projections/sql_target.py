@@ -6,8 +6,12 @@ unknown outcome, the row shows whether the transaction was committed.
 
 Workers commit concurrently until a batch has to wait for a row. Batches lock shared rows in different orders and would
 deadlock, so that worker then takes the projection's lock exclusively for a while, which makes all of them take turns.
+
+A *marker* records that a projection has run, in case a migration drops the table. It is an SQL view of a constant:
+migration tools compare only tables, and a view that depends on no table blocks no change to one.
 """
 
+import logging
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
@@ -29,13 +33,15 @@ from exactlog.core.journal.projection_format import (
     encode_entry,
     encode_progress,
     position_key,
+    set_aside_key,
 )
+from exactlog.journal.projections.log_changes import table_lost
 from exactlog.journal.projections.postgres_rules import CONTENTION, LIMITS
 from exactlog.journal.projections.target import (
     Call,
     ContentionError,
     Handler,
-    HandlerThread,
+    HandlerRunner,
     RejectedError,
     Reset,
     checked_header,
@@ -44,11 +50,14 @@ from exactlog.journal.projections.target import (
 from exactlog.journal.scans.event_feed import SubscribedEvent
 from exactlog.journal.stores.errors import StoreAccessError, StoreRejectedError
 
+_log = logging.getLogger(__name__)
+
 Result = TypeVar("Result")
 
 _TAKE_TURNS_S: Final = 60.0
 
 TABLE: Final = "exactlog_projections"
+MARKER_PREFIX: Final = "exactlog_has_run_"
 _CREATE: Final = """CREATE TABLE IF NOT EXISTS exactlog_projections (
     name TEXT NOT NULL, key TEXT NOT NULL, value TEXT NOT NULL, PRIMARY KEY (name, key)
 )"""
@@ -60,6 +69,7 @@ _LOCK: Final = "UPDATE exactlog_projections SET value = '' WHERE name = ? AND ke
 _PUT: Final = (
     "INSERT INTO exactlog_projections VALUES (?, ?, ?) ON CONFLICT (name, key) DO UPDATE SET value = excluded.value"
 )
+_REMOVE: Final = "DELETE FROM exactlog_projections WHERE name = ? AND key = ?"
 _CLEAR: Final = "DELETE FROM exactlog_projections WHERE name = ?"
 
 
@@ -77,8 +87,11 @@ class Database(Protocol):
     def execute(self, statement: str, parameters: Sequence[str] = ()) -> Any:  # noqa: ANN401  the driver's cursor
         """Run a statement whose parameters are written as `?`, and return a cursor of tuples."""
 
-    def has_table(self) -> bool:
-        """Return whether the table of positions exists. This creates nothing."""
+    def runner(self, name: str) -> HandlerRunner:
+        """Return a new runner, in which all other methods must be called."""
+
+    def has_table(self, name: str = TABLE) -> bool:
+        """Return whether a table or a view exists. This creates nothing."""
 
     def identity(self) -> str:
         """Return a text that differs between this database and a copy of it."""
@@ -112,12 +125,30 @@ class SqlTarget:
         self._database = database
         self._name = name
         self._reset = reset
-        self._thread = HandlerThread(name)
+        self._marker = MARKER_PREFIX + sha256(name.encode()).hexdigest()[:16]
+        self._runner = database.runner(name)
         self._takes_turns_until = 0.0
 
     async def open(self, new: Header, update: Callable[[Header], Header]) -> None:
         """See `Target`."""
+        if await self.has_lost_positions():
+            raise table_lost(self._name, self._database.label)
         await self._run(partial(self._open, new, update))
+        try:
+            await self._run(self._create_marker)
+        except StoreAccessError as error:  # a role may use only the tables that migrations have created
+            if self._reset is None:
+                _log.warning(
+                    "projection %s cannot notice a loss of its positions until it has run once with the right to "
+                    "create a view: %s",
+                    self._name,
+                    error.__cause__,
+                )
+
+    async def has_lost_positions(self) -> bool:
+        """Return whether the projection has run, lacks its positions, and has no `reset` to start afresh."""
+        # The marker is read first, because it is created after the header.
+        return self._reset is None and await self._run(lambda: self._has_marker() and self._header() is None)
 
     async def group(self) -> str | None:
         """See `Target`. Two databases never share a group, because each would get only some of the partitions."""
@@ -136,6 +167,10 @@ class SqlTarget:
         """See `Target`."""
         return _SqlClaim(self, partition, await self.value(position_key(partition)))
 
+    async def resolve(self, failed: FailedEvent, apply: Callable[[Call], None]) -> None:
+        """See `Target`."""
+        await self._run(partial(self._resolve, failed, apply))
+
     async def rebuild(self, new: Header) -> None:
         """See `Target`. The view is emptied in the same transaction."""
         await self._run(partial(self._rebuild, new))
@@ -150,7 +185,7 @@ class SqlTarget:
 
     async def aclose(self) -> None:
         """See `Target`."""
-        await self._thread.close(self._database.close)
+        await self._runner.close(self._database.close)
 
     async def value(self, key: str) -> str | None:
         """Return one stored entry."""
@@ -189,9 +224,9 @@ class SqlTarget:
                     ) from error
                 raise
 
-        return await self._thread.run(translated)
+        return await self._runner.run(translated)
 
-    # --- in the handler thread ----------------------------------------------------------------------------------------
+    # --- in the runner ------------------------------------------------------------------------------------------------
 
     def _rows(self, statement: str, parameter: str) -> list[tuple[Any, ...]]:
         return list(self._database.execute(statement, [parameter])) if self._database.has_table() else []
@@ -202,6 +237,17 @@ class SqlTarget:
 
     def _header(self) -> str | None:
         return self._value(HEADER_KEY) if self._database.has_table() else None
+
+    def _has_marker(self) -> bool:
+        return self._database.has_table(self._marker)
+
+    def _create_marker(self) -> None:
+        if self._has_marker():
+            return
+        with self._locked_header() as stored:
+            if stored is not None and not self._has_marker():
+                # `check_name` allows no character that would need escaping.
+                self._database.execute(f"CREATE VIEW {self._marker} AS SELECT '{self._name}' AS projection")
 
     def _open(self, new: Header, update: Callable[[Header], Header]) -> None:
         def updated(stored: str) -> str:
@@ -221,8 +267,17 @@ class SqlTarget:
             self._start(replace(new, id=uuid4().hex if stored is None else decode_header(stored).id))
 
     def _delete(self) -> None:
-        with self._locked_header():
-            self._database.execute(_CLEAR, [self._name])
+        if self._header() is None and not self._has_marker():
+            return
+        with self._database.transaction(self._name, is_exclusive=True):
+            if self._database.has_table():
+                self._database.execute(_CLEAR, [self._name])
+            self._database.execute(f"DROP VIEW IF EXISTS {self._marker}")
+
+    def _resolve(self, failed: FailedEvent, apply: Callable[[Call], None]) -> None:
+        with self._database.transaction(self._name, is_exclusive=True):
+            if self._database.execute(_REMOVE, [self._name, set_aside_key(failed)]).rowcount == 1:
+                self._with_handlers(apply)
 
     @contextmanager
     def _locked_header(self) -> Iterator[str | None]:
@@ -236,11 +291,13 @@ class SqlTarget:
 
     def _start(self, header: Header) -> None:
         """Give the projection an empty view and no positions."""
-        self._database.execute(_CLEAR, [self._name])
-        self._database.execute(_PUT, [self._name, HEADER_KEY, encode_entry(header)])
         if self._reset is not None:
             with self._database.lent() as connection, self._rejecting():
                 self._finish(self._reset(connection))
+            if not self._database.has_table():  # `reset` may drop all tables of a MetaData that includes ours
+                self._database.execute(_CREATE)
+        self._database.execute(_CLEAR, [self._name])
+        self._database.execute(_PUT, [self._name, HEADER_KEY, encode_entry(header)])
 
     def _commit(
         self,
@@ -258,18 +315,21 @@ class SqlTarget:
             locked = database.execute(_LOCK_NEW, row) if expected is None else database.execute(_LOCK, [*row, expected])
             if locked.rowcount != 1:
                 raise Fenced(f"another worker has moved the position of projection {self._name}")
-            with database.lent() as connection, self._rejecting():
-
-                def call(handler: Handler, event: SubscribedEvent) -> None:
-                    self._finish(handler(event, connection))
-
-                entries = encode_progress(partition, apply(call), set_aside)
+            entries = encode_progress(partition, self._with_handlers(apply), set_aside)
             for entry in entries.items():
                 database.execute(_PUT, [self._name, *entry])
         return entries[key]
 
+    def _with_handlers(self, apply: Callable[[Call], Result]) -> Result:
+        with self._database.lent() as connection, self._rejecting():
+
+            def call(handler: Handler, event: SubscribedEvent) -> None:
+                self._finish(handler(event, connection))
+
+            return apply(call)
+
     def _finish(self, result: object) -> None:
-        self._thread.finish(result)
+        self._runner.finish(result)
         if not self._database.is_in_transaction():
             self._database.execute("SELECT 1")  # raises the driver's error if the connection was lost
             raise RuntimeError("the handler has ended the projection's transaction; it must not commit or roll back")

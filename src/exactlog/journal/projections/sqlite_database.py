@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from exactlog.journal.projections.sql_target import TABLE
-from exactlog.journal.projections.target import RejectedError
+from exactlog.journal.projections.target import HandlerRunner, HandlerThread, RejectedError
 from exactlog.user_paths import user_path
 
 _BUSY_TIMEOUT_S: Final = 5.0
@@ -58,9 +58,13 @@ class SqliteDatabase:
         cursor.row_factory = None  # a handler may have set one on the connection
         return cursor.execute(statement, parameters)
 
-    def has_table(self) -> bool:
+    def runner(self, name: str) -> HandlerRunner:
         """See `Database`."""
-        return self._path.exists() and bool(self.execute(HAS_TABLE, [TABLE]).fetchall())
+        return HandlerThread(name)
+
+    def has_table(self, name: str = TABLE) -> bool:
+        """See `Database`."""
+        return self._path.exists() and bool(self.execute(HAS_TABLE, [name]).fetchall())
 
     def identity(self) -> str:
         """See `Database`."""

@@ -8,6 +8,7 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 
 from exactlog.client.ports import AuthenticationError
 from exactlog.client.transactions import TransactionFailedError
+from exactlog.core.journal.conflict import Conflict
 from exactlog.core.journal.errors import JournalError, JournalInputError, Retriable
 from exactlog.core.journal.projection_format import FailedEvent, Header, Progress, decode_header
 from exactlog.core.model.errors import ExactlogError, OutcomeUnknownError
@@ -40,6 +41,26 @@ class RejectedError(Exception):
 
 class ContentionError(Retriable):
     """A batch ran into another transaction's locks. Nothing was committed, and the claim may be used again."""
+
+
+class Conflicts:
+    """Distinguishes a handler that has lost a race from one whose expectation is wrong.
+
+    After a lost race the handler loads the entity again, and so expects something else. A wrong expectation recurs.
+    """
+
+    def __init__(self) -> None:
+        self._last: object = None
+
+    def is_contention(self, error: Exception) -> bool:
+        """Note why an attempt failed, and return whether another attempt can succeed without counting as a failure."""
+        if not isinstance(error, Conflict):
+            return False
+        if error.actual is None and error.expected.record_id is None:  # a loaded entity would name its incarnation
+            return False
+        previous = self._last
+        self._last = (error.key, error.expected)
+        return self._last != previous
 
 
 class Claim(Protocol):
@@ -84,6 +105,12 @@ class Target(Protocol):
     async def claim(self, partition: int) -> Claim:
         """Load a partition's progress in order to advance it."""
 
+    async def resolve(self, failed: FailedEvent, apply: Callable[[Call], None]) -> None:
+        """Commit the effects of `apply` and delete a set-aside entry, unless it is already deleted.
+
+        Running workers keep their claims. It raises the errors of `Claim.commit`.
+        """
+
     async def rebuild(self, new: Header) -> None:
         """Delete the positions and the set-aside events, and end all claims."""
 
@@ -97,6 +124,14 @@ class Target(Protocol):
         """Wait for a running handler, and close the connections."""
 
 
+class HandlerRunner(Protocol):
+    """Runs blocking code, one function at a time. `HandlerThread` describes the methods."""
+
+    async def run(self, work: Callable[[], Result]) -> Result: ...
+    def finish(self, result: object) -> None: ...
+    async def close(self, last: Callable[[], object]) -> None: ...
+
+
 class HandlerThread:
     """The thread in which handlers and database calls run, so that they do not delay the group's heartbeats."""
 
@@ -106,16 +141,7 @@ class HandlerThread:
 
     async def run(self, work: Callable[[], Result]) -> Result:
         """Return the result of a function that runs in the thread."""
-
-        def contained() -> Result:
-            try:
-                return work()
-            except (SystemExit, KeyboardInterrupt) as error:  # it would end the event loop, and its callers would hang
-                raise JournalError(
-                    f"a projection's handler raised {error!r}", hint="call the projection's stop() instead"
-                ) from error
-
-        return await self._loop.run_in_executor(self._executor, contained)
+        return await self._loop.run_in_executor(self._executor, contained, work)
 
     def finish(self, result: object) -> None:
         """From the thread, complete a handler's call: run the result of an async handler on the event loop."""
@@ -128,6 +154,16 @@ class HandlerThread:
             await asyncio.shield(self.run(last))
         finally:
             self._executor.shutdown(wait=False)
+
+
+def contained(work: Callable[[], Result]) -> Result:
+    """Call a function that runs handlers. An exit would end the event loop, and its callers would hang."""
+    try:
+        return work()
+    except (SystemExit, KeyboardInterrupt) as error:
+        raise JournalError(
+            f"a projection's handler raised {error!r}", hint="call the projection's stop() instead"
+        ) from error
 
 
 async def _awaited(result: Awaitable[object]) -> None:

@@ -26,11 +26,13 @@ from exactlog.core.journal.projection_format import (
     Progress,
     decode_header,
     decode_progress,
+    decode_set_aside,
     encode_entry,
     encode_progress,
     partition_of_key,
     partitions_of,
     position_key,
+    set_aside_key,
 )
 from exactlog.core.journal.read_plan import OffsetRange
 from exactlog.core.model.error_code import ErrorCode
@@ -43,6 +45,7 @@ from exactlog.journal.projections.log_changes import deleted, positions_lost
 from exactlog.journal.projections.projection_transaction import ProjectionTransaction
 from exactlog.journal.projections.target import Call, HandlerThread, RejectedError, checked_header, is_outage
 
+_RETRY: Final = "retry"
 _CONFIGS: Final = {"cleanup.policy": "compact", "segment.bytes": str(1024 * 1024)}
 """Small segments are compacted soon, so that a worker reads few outdated positions when it takes a partition."""
 
@@ -56,6 +59,7 @@ class TopicTarget:
         self._name = name
         self._positions = TopicPartition(TOPIC_PREFIX + name, 0)
         self._thread = HandlerThread(name)
+        self._retrying: _TopicClaim | None = None
 
     async def open(self, new: Header, update: Callable[[Header], Header]) -> None:
         """See `Target`."""
@@ -84,12 +88,24 @@ class TopicTarget:
 
     async def claim(self, partition: int) -> "_TopicClaim":
         """See `Target`."""
-        claim = await self._claim(partition) if await self._exists() else None
+        claim = await self._claim(partition, self._id(partition)) if await self._exists() else None
         if claim is not None and DELETED_KEY in claim.entries and HEADER_KEY not in claim.entries:
             raise deleted(self._name)
         if claim is None or HEADER_KEY not in claim.entries:
             raise positions_lost(self._name, self._positions.topic)
         return claim
+
+    async def resolve(self, failed: FailedEvent, apply: Callable[[Call], None]) -> None:
+        """See `Target`. Retries share a transactional id, so of two concurrent ones the first is fenced."""
+        key = set_aside_key(failed)
+
+        def resolved(call: Call) -> Mapping[str, None]:
+            apply(call)
+            return {key: None}
+
+        self._retrying = self._retrying or await self._claim(failed.partition, self._id(_RETRY))
+        if key in self._retrying.entries:
+            await self._retrying.commit_entries(resolved)
 
     async def rebuild(self, new: Header) -> None:
         """See `Target`. The records that the handler has written stay in their topics."""
@@ -104,10 +120,11 @@ class TopicTarget:
 
     async def _clear_all(self, topic: str, entries: Mapping[str, str]) -> None:
         # A killed worker's open transaction would block the reads below, and a running one may have lost its entries.
-        for partition in sorted({*partitions_of(entries), *await self._claimed_partitions(topic)}):
-            await self._client.fence_producers(
-                self._id(partition), timeout_ms=self._parts.settings.transaction_timeout_ms
-            )
+        writers: list[int | str] = [*sorted({*partitions_of(entries), *await self._claimed_partitions(topic)})]
+        if decode_set_aside(entries):
+            writers.append(_RETRY)
+        for writer in writers:
+            await self._client.fence_producers(self._id(writer), timeout_ms=self._parts.settings.transaction_timeout_ms)
         for partition in partitions_of(await self._read(await self._parts.log.end(self._positions))):
             await self._clear(partition)
 
@@ -125,9 +142,11 @@ class TopicTarget:
     async def aclose(self) -> None:
         """See `Target`."""
         await self._thread.close()
+        if self._retrying is not None:
+            await self._retrying.release()
 
-    def _id(self, partition: int) -> str:
-        return f"projection-{self._name}-{partition}"
+    def _id(self, writer: int | str) -> str:
+        return f"projection-{self._name}-{writer}"
 
     async def _exists(self) -> bool:
         return await self._partition_count(self._positions.topic) > 0
@@ -145,8 +164,8 @@ class TopicTarget:
         found = await self._client.describe_transactions([self._id(partition) for partition in partitions])
         return [partition for partition in partitions if self._id(partition) in found]
 
-    async def _claim(self, partition: int) -> "_TopicClaim":
-        claim = _TopicClaim(self._parts, self._thread, self._positions, partition, self._id(partition))
+    async def _claim(self, partition: int, transactional_id: str) -> "_TopicClaim":
+        claim = _TopicClaim(self._parts, self._thread, self._positions, partition, transactional_id)
         await claim.take()
         claim.entries = await self._read(await self._parts.log.end(self._positions))
         claim.progress = decode_progress(claim.entries.get(position_key(partition)))
@@ -155,7 +174,7 @@ class TopicTarget:
     async def _clear(self, partition: int) -> None:
         """Delete a partition's entries. A running worker may take the id back first, which fences this attempt."""
         for attempts_left in reversed(range(self._parts.settings.append_attempts_max)):
-            claim = await self._claim(partition)
+            claim = await self._claim(partition, self._id(partition))
             try:
                 keys = [key for key in claim.entries if partition_of_key(key) == partition]
                 await claim.execute(Transaction(), dict.fromkeys(keys))
@@ -228,9 +247,14 @@ class _TopicClaim:
         return await self._transactor.holds(self._id)
 
     async def commit(self, apply: Callable[[Call], Progress], set_aside: FailedEvent | None = None) -> None:
+        entries = await self.commit_entries(lambda call: encode_progress(self._partition, apply(call), set_aside))
+        self.progress = decode_progress(entries[position_key(self._partition)])
+
+    async def commit_entries(self, apply: Callable[[Call], Mapping[str, str | None]]) -> Mapping[str, str | None]:
+        """Commit the effects of `apply` together with the entries that it returns."""
         transaction = ProjectionTransaction(self._parts)
 
-        def run() -> Progress:
+        def run() -> Mapping[str, str | None]:
             try:
                 return apply(lambda handler, event: self._thread.finish(handler(event, transaction)))
             except Exception as error:
@@ -240,14 +264,14 @@ class _TopicClaim:
             finally:
                 transaction.close()
 
-        progress = await self._thread.run(run)
+        entries = await self._thread.run(run)
         try:
-            await self.execute(transaction, encode_progress(self._partition, progress, set_aside))
+            await self.execute(transaction, entries)
         except ExactlogError as error:
             if isinstance(error, Conflict | ForkedJournalError | JournalInputError) or error.kafka_error in TOO_LARGE:
                 raise RejectedError(error) from error
             raise
-        self.progress = progress
+        return entries
 
     async def execute(self, transaction: Transaction, entries: Mapping[str, str | None]) -> None:
         """Commit a transaction together with entries of the projection's state. None deletes an entry."""

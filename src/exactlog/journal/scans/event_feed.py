@@ -13,6 +13,7 @@ from exactlog.core.journal.errors import JournalInputError, UnreadableEventError
 from exactlog.core.journal.event_journal_format import decode_action
 from exactlog.core.journal.event_rows import rows_of
 from exactlog.core.journal.events import EventRow
+from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.projection_format import Progress
 from exactlog.core.journal.validation import check_items, names_of
 from exactlog.core.model.errors import DecodeError
@@ -123,27 +124,37 @@ class EventFeed:
             return [Step(action.offset, action.key.id, 0, error=error)]
 
     def _selected(self, append: ActionRecord, first_seq_nr: int, origin: str) -> Iterator[Step]:
+        assert isinstance(append.action, Append)
         for row in rows_of(append):
-            if row.seq_nr < first_seq_nr or (self._tags and not self._tags & row.event.tags):
-                continue
-            cursor = _cursor_after(append, row.seq_nr) + origin
-            try:
-                record = event_record_of(append.key, row, self._codec, is_strict=self._is_strict, wanted=self._types)
-            except UnreadableEventError as error:
-                if self._is_of_another_type(row):
-                    continue
-                error.cursor = cursor
-                error.hint += f"; or skip it with after={error.cursor!r}"
-                yield Step(append.offset, append.key.id, row.seq_nr, error=error)
-                continue
-            skipped = self._skipped_class(record.event)
-            if not self._types or isinstance(record.event, self._types):
-                event = SubscribedEvent(append.offset, append.key.id, record, cursor)
-                yield Step(append.offset, append.key.id, row.seq_nr, event, skipped=skipped)
-            elif skipped is not None:
-                yield Step(append.offset, append.key.id, row.seq_nr, skipped=skipped)
-            else:
-                self._warn_if_renamed(append.key.topic, record.event)
+            if row.seq_nr >= first_seq_nr:
+                step = self.step_of(
+                    append.key,
+                    row,
+                    cursor_after(append.offset, row.seq_nr, is_last=row.seq_nr == append.action.range.last) + origin,
+                )
+                if step is not None:
+                    yield step
+
+    def step_of(self, key: JournalKey, row: EventRow, cursor: str) -> Step | None:
+        """Decode one event. Return None if it is filtered out, and that need not be recorded."""
+        if self._tags and not self._tags & row.event.tags:
+            return None
+        offset = row.place.offset
+        try:
+            record = event_record_of(key, row, self._codec, is_strict=self._is_strict, wanted=self._types)
+        except UnreadableEventError as error:
+            if self._is_of_another_type(row):
+                return None
+            error.cursor = cursor
+            error.hint += f"; or skip it with after={error.cursor!r}"
+            return Step(offset, key.id, row.seq_nr, error=error)
+        skipped = self._skipped_class(record.event)
+        if not self._types or isinstance(record.event, self._types):
+            return Step(offset, key.id, row.seq_nr, SubscribedEvent(offset, key.id, record, cursor), skipped=skipped)
+        if skipped is not None:
+            return Step(offset, key.id, row.seq_nr, skipped=skipped)
+        self._warn_if_renamed(key.topic, record.event)
+        return None
 
     def _skipped_class(self, event: object) -> str | None:
         """Return the name of an event's class if it is filtered out, or arrives as a `dict` among typed events."""
@@ -204,7 +215,6 @@ def _erasure_event(action: ActionRecord, erased: Erased, origin: str) -> Subscri
     return SubscribedEvent(action.offset, action.key.id, record, f"{action.offset + 1}:0{origin}")
 
 
-def _cursor_after(append: ActionRecord, seq_nr: int) -> str:
+def cursor_after(offset: int, seq_nr: int, *, is_last: bool) -> str:
     """Return `OFFSET:SEQ_NR`. The cursor of an append's last event names the next offset, so the append may expire."""
-    assert isinstance(append.action, Append)
-    return f"{append.offset + 1}:0" if seq_nr == append.action.range.last else f"{append.offset}:{seq_nr}"
+    return f"{offset + 1}:0" if is_last else f"{offset}:{seq_nr}"

@@ -1,0 +1,111 @@
+"""A projection's connection from an application's `AsyncEngine`.
+
+An `AsyncEngine` wraps an ordinary engine, whose calls suspend a greenlet while the driver awaits. So the blocking code
+for ordinary engines runs unchanged, in a greenlet on the event loop instead of in a thread.
+"""
+
+import asyncio
+import inspect
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, TypeVar
+
+from sqlalchemy import Connection
+from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
+from sqlalchemy.util import await_only, greenlet_spawn
+
+from exactlog.core.journal.errors import Retriable
+from exactlog.journal.projections import postgres_rules, sqlite_database
+from exactlog.journal.projections.engine_database import EngineDatabase, PostgresEngine, SqliteEngine, for_driver
+from exactlog.journal.projections.sql_target import Database
+from exactlog.journal.projections.target import HandlerRunner, RejectedError, contained
+from exactlog.journal.stores.errors import DriverMissingError
+
+Result = TypeVar("Result")
+
+
+def async_engine_database(engine: AsyncEngine) -> Database:
+    """Return the database of an engine, without connecting to it. Raises `JournalInputError`."""
+    return for_driver(
+        engine.sync_engine,
+        {
+            "aiosqlite": lambda _: _Aiosqlite(engine),
+            "asyncpg": lambda _: _Asyncpg(engine),
+            "psycopg": lambda _: _AsyncPsycopg(engine),
+        },
+    )
+
+
+class _GreenletRunner:
+    """A `HandlerRunner`. As in a thread, a function runs to its end even if its caller is cancelled."""
+
+    def __init__(self) -> None:
+        self._turn = asyncio.Lock()
+
+    async def run(self, work: Callable[[], Result]) -> Result:
+        return await asyncio.shield(self._in_turn(work))
+
+    def finish(self, result: object) -> None:
+        if inspect.isawaitable(result):
+            await_only(result)
+
+    async def close(self, last: Callable[[], object]) -> None:
+        await self.run(last)
+
+    async def _in_turn(self, work: Callable[[], Result]) -> Result:
+        async with self._turn:
+            return await greenlet_spawn(contained, work)
+
+
+class _AsyncDatabase(EngineDatabase):
+    def __init__(self, engine: AsyncEngine) -> None:
+        super().__init__(engine.sync_engine)
+        self._async_engine = engine
+
+    def runner(self, name: str) -> HandlerRunner:  # noqa: ARG002
+        return _GreenletRunner()
+
+    @contextmanager
+    def lent(self) -> Iterator[Any]:
+        with super().lent() as connection:
+            yield AsyncConnection(self._async_engine, connection)
+
+
+class _Aiosqlite(_AsyncDatabase, SqliteEngine):
+    def _configure(self) -> None:
+        if not hasattr(self._driver, "set_authorizer"):
+            raise DriverMissingError("a projection needs aiosqlite 0.22 or later", hint="pip install -U aiosqlite")
+        await_only(self._driver.rollback())
+        for pragma in sqlite_database.PRAGMAS:
+            await_only(self._driver.execute_fetchall(f"PRAGMA {pragma}"))
+        await_only(self._driver.set_authorizer(self._authorize))
+
+
+class _AsyncPsycopg(_AsyncDatabase, PostgresEngine):
+    def _configure(self) -> None:
+        self._driver.prepare_threshold = None  # a pooler may give each transaction another session
+
+
+class _Asyncpg(_AsyncDatabase, PostgresEngine):
+    def is_in_transaction(self) -> bool:
+        self.execute("SELECT 1")  # asyncpg does not show that a statement has failed the transaction
+        return bool(self._driver.is_in_transaction())
+
+    def is_outage(self, error: Exception) -> bool:
+        is_closed = self._driver is not None and self._driver.is_closed()
+        return super().is_outage(error) or (is_closed and not isinstance(error, RejectedError))
+
+    def _connect(self) -> Connection:
+        try:
+            return super()._connect()
+        except OSError as error:  # SQLAlchemy does not wrap it
+            raise Retriable(f"{self.label}: {error}", hint="check that the database is available") from error
+
+    def _with_placeholders(self, statement: str) -> str:
+        for number in range(1, statement.count("?") + 1):
+            statement = statement.replace("?", f"${number}", 1)
+        return statement
+
+    def _begin(self, lock: str, *, is_exclusive: bool) -> None:
+        for statement in postgres_rules.opening_statements(lock, is_exclusive=is_exclusive).split("; "):
+            self.execute(statement)  # asyncpg prepares each one, so it cannot send them together
