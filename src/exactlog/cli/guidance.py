@@ -44,6 +44,7 @@ EXAMPLES: Final = {
     "backup create": ("s3://backups/orders --data-dir data",),
     "backup restore": ("s3://backups/orders --data-dir restored --time @-1h",),
     "journal append": ("orders order-7 --expect none --file events.jsonl",),
+    "journal retire": ("orders --store sqlite:///journals.db",),
     "journal read": ("orders order-7",),
     "pipeline load": ("orders.csv orders --key-field id",),
     "pipeline export": ("--topic orders --target lake/orders --flatten",),

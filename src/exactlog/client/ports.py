@@ -494,8 +494,8 @@ class Producer(Protocol):
             ValueError: there are no records, or the version is negative.
         """
 
-    async def partition_count(self, topic: str) -> int:
-        """Return a topic's partition count. The broker may create the topic; otherwise raise `NotFoundError`."""
+    async def partition_count(self, topic: str, *, may_create: bool = True) -> int:
+        """Return a topic's partition count. Raise `NotFoundError` if it is missing and is not created."""
 
     async def init_producer_id(self) -> ProducerIdentity:
         """Return a new producer id, for callers that build their own batches."""

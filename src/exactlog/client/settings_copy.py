@@ -1,6 +1,6 @@
 """Copies topics' settings and ACLs to another cluster, for a move of the topics."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -80,6 +80,18 @@ async def copy_settings(
             await target.security.create_acls(acls)
         steps += [Step("acl", acl.resource_name, _describe(acl)) for acl in acls]
     return steps
+
+
+async def copy_own_settings(
+    source: TopicDescription, target: Client, name: str, *, omitted: Collection[str]
+) -> dict[str, str]:
+    """Give a topic the settings that are set on another one, and return the reason for each rejected one."""
+    changes = {
+        key: value
+        for key, value in _own_settings(source).items()
+        if value is not None and key not in _NEVER_COPIED and key not in omitted
+    }
+    return await _alter(target, name, changes)
 
 
 async def _find(client: Client, name: str) -> TopicDescription | None:

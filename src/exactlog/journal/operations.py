@@ -175,7 +175,8 @@ class OpenJournals:
         check_flags(erase=erase, allow_remnants=allow_remnants)
         cutoff_ms = expiry_cutoff_ms(today, now_ms=self.parts.clock.now_ms())
         if topics is None:
-            names = sorted(await self.parts.store.topics() | self.parts.topics.names)
+            existing = {topic.name for topic in await self.parts.client.list_topics()}  # a used one may be retired
+            names = sorted(await self.parts.store.topics() | (self.parts.topics.names & existing))
             if not names:
                 _log.warning("no journal was purged, because the store is empty; name the topics to search the log")
         else:
@@ -217,7 +218,7 @@ class OpenJournals:
     async def copy(
         self, source: str, target: str, *, partitions: int | None = None, to: "OpenJournals | None" = None
     ) -> CopiedTopic:
-        """Copy a topic's journals and snapshots into a new topic. Stop the writers first.
+        """Copy a topic's journals, snapshots and settings into a new topic. Stop the writers first.
 
         A trimmed partition is read from the store into memory, and its deleted events are copied as erased. After a
         failure, delete the target and copy again.

@@ -258,6 +258,14 @@ class ScrubbableStore(Protocol):
         """Return only when no file of the store has any byte of a row that was deleted before the call."""
 
 
+@runtime_checkable
+class RetiringStore(Protocol):
+    """Optional part of a store, which `exactlog journal retire` needs."""
+
+    async def drop_topic(self, topic: str) -> None:
+        """Delete a topic's rows, and then its settings and pointers. A repeated call completes an interrupted one."""
+
+
 class JournalStore(EventualJournal, ReplicatedJournal, SnapshotStore, Protocol):
     """A complete store. Entering the context opens it and migrates its schema, and leaving closes it."""
 

@@ -35,6 +35,7 @@ from exactlog.journal.journals import Journals
 from exactlog.journal.log.brokers import open_brokers
 from exactlog.journal.log.closing import closing
 from exactlog.journal.log.store_binding import checked_topic
+from exactlog.journal.maintenance import retirement
 from exactlog.journal.replication.quarantine import SkippedRecord
 from exactlog.journal.replication.replicator import Replicator
 from exactlog.journal.settings import JournalSettings
@@ -296,12 +297,7 @@ def erase(
     """Delete a journal's events, and remove them from the files of the broker and the store."""
     what = "all events" if to is None else f"the events up to {to}"
     _check_yes(yes=yes, what=f"this erases {what} of journal {topic}/{key_id}")
-    scheme, _, rest = store.partition(":")
-    if scheme == "sqlite" and not (path := user_path(sqlite_path(store, rest))).exists():
-        raise InvalidUsageError(
-            f"the store {path} does not exist, so the application's store would keep the events",
-            hint="name the store that the application uses, or pass --store memory: if it has none",
-        )
+    _check_store_exists(store)
     count = _run(settings, store, lambda journals: journals[topic, key_id].erase(to=to, allow_remnants=allow_remnants))
     write_object({"rewritten_appends": count}, output=settings.output_of_list())
 
@@ -488,6 +484,30 @@ def copy(
     write_object(_run(settings, store, work), output=settings.output_of_list())
 
 
+@journal.command()
+@_topic
+@store_option
+@_yes
+@click.pass_obj
+def retire(settings: Settings, /, *, topic: str, store: str, yes: bool) -> None:
+    """Delete a topic from the log, and its journals and snapshots from the store.
+
+    Stop the topic's writers and projections first. It also works if the topic is already deleted, and is safe to
+    repeat. Without --yes, it asks before it deletes.
+    """
+    _check_store_exists(store)
+    if not yes:
+        plan = _run(settings, store, lambda journals: retirement.plan_retirement(journals.parts, topic))
+        log = "and from" if plan.is_in_log else "although it is not in"
+        what = f"this deletes topic {topic} from {redacted_url(store)} {log} the log at {broker_url(settings)}"
+        _check_yes(yes=standard_input().isatty() and click.confirm(f"{what}. Continue?", err=True), what=what)
+    done = _run(settings, store, lambda journals: retirement.retire(journals.parts, topic))
+    if not any(done):
+        settings.say(f"neither the log nor the store has topic {topic}")
+    row: Row = {"topic": topic, "deleted_from_log": done.is_in_log, "deleted_from_store": done.is_in_store}
+    write_object(row, output=settings.output_of_list())
+
+
 @journal.command("copy-snapshots")
 @_topic
 @click.option("--from", "source", required=True, metavar="URL", help="URL of the store that has the snapshots.")
@@ -642,6 +662,15 @@ def _json(text: bytes, what: str) -> object:
         return msgspec.json.decode(text)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise InvalidUsageError(f"{what} is not valid JSON: {error}") from None
+
+
+def _check_store_exists(store: str) -> None:
+    scheme, _, rest = store.partition(":")
+    if scheme == "sqlite" and not (path := user_path(sqlite_path(store, rest))).exists():
+        raise InvalidUsageError(
+            f"the store {path} does not exist, so the application's store would keep the events",
+            hint="name the store that the application uses, or pass --store memory: if it has none",
+        )
 
 
 def _check_yes(*, yes: bool, what: str, flag: str = "--yes") -> None:

@@ -100,13 +100,13 @@ class WireClient:
         """See `Client`."""
         await self._cluster.close()
 
-    async def partition_count(self, topic: str) -> int:
+    async def partition_count(self, topic: str, *, may_create: bool = True) -> int:
         """See `Client`."""
         pauses_ms = iter(_CREATION_PAUSES_MS)
         while True:
             try:
                 found = await retry(
-                    f"find topic {topic}", lambda: self._cluster.topic(topic, may_create=True), self._settings
+                    f"find topic {topic}", lambda: self._cluster.topic(topic, may_create=may_create), self._settings
                 )
                 return len(found.partitions)
             except NotFoundError:

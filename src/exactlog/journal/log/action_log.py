@@ -90,7 +90,7 @@ class ActionLog:
             Retriable: the first records cannot be read.
         """
         topic = key.topic
-        count = await self._client.partition_count(topic)
+        count = await self._client.partition_count(topic, may_create=False)
         await self.check_partition_count(topic, count)
         return TopicPartition(topic, partition_of_key(key.id.encode(), partition_count=count))
 

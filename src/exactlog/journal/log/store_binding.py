@@ -88,7 +88,8 @@ async def checked_topic(client: Client, store: JournalStore, topic: str, *, reco
         if is_replicated:
             raise StoreMismatch(
                 f"the store holds journals of topic {topic}, but the log has no such topic",
-                hint="use the log that the store was filled from, or a new store",
+                hint="use the log that the store was filled from, or a new store; if the topic was deleted on purpose, "
+                f"run `exactlog journal retire {topic} --store URL`",
             ) from None
         return None
     positions.check(histories)

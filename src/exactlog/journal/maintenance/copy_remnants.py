@@ -33,7 +33,7 @@ async def erase_from_sources(parts: Parts, topic: str, key_ids: Sequence[str]) -
                 await _purge_rows(parts, JournalKey(source, key_id))
         else:
             _log.warning(
-                "topic %s was copied from %s, which may still have the erased events; erase them there too, or delete "
+                "topic %s was copied from %s, which may still have the erased events; erase them there too, or retire "
                 "that topic and repeat this erasure",
                 topic,
                 source,

@@ -28,7 +28,9 @@ async def erasable_partitions(parts: Parts, topic: str, *, allow_remnants: bool)
     what = f"the expired journals of topic {topic}"
     await check_topic_is_erasable(parts, topic, what=what, allow_remnants=allow_remnants)
     await check_broker_erases(parts.client, TopicPartition(topic, 0), what=what, allow_remnants=allow_remnants)
-    return [TopicPartition(topic, number) for number in range(await parts.client.partition_count(topic))]
+    return [
+        TopicPartition(topic, number) for number in range(await parts.client.partition_count(topic, may_create=False))
+    ]
 
 
 async def erase_expired(parts: Parts, topic_partition: TopicPartition) -> None:

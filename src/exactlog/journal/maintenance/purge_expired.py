@@ -91,7 +91,7 @@ async def purge_unreplicated(parts: Parts, topics: Iterable[str], *, cutoff_ms: 
     for topic in topics:
         if not await parts.topics.exists(topic):
             continue
-        for partition in range(await parts.client.partition_count(topic)):
+        for partition in range(await parts.client.partition_count(topic, may_create=False)):
             for key in await _candidates(parts, TopicPartition(topic, partition), cutoff_ms):
                 if (due := await _due_in_log(parts, key, cutoff_ms)) is not None:
                     await _purge(parts, due, erase=erase)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from exactlog.client.ports import Client
 from exactlog.client.replication import check_replication_factor
+from exactlog.client.settings_copy import copy_own_settings
 from exactlog.core.journal.copying import JournalCopy
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.event_journal_format import encode_action
@@ -51,6 +52,7 @@ async def copy_topic(old: Parts, source: str, new: Parts, target: str, partition
             await reader.check_unchanged()
             journals = {key: journal for key, journal in reader.journals.items() if journal.state is not None}
             snapshots = await _copy_snapshots(old, new, target, journals)
+            await _copy_settings(old.client, source, client, target)
             if new is old:
                 await record_source(new.store, source=source, target=target)
         except ExactlogError as error:
@@ -74,6 +76,27 @@ async def _prepare_target(client: Client, new: Parts, name: str, source: TopicIn
         )
     else:
         await client.alter_topic_configs(name, NEVER_EXPIRE | configs)
+
+
+async def _copy_settings(old: Client, source: str, new: Client, target: str) -> None:
+    """Copy the settings after the records, because some would replace or reject their old timestamps.
+
+    Retention would delete those records before a store has replicated them, so it stays unlimited.
+    """
+    found = await old.describe_topic(source, configs="optional")
+    rejected = await copy_own_settings(found, new, target, omitted={*NEVER_EXPIRE, "max.message.bytes"})
+    for name, reason in rejected.items():
+        _log.warning("topic %s lacks the setting %s of %s: %s", target, name, source, reason)
+    for entry in found.configs:
+        if entry.name.startswith("retention.") and not entry.is_default and entry.value != "-1":
+            _log.warning(
+                "topic %s keeps all records until you run `exactlog topic alter %s -c %s=%s`; first let the store and "
+                "the projections catch up",
+                target,
+                target,
+                entry.name,
+                entry.value,
+            )
 
 
 async def _write_actions(reader: CopySource, client: Client, target: str) -> int:

@@ -210,7 +210,10 @@ class Worker:
 
     async def _partitions(self) -> list[TopicPartition]:
         topic = self._definition.topic
-        return [TopicPartition(topic, number) for number in range(await self._client.partition_count(topic))]
+        return [
+            TopicPartition(topic, number)
+            for number in range(await self._client.partition_count(topic, may_create=False))
+        ]
 
     async def _wait_for_topic(self) -> None:
         name, topic = self._definition.name, self._definition.topic
@@ -283,7 +286,7 @@ class Worker:
     async def _check_partition_count(self) -> None:
         """Raise `Repartitioned` if partitions were added, because one journal's events would then be in two."""
         topic = self._definition.topic
-        count = await self._client.partition_count(topic)  # `describe_histories` has refreshed it
+        count = await self._client.partition_count(topic, may_create=False)  # `describe_histories` has refreshed it
         await self._parts.log.check_partition_count(topic, count)
 
     async def _report_offsets(self) -> None:

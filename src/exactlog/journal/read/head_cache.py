@@ -221,7 +221,7 @@ class _Follower:
                 # Use a separate client, because an open transaction can block its fetches.
                 with timed(self._times.init):
                     client = await connected.enter_async_context(self._brokers())
-                    await client.partition_count(self._topic_partition.topic)
+                    await client.partition_count(self._topic_partition.topic, may_create=False)
                 following = tasks.create_task(self._follow(self.cache, client))
                 await self._evict_replicated(self.cache)
                 following.cancel()

@@ -124,6 +124,7 @@ class Replicator:
             settings=settings,
         )
         self._topics: dict[str, _TopicReplicator] = {}
+        self._tasks: dict[str, asyncio.Task[None]] = {}
 
     @property
     def quarantined(self) -> tuple[QuarantinedRecord, ...]:
@@ -166,7 +167,7 @@ class Replicator:
                         topic = _TopicReplicator(name, self._shared)
                         topic.skip_from_the_start(self._skipped)
                         self._topics[name] = topic
-                        topics.create_task(topic.run())
+                        self._tasks[name] = topics.create_task(topic.run())
                     await asyncio.sleep(self._shared.settings.discovery_ms / 1000)
                     names = await self._new_topics(client)
 
@@ -179,6 +180,8 @@ class Replicator:
                 raise
             _log.warning("cannot list topics, and will try again: %s", error)
             return []
+        for name in self._topics.keys() - {topic.name for topic in listed}:
+            await self._stop_if_retired(name)
         return [
             topic.name
             for topic in listed
@@ -187,6 +190,18 @@ class Replicator:
             and topic.name.startswith(self._topic_prefixes)
             and not topic.name.startswith(TOPIC_PREFIX)  # compaction of its positions would look like lost events
         ]
+
+    async def _stop_if_retired(self, name: str) -> None:
+        """Forget a deleted topic, unless the store still has it, which stays a failure."""
+        try:
+            if await self._shared.store.pointers(name):
+                return
+        except ExactlogError as error:
+            _log.warning("cannot check whether topic %s was retired, and will try again: %s", name, error)
+            return
+        self._tasks.pop(name).cancel()
+        del self._topics[name]
+        _log.info("topic %s was retired, so it is no longer replicated", name)
 
 
 class _Count:

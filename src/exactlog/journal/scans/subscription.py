@@ -76,7 +76,7 @@ class Subscription:
             if not is_followed:
                 return
             await asyncio.sleep(_TOPIC_POLL_S)
-        count = await parts.client.partition_count(self._topic)
+        count = await parts.client.partition_count(self._topic, may_create=False)
         if count != 1:
             raise JournalInputError(
                 f"cannot subscribe to topic {self._topic}: it has {count} partitions, so its events have no one order",

@@ -62,7 +62,7 @@ async def changed_journals(parts: Parts, topic: str, *, tag: str | None = None) 
     """
     changed: dict[str, ChangedJournal] = {}
     await parts.log.partition_of(JournalKey(topic, ""))  # raises if the partition count has changed
-    for partition in range(await parts.client.partition_count(topic)):
+    for partition in range(await parts.client.partition_count(topic, may_create=False)):
         topic_partition = TopicPartition(topic, partition)
         offsets = await _unreplicated(parts, topic_partition)
         if await _fold(parts, topic_partition, offsets, changed, tag=tag, adds_journals=True):

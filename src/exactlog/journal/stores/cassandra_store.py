@@ -57,10 +57,12 @@ from exactlog.journal.stores.cassandra_tables import (
 from exactlog.journal.stores.cassandra_writer import CassandraKeyJournal, CassandraPartition
 from exactlog.journal.stores.counted_rows import CountedRows, range_within
 from exactlog.journal.stores.event_journal_store_format import (
+    APPLIED_END_SETTING,
     CLOCK_SETTING,
     STORE_ID_SETTING,
     WRITE_TIMES_SETTING,
     incarnation_key,
+    is_setting_of,
 )
 from exactlog.journal.stores.write_path import TopicTier, check_segment_size
 
@@ -319,8 +321,8 @@ class CassandraJournalStore:
 
     async def save_snapshot(self, key: JournalKey, snapshot: SnapshotRow) -> None:
         """See `SnapshotStore.save_snapshot`."""
-        at_us = await self._next_us(_snapshot_clock(key))
-        await self.advance_clock(_snapshot_clock(key), at_us)
+        at_us = await self._next_us(_snapshot_clock(key.topic))
+        await self.advance_clock(_snapshot_clock(key.topic), at_us)
         await self._session.execute(self._tables.put_snapshot(key, snapshot, at_us=at_us))
 
     async def delete_snapshots(
@@ -331,6 +333,42 @@ class CassandraJournalStore:
         await self._drop_snapshots(
             key, lambda found: from_seq_nr <= found.seq_nr <= to_seq_nr and found.timestamp_ms <= until_ms
         )
+
+    async def drop_topic(self, topic: str) -> None:
+        """See `RetiringStore`. It scans the partition keys of all topics, because no table is indexed by topic."""
+        tables, session = self._tables, self._session
+        settings = {
+            key: text for key, text in await session.execute(tables.bound("settings")) if is_setting_of(key, topic)
+        }
+        at_us = await self._after_all_writes(topic, settings)
+        for listing, topic_column, deletion in (
+            ("head_segments", 0, "drop_heads"),
+            ("event_segments", 1, "drop_segment"),
+            ("snapshot_journals", 1, "drop_snapshots"),
+        ):
+            async for page in session.pages(tables.bound(listing)):
+                await session.execute_all(
+                    [tables.bound(deletion, at_us, *row) for row in page if row[topic_column] == topic]
+                )
+        for key, text in settings.items():
+            if key.startswith(APPLIED_END_SETTING.format(topic=topic, partition="")):  # see `raise_setting`
+                await session.execute(tables.bound("drop_rising_setting", int(text), key))
+            else:
+                await session.execute(tables.bound("drop_setting", key))
+        for partition in await self.pointers(topic):
+            await session.execute(tables.bound("drop_pointer", topic, partition))
+
+    async def _after_all_writes(self, topic: str, settings: Mapping[str, str]) -> int:
+        """Reserve a timestamp above those of a topic's rows, and below those of a later topic with the same name."""
+        clocks = (topic, _snapshot_clock(topic))
+        at_us = max([await self._next_us(scope) for scope in clocks])
+        for key, text in settings.items():
+            if key.startswith(WRITE_TIMES_SETTING.format(topic=topic, partition="")):
+                times = decode_write_times(text)
+                at_us = max(at_us, times.at_us(times.end))
+        for scope in clocks:
+            await self.advance_clock(scope, at_us)
+        return at_us
 
     async def write_times(self, topic_partition: TopicPartition, *, last: int) -> tuple[WriteTimes, PointerRow | None]:
         """Return the timestamps of the offsets after the pointer, and the pointer. Assign any up to `last` first.
@@ -419,7 +457,7 @@ class CassandraJournalStore:
         if not dropped:
             return
         at_us = max(found.written_us for found in dropped) + 1
-        await self.advance_clock(_snapshot_clock(key), at_us)
+        await self.advance_clock(_snapshot_clock(key.topic), at_us)
         await self._session.execute_all(
             [
                 self._tables.bound("drop_snapshot", at_us, key.id, key.topic, found.record_id, found.seq_nr)
@@ -428,8 +466,8 @@ class CassandraJournalStore:
         )
 
 
-def _snapshot_clock(key: JournalKey) -> str:
-    return f"{key.topic}:snapshots"
+def _snapshot_clock(topic: str) -> str:
+    return f"{topic}:snapshots"
 
 
 def _chunks(segments: Sequence[int]) -> Iterator[Sequence[int]]:

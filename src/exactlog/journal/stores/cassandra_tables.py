@@ -85,6 +85,13 @@ STATEMENTS: Final[Mapping[str, str]] = {
     "replace_setting": "UPDATE {keyspace}.setting SET value = ? WHERE key = ? IF EXISTS",
     "swap_setting": "UPDATE {keyspace}.setting SET value = ? WHERE key = ? IF value = ?",
     "put_setting": "INSERT INTO {keyspace}.setting (key, value) VALUES (?, ?) USING TIMESTAMP ?",
+    "settings": "SELECT key, value FROM {keyspace}.setting",
+    "snapshot_journals": "SELECT DISTINCT id, topic FROM {keyspace}.snapshot",
+    "drop_heads": "DELETE FROM {keyspace}.metajournal USING TIMESTAMP ? WHERE topic = ? AND segment = ?",
+    "drop_snapshots": "DELETE FROM {keyspace}.snapshot USING TIMESTAMP ? WHERE {of_snapshots}",
+    "drop_pointer": "DELETE FROM {keyspace}.pointer2 WHERE {of_pointer} IF EXISTS",
+    "drop_setting": "DELETE FROM {keyspace}.setting WHERE key = ? IF EXISTS",
+    "drop_rising_setting": "DELETE FROM {keyspace}.setting USING TIMESTAMP ? WHERE key = ?",
 }
 
 

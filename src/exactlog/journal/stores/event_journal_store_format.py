@@ -154,3 +154,9 @@ def uuid_of(text: str | None) -> UUID | None:
         return None if text is None else UUID(text)
     except ValueError:
         raise DecodeError(f"{text!r} is not a UUID") from None
+
+
+def is_setting_of(key: str, topic: str) -> bool:
+    """Return whether a setting ends with its topic. Clocks stay, because a new topic of that name must write later."""
+    kind, *scope = key.split(":")  # a topic's name has no colon
+    return kind.startswith("exactlog-") and scope[:1] == [topic] and not key.startswith(CLOCK_SETTING.format(scope=""))

@@ -30,6 +30,7 @@ from exactlog.core.journal.rows import (
 from exactlog.core.journal.segments import event_segment
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.stores.counted_rows import CountedRows, range_within
+from exactlog.journal.stores.event_journal_store_format import is_setting_of
 from exactlog.journal.stores.sorted_rows import SortedRows
 from exactlog.journal.stores.write_path import PartitionTier, TopicTier, check_segment_size
 
@@ -159,6 +160,14 @@ class MemoryJournalStore:
             key,
             lambda snapshot: from_seq_nr <= snapshot.seq_nr <= to_seq_nr and snapshot.timestamp_ms <= until_ms,
         )
+
+    async def drop_topic(self, topic: str) -> None:
+        """See `RetiringStore`."""
+        self._heads = {key: head for key, head in self._heads.items() if key.topic != topic}
+        self._rows = {key: rows for key, rows in self._rows.items() if key.topic != topic}
+        self._snapshots = {key: rows for key, rows in self._snapshots.items() if key.topic != topic}
+        self._settings = {key: value for key, value in self._settings.items() if not is_setting_of(key, topic)}
+        self._pointers = {key: pointer for key, pointer in self._pointers.items() if key.topic != topic}
 
     async def close(self) -> None:
         """Do nothing, because the store holds no resources."""

@@ -201,6 +201,13 @@ class SqlJournalStore(ABC):
             )
         )
 
+    async def drop_topic(self, topic: str) -> None:
+        """See `RetiringStore`."""
+        for table in (tables.HEADS, tables.EVENTS, tables.SNAPSHOTS):
+            while await self._writer.run(partial(tables.drop_some_rows, table=table, topic=topic)):
+                pass
+        await self._writer.run(partial(tables.drop_positions, topic=topic))
+
 
 class RollbackGuard:
     """Stops a partition's writer after a failover or restore, which may have lost its last transactions.

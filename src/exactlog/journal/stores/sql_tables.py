@@ -30,6 +30,7 @@ from exactlog.journal.stores.event_journal_store_format import (
     headers_text,
     incarnation_key,
     incarnation_of_key,
+    is_setting_of,
     payload_columns,
     payload_of,
     tags_of,
@@ -71,6 +72,8 @@ _NO_METADATA: Final = RecordMetadata()
 _NO_METADATA_TEXT: Final = encode_row_metadata(_NO_METADATA)
 _IDS_PER_QUERY: Final = 500
 """Older versions of SQLite allow 999 parameters."""
+DROPPED_ROWS_MAX: Final = 10_000
+"""A topic is deleted in transactions of about this size, so that none times out or blocks other writers for long."""
 
 
 # --- reading ----------------------------------------------------------------------------------------------------------
@@ -261,6 +264,28 @@ def drop_snapshots(
         "DELETE FROM snapshot WHERE topic = ? AND id = ? AND seq_nr BETWEEN ? AND ? AND timestamp <= ?",
         (*_stored(connection, key), from_seq_nr, to_seq_nr, to_timestamp_ms),
     )
+
+
+def drop_some_rows(connection: SqlConnection, table: Table, topic: str) -> bool:
+    """Delete the rows of a topic's first journals, and return whether more may remain."""
+    last = _one(
+        connection,
+        f"SELECT id FROM {table.name} WHERE topic = ? ORDER BY id LIMIT 1 OFFSET ?",
+        (topic, DROPPED_ROWS_MAX),
+    )
+    if last is None:
+        connection.execute(f"DELETE FROM {table.name} WHERE topic = ?", (topic,))
+    else:
+        connection.execute(f"DELETE FROM {table.name} WHERE topic = ? AND id <= ?", (topic, last[0]))
+    return last is not None
+
+
+def drop_positions(connection: SqlConnection, topic: str) -> None:
+    """Delete a topic's settings and pointers."""
+    for (key,) in list(connection.execute("SELECT key FROM setting")):
+        if is_setting_of(key, topic):
+            connection.execute("DELETE FROM setting WHERE key = ?", (key,))
+    connection.execute("DELETE FROM pointer2 WHERE topic = ?", (topic,))
 
 
 # --- columns ----------------------------------------------------------------------------------------------------------

@@ -18,6 +18,7 @@ from exactlog.testing.journal_store_contract.opened_store import OpenedStore, St
 from exactlog.testing.journal_store_contract.pointer_cases import PointerCases
 from exactlog.testing.journal_store_contract.read_cases import ReadCases
 from exactlog.testing.journal_store_contract.repetition_cases import RepetitionCases
+from exactlog.testing.journal_store_contract.retirement_cases import RetirementCases
 from exactlog.testing.journal_store_contract.snapshot_cases import SnapshotCases
 from exactlog.testing.journal_store_contract.storage_cases import StorageCases
 
@@ -33,5 +34,6 @@ class JournalStoreContract(
     ExpiryCases,
     PointerCases,
     SnapshotCases,
+    RetirementCases,
 ):
     """All contract tests, each run with several segment sizes."""

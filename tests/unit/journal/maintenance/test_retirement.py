@@ -1,0 +1,105 @@
+"""`exactlog journal retire`, and the settings of a copied topic."""
+
+import asyncio
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from exactlog.cli.main import main
+from exactlog.core.model.errors import ExactlogError
+from exactlog.journal import Journals
+from exactlog.journal.stores import sql_tables
+from exactlog.journal.stores.store_url import journal_store
+from tests.support.waiting import async_wait_until
+from tests.unit.journal.replicating import pointer_at, replicating
+
+
+@pytest.fixture
+async def store(tmp_path):
+    async with journal_store(f"sqlite:///{tmp_path}/store.db") as store:
+        yield store
+
+
+@pytest.fixture
+def retire(broker, topic, tmp_path):
+    command = ["journal", "retire", topic, "-b", broker.bootstrap_servers, "--store", f"sqlite:///{tmp_path}/store.db"]
+    return lambda *more: asyncio.to_thread(main, [*command, *more])
+
+
+@pytest.fixture
+def places(journals, topic, tmp_path):
+    async def find():
+        """Return whether the log has the topic, and whether any row of the store names it."""
+        with closing(sqlite3.connect(tmp_path / "store.db")) as db:
+            is_stored = any(topic in line for line in db.iterdump())
+        return any(each.name == topic for each in await journals.parts.client.list_topics()), is_stored
+
+    return find
+
+
+@pytest.fixture
+async def replicator(journals, log_url, store, topic):
+    for name in "abcde":
+        await journals[topic, name].append([1, 2], expire_after=1)
+        await journals[topic, name].snapshot(3)
+    async with replicating(log_url, store, topic) as replicator:
+        await pointer_at(store, topic, 4)
+        yield replicator
+
+
+@pytest.mark.parametrize("rows_max", [1, sql_tables.DROPPED_ROWS_MAX])
+async def test_retired_topic_leaves_the_log_and_the_store(replicator, journals, retire, places, monkeypatch, rows_max):
+    monkeypatch.setattr(sql_tables, "DROPPED_ROWS_MAX", rows_max)
+    assert await retire("--yes") == 0
+    assert await journals.purge_expired() == 0
+    assert await places() == (False, False)
+    assert await retire("--yes") == 0
+
+
+async def test_deleted_topic_stays_deleted_and_can_be_retired(replicator, journals, topic, retire, places):
+    await journals.parts.client.delete_topic(topic)
+    for _ in range(2):
+        with pytest.raises(ExactlogError):
+            await journals.purge_expired()
+    await async_wait_until(lambda: replicator.failures)
+    assert await places() == (False, True)
+
+    assert await retire("--yes") == 0
+    await async_wait_until(lambda: not replicator.failures)
+    assert await places() == (False, False)
+
+
+async def test_nothing_is_deleted_without_confirmation_or_with_a_missing_store(replicator, retire, places, tmp_path):
+    assert await retire() == 2
+    assert await retire("--yes", "--store", f"sqlite:///{tmp_path}/mistyped.db") == 2
+    assert await places() == (True, True)
+
+
+async def test_topic_of_plain_records_is_kept(broker, topic, retire, places):
+    broker.produce(topic, b"plain")
+    assert await retire("--yes") == 2
+    assert await places() == (True, False)
+
+
+@pytest.mark.parametrize("has_events", [False, True])
+async def test_recreated_topic_is_deleted_only_if_it_is_empty(
+    replicator, broker, journals, log_url, topic, retire, places, has_events
+):
+    await journals.parts.client.delete_topic(topic)
+    broker.create_topic(topic)
+    if has_events:
+        async with Journals.open(log_url) as other:
+            await other[topic, "new"].append([1])
+    assert bool(await retire("--yes")) == has_events
+    assert await places() == (has_events, has_events)
+
+
+async def test_copy_keeps_the_settings_except_retention(journals, journal, topic):
+    client = journals.parts.client
+    kept = {"segment.bytes": "2097152", "message.timestamp.before.max.ms": "1"}
+    await journal.append([1])
+    await client.alter_topic_configs(topic, kept | {"retention.ms": "3600000"})
+    await journals.copy(topic, f"copy-of-{topic}", partitions=2)
+    settings = {entry.name: entry.value for entry in (await client.describe_topic(f"copy-of-{topic}")).configs}
+    assert settings.items() >= (kept | {"retention.ms": "-1"}).items()
