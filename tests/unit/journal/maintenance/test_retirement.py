@@ -49,7 +49,9 @@ async def replicator(journals, log_url, store, topic):
 
 
 @pytest.mark.parametrize("rows_max", [1, sql_tables.DROPPED_ROWS_MAX])
-async def test_retired_topic_leaves_the_log_and_the_store(replicator, journals, retire, places, monkeypatch, rows_max):
+async def test_retired_topic_leaves_the_log_and_the_store(
+    *, replicator, journals, retire, places, monkeypatch, rows_max
+):
     monkeypatch.setattr(sql_tables, "DROPPED_ROWS_MAX", rows_max)
     assert await retire("--yes") == 0
     assert await journals.purge_expired() == 0
@@ -84,7 +86,7 @@ async def test_topic_of_plain_records_is_kept(broker, topic, retire, places):
 
 @pytest.mark.parametrize("has_events", [False, True])
 async def test_recreated_topic_is_deleted_only_if_it_is_empty(
-    replicator, broker, journals, log_url, topic, retire, places, has_events
+    *, replicator, broker, journals, log_url, topic, retire, places, has_events
 ):
     await journals.parts.client.delete_topic(topic)
     broker.create_topic(topic)

@@ -1,0 +1,56 @@
+"""`snapshot_every` removes only the snapshots that its new one replaces."""
+
+from dataclasses import dataclass
+from operator import add
+
+import pytest
+
+from exactlog.journal import Journals
+
+
+@dataclass
+class Known:
+    count: int
+
+
+async def numbers(journal):
+    found = [await journal.latest_snapshot(to_seq=number, include_outdated=True) for number in range(1, 10)]
+    return sorted({snapshot.seq_nr for snapshot in found if snapshot})
+
+
+def count(journal, **options):
+    return journal.update(int, add, lambda _: [1], snapshot_every=1, **options)
+
+
+async def test_manual_snapshots_and_those_of_other_folds_and_revisions_stay(journal):
+    await count(journal)
+    await journal.append([1])
+    await journal.snapshot(2, seq_nr=2)
+    await count(journal, revision=2)
+    await journal.update(list, lambda state, event: [*state, event], lambda _: [1], snapshot_every=1)
+    await count(journal)
+    await count(journal)
+    assert await numbers(journal) == [2, 3, 4, 6]
+
+
+async def test_writer_that_lacks_an_event_class_keeps_the_complete_snapshot(log_url, topic):
+    async with Journals.open(log_url, events=[Known]) as journals:
+        journal = journals[topic, "a"]
+        for _ in range(3):
+            await journal.update(int, lambda state, _: state + 1, lambda _: [Known(1)], snapshot_every=1)
+            await journal.append([{"type": "Newer"}])
+        assert await numbers(journal) == [1, 5]
+
+
+@pytest.mark.parametrize("allow_deleted", [False, True])
+async def test_load_survives_the_replacement_of_its_snapshot(journal, store, monkeypatch, allow_deleted):
+    async def after_another_update(*arguments, **options):
+        monkeypatch.undo()
+        await count(journal)
+        return await store.latest_snapshot(*arguments, **options)
+
+    await count(journal)
+    await journal.delete(1)
+    monkeypatch.setattr(store, "latest_snapshot", after_another_update)
+    async with journal.for_writing(int, add, allow_deleted=allow_deleted) as entity:
+        assert entity.state == 2

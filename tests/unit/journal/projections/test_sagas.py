@@ -1,0 +1,110 @@
+"""A handler writes entities exactly once, and contention does not fail its event."""
+
+from operator import add
+
+import pytest
+
+from exactlog.journal import NO_STREAM, Appended, JournalInputError, Journals
+from exactlog.journal.projections import partition_worker
+
+
+@pytest.fixture
+def blocking(log_url):
+    with Journals.open_sync(log_url) as journals:
+        yield journals
+
+
+def plain_update(transaction, journal):
+    transaction.update(journal, int, max, lambda last: [last + 1])
+
+
+def plain_block(transaction, journal):
+    with transaction.for_writing(journal, int, max) as entity:
+        entity.append(entity.state + 1)
+
+
+async def async_update(transaction, journal):
+    await transaction.update(journal, int, max, lambda last: [last + 1])
+
+
+async def async_block(transaction, journal):
+    async with transaction.for_writing(journal, int, max) as entity:
+        entity.append(entity.state + 1)
+
+
+@pytest.mark.parametrize("steps_max", [2, partition_worker._BATCH_STEPS_MAX])
+@pytest.mark.parametrize("write", [plain_update, plain_block, async_update, async_block])
+def test_repeated_batch_writes_once_and_reads_its_own_appends(blocking, topic, write, steps_max, monkeypatch):
+    def handle(event, transaction):
+        if event.record.seq_nr == 4 and failures:
+            raise failures.pop()
+        return write(transaction, stock)
+
+    monkeypatch.setattr(partition_worker, "_BATCH_STEPS_MAX", steps_max)
+    failures = [ConnectionError()]
+    stock = blocking[f"stock-{topic}", "lamp"]
+    blocking[topic, "order"].append([0] * 5)
+    blocking.projection(topic, topic, handle).run(follow=False)
+    assert [record.event for record in stock.read()] == [1, 2, 3, 4, 5]
+
+
+async def test_contention_is_not_counted_as_an_attempt(journals, journal, blocking, topic):
+    def handle(_, transaction):
+        plain_update(transaction, stock)
+        if rivals:
+            blocking[stock.key].append([rivals.pop()])
+
+    rivals = [30, 20, 10]
+    stock = journals[f"stock-{topic}", "lamp"]
+    await journal.append([0])
+    await journals.projection(topic, topic, handle, attempts=1).run(follow=False)
+    assert [record.event async for record in stock.read()] == [10, 20, 30, 31]
+
+
+async def test_wrong_expectation_is_set_aside(journals, journal, topic):
+    stock = journals[f"stock-{topic}", "lamp"]
+    await journal.append([0, 0])
+    saga = journals.projection(topic, topic, lambda _, out: out.append(stock, [1], NO_STREAM), on_error="set_aside")
+    await saga.run(follow=False)
+    assert [(each.seq_nr, each.error) for each in (await saga.status())[0].set_aside] == [(2, "Conflict")]
+
+
+def test_key_drops_duplicate_events_but_not_the_handlers_other_writes(blocking, topic):
+    def handle(event, transaction):
+        transaction.update(stock, int, add, lambda _: [1], idempotency_key=event.record.event)
+        transaction.append(audit, [1])
+
+    stock, audit = blocking[f"stock-{topic}", "lamp"], blocking[f"stock-{topic}", "audit"]
+    for _ in range(2):
+        blocking[topic, "order"].append(["a", "a", "b"])
+        blocking.projection(topic, topic, handle).run(follow=False)
+    assert (stock.pointer(), audit.pointer()) == (2, 6)
+
+
+async def test_write_outside_the_transaction_warns_unless_it_is_safe_to_repeat(journals, journal, topic, view):
+    async def handle(*_):
+        await stock.update(int, add, lambda _: [1])
+        await stock.update(int, add, lambda _: [1], idempotency_key="k")
+        await stock.purge()
+
+    stock = journals[f"stock-{topic}", "lamp"]
+    await journal.append([0])
+    with pytest.warns(RuntimeWarning) as caught:
+        await view.projection(journals, topic, handle).run(follow=False)
+    assert len(caught) == 1
+
+
+async def test_wait_for_rejects_an_append_to_another_topic(journals, journal, topic, sqlite_view):
+    other = journals[f"other-{topic}", "a"]
+    entities = [await other.update(int, add, lambda _: [1], idempotency_key="k") for _ in range(2)]
+    async with journals.transaction() as transaction:
+        pending = transaction.append(other, [1])
+    appended = await journal.append([1])
+    projection = sqlite_view.projection(journals, topic)
+    await projection.run(follow=False)
+
+    for write in (*entities, pending):
+        with pytest.raises(JournalInputError):
+            await projection.wait_for(write.appended)
+    assert appended == Appended(1, 0, 0)
+    await projection.wait_for(Appended(1, 0, 0))
