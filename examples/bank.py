@@ -1,11 +1,15 @@
 """A small bank as a FastAPI service. Each account is an event journal, and workers keep two SQLAlchemy views.
 
+    python examples/bank.py migrate        create or upgrade the views' tables with Alembic
     python examples/bank.py serve PORT     serve the API on 127.0.0.1; open /docs to try it
-    python examples/bank.py worker         replicate, and update the views, until SIGTERM or Ctrl-C
+    python examples/bank.py worker         replicate, settle payments and update the views, until SIGTERM or Ctrl-C
     python examples/bank.py rebuild        build the views again from the events
 
-It needs `exactlog serve`, and `pip install fastapi uvicorn sqlalchemy`. Run any number of servers and workers. The
-variables BANK_LOG, BANK_TOPIC, BANK_STORE and BANK_VIEWS replace the defaults below.
+It needs `exactlog serve`, and `pip install fastapi uvicorn sqlalchemy alembic`. Run any number of servers and workers.
+The variables BANK_LOG, BANK_TOPIC, BANK_STORE and BANK_VIEWS replace the defaults below. A POST with the header
+Idempotency-Key, such as a random UUID, is safe to repeat. After you change a view's columns, run:
+
+    alembic -c examples/bank_migrations/alembic.ini revision --autogenerate -m MESSAGE
 """
 # ruff: noqa: INP001  a standalone script
 
@@ -16,15 +20,27 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Annotated
-from uuid import UUID, uuid4
+from uuid import NAMESPACE_URL, UUID, uuid4, uuid5
 
+import alembic.command
+import alembic.config
 import uvicorn
-from fastapi import Body, FastAPI, HTTPException, Response
+from fastapi import Body, Depends, FastAPI, Header, HTTPException, Response
 from sqlalchemy import BigInteger, Connection, create_engine, delete, select
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-from exactlog.journal import NO_STREAM, Appended, Conflict, Journals, NotYetReplicated, Projection, SubscribedEvent
+from exactlog.journal import (
+    Appended,
+    Conflict,
+    Journals,
+    NotYetReplicated,
+    Projection,
+    ProjectionTransaction,
+    SubscribedEvent,
+    positions_table,
+)
 
 LOG = os.environ.get("BANK_LOG", "kafka://127.0.0.1:9092")
 TOPIC = os.environ.get("BANK_TOPIC", "accounts")
@@ -65,12 +81,25 @@ class FeeCharged:
 
 
 @dataclass
+class PaymentSent:
+    cents: int
+    payee: str
+
+
+@dataclass
+class PaymentSettled:
+    """`refund` is the whole amount if the payee has no account, and otherwise 0."""
+
+    refund: int
+
+
+@dataclass
 class Account:
     is_open: bool = False
     cents: int = 0
 
 
-EVENTS = [Opened, Deposited, Withdrawn, FeeCharged]
+EVENTS = [Opened, PaymentSent, PaymentSettled, Deposited, Withdrawn, FeeCharged]
 
 
 def change_of(event: object) -> int:
@@ -78,9 +107,9 @@ def change_of(event: object) -> int:
     match event:
         case Opened():
             return 0
-        case Deposited(cents):
+        case Deposited(cents) | PaymentSettled(cents):
             return cents
-        case Withdrawn(cents) | FeeCharged(cents):
+        case Withdrawn(cents) | FeeCharged(cents) | PaymentSent(cents):
             return -cents
     raise TypeError("the account has an event that this release does not know")
 
@@ -105,8 +134,8 @@ class View(DeclarativeBase):
 
     @classmethod
     def reset(cls, db: Connection) -> None:
-        cls.__table__.drop(db, checkfirst=True)
-        cls.__table__.create(db)
+        """Empty the view. Its table belongs to the migrations."""
+        db.execute(delete(cls))
 
     @classmethod
     def forget(cls, event: SubscribedEvent, db: Connection) -> None:
@@ -141,6 +170,9 @@ class StatementLine(View):
                 session.add(cls(account=event.key_id, number=event.record.seq_nr, cents=cents))
 
 
+positions_table(View.metadata)  # or the next generated migration would drop the projections' positions
+
+
 def projections_of(journals: Journals) -> list[Projection]:
     return [
         journals.projection(
@@ -148,6 +180,30 @@ def projections_of(journals: Journals) -> list[Projection]:
         )
         for view in (Balance, StatementLine)
     ]
+
+
+# --- the saga ---------------------------------------------------------------------------------------------------------
+
+
+def saga_of(journals: Journals) -> Projection:
+    """Complete each payment: credit the payee, or else refund the payer."""
+
+    async def settle(event: SubscribedEvent, transaction: ProjectionTransaction) -> None:
+        payment = event.record.event
+        # The projection alone settles a payment once. The key also covers a copied topic, which is read again.
+        key = f"settle {event.key_id} {event.record.seq_nr}"
+
+        def credit(payee: Account) -> list[Deposited]:
+            return [Deposited(payment.cents)] if payee.is_open else []
+
+        async def decide(payer: Account) -> list[PaymentSettled]:
+            payee = await transaction.update(journals[TOPIC, payment.payee], Account, evolve, credit)
+            refund = 0 if payee.events else payment.cents
+            return [PaymentSettled(refund)] if payer.is_open else []
+
+        await transaction.update(journals[TOPIC, event.key_id], Account, evolve, decide, idempotency_key=key)
+
+    return journals.projection(f"payments-{TOPIC}", TOPIC, settle, types=[PaymentSent], forget=lambda *_: None)
 
 
 # --- the API ----------------------------------------------------------------------------------------------------------
@@ -167,6 +223,14 @@ Text = Annotated[str, Body(max_length=200, pattern=r"^[^\x00]+$")]  # PostgreSQL
 AccountId = Annotated[UUID, Body()]
 
 
+def request_key(idempotency_key: Annotated[str | None, Header(max_length=200)] = None) -> str:
+    """Return the client's key. A request without one is a new command."""
+    return idempotency_key or str(uuid4())
+
+
+Key = Annotated[str, Depends(request_key)]
+
+
 async def wait_for_views(response: Response, *writes: Appended | None) -> None:
     """Let the client's next request see these writes. They are stored even if the views lag, which gives a 202."""
     try:
@@ -178,36 +242,64 @@ async def wait_for_views(response: Response, *writes: Appended | None) -> None:
 
 
 @app.post("/accounts")
-async def open_account(name: Text, cents: Cents, response: Response) -> UUID:
-    account = uuid4()
-    appended = await app.state.journals[TOPIC, account].append([Opened(name), Deposited(cents)], NO_STREAM)
-    await wait_for_views(response, appended)
+async def open_account(name: Text, cents: Cents, key: Key, response: Response) -> UUID:
+    account = uuid5(NAMESPACE_URL, key)  # a key belongs to one journal, so a retry must choose the same one
+    entity = await app.state.journals[TOPIC, account].update(
+        Account, evolve, lambda _: [Opened(name), Deposited(cents)], idempotency_key=f"open {key}"
+    )
+    await wait_for_views(response, entity.appended)
     return account
 
 
 @app.post("/accounts/{account}/fees")
-async def charge_fee(account: UUID, cents: Cents, reason: Text, response: Response) -> None:
+async def charge_fee(account: UUID, cents: Cents, reason: Text, key: Key, response: Response) -> None:
     def decide(state: Account) -> list[FeeCharged]:
         require(state, cents=cents)
         return [FeeCharged(cents, reason)]
 
-    entity = await app.state.journals[TOPIC, account].update(Account, evolve, decide, snapshot_every=100)
+    entity = await app.state.journals[TOPIC, account].update(
+        Account, evolve, decide, idempotency_key=f"fee {key}", snapshot_every=100
+    )
     await wait_for_views(response, entity.appended)
 
 
+@app.post("/payments", status_code=202)
+async def pay(payer: AccountId, payee: AccountId, cents: Cents, key: Key) -> int:
+    """Debit the payer, and return the balance after that. The saga does the rest."""
+
+    def decide(state: Account) -> list[PaymentSent]:
+        require(state, cents=cents)
+        return [PaymentSent(cents, str(payee))]
+
+    if payer == payee:
+        raise HTTPException(422, "an account cannot pay itself")
+    entity = await app.state.journals[TOPIC, payer].update(Account, evolve, decide, idempotency_key=f"pay {key}")
+    return entity.state.cents
+
+
 @app.post("/transfers")
-async def transfer(payer: AccountId, payee: AccountId, cents: Cents, response: Response) -> None:
+async def transfer(payer: AccountId, payee: AccountId, cents: Cents, key: Key, response: Response) -> None:
     """Move money. Both sides commit together, and only if neither account has changed since it was loaded."""
+
+    def withdraw(state: Account) -> list[Withdrawn]:
+        require(state, cents=cents)
+        return [Withdrawn(cents)]
+
+    def deposit(state: Account) -> list[Deposited]:
+        require(state)
+        return [Deposited(cents)]
+
     journals = app.state.journals
+    command = f"{payer} {payee} {key}"  # two payers may send the same key to one payee
     for _ in range(TRANSFER_ATTEMPTS):
         with suppress(Conflict):
             async with journals.transaction() as transaction:
-                async with transaction.for_writing(journals[TOPIC, payer], Account, evolve) as source:
-                    require(source.state, cents=cents)
-                    source.append(Withdrawn(cents))
-                async with transaction.for_writing(journals[TOPIC, payee], Account, evolve) as target:
-                    require(target.state)
-                    target.append(Deposited(cents))
+                source = await transaction.update(
+                    journals[TOPIC, payer], Account, evolve, withdraw, idempotency_key=f"withdraw {command}"
+                )
+                target = await transaction.update(
+                    journals[TOPIC, payee], Account, evolve, deposit, idempotency_key=f"deposit {command}"
+                )
             await wait_for_views(response, source.appended, target.appended)
             return
     raise HTTPException(503, "the accounts are busy, and nothing was transferred")
@@ -239,8 +331,8 @@ async def work() -> None:
         for projection in projections:
             projection.stop()
 
-    async with Journals.open(LOG, store=STORE, events=EVENTS, replicate=[TOPIC]) as journals:
-        projections = projections_of(journals)
+    async with Journals.open(LOG, store=STORE, events=[*EVENTS, Account], replicate=[TOPIC]) as journals:
+        projections = [*projections_of(journals), saga_of(journals)]
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, stop)
         async with asyncio.TaskGroup() as tasks:
@@ -259,6 +351,10 @@ if __name__ == "__main__":
     match sys.argv[1:]:
         case ["serve", port] if port.isdecimal():
             uvicorn.run(app, host="127.0.0.1", port=int(port))
+        case ["migrate"]:
+            alembic.command.upgrade(
+                alembic.config.Config(Path(__file__).with_name("bank_migrations") / "alembic.ini"), "head"
+            )
         case ["worker"]:
             asyncio.run(work())
         case ["rebuild"]:

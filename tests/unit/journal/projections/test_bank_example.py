@@ -1,7 +1,8 @@
-"""`examples/bank.py` through concurrent transfers, a rolling deployment, kills, a re-partition and an erasure."""
+"""`examples/bank.py` through repeated requests, a deployment, a migration, kills, a re-partition and an erasure."""
 
 import os
 import random
+import shutil
 import sqlite3
 import subprocess
 import sys
@@ -22,6 +23,13 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 PROGRAM = Path(__file__).parents[4] / "examples" / "bank.py"
+
+
+def change_of(event):
+    if event["type"] == "PaymentSettled":
+        return event["refund"]
+    sign = {"Deposited": 1, "Withdrawn": -1, "FeeCharged": -1, "PaymentSent": -1}[event["type"]]
+    return sign * (event.get("cents") or event["euros"] * 100)
 
 
 class Bank:
@@ -59,15 +67,22 @@ class Bank:
         return server
 
     def post(self, path, **body):
-        return self.http.post(path, json=body).raise_for_status()
+        """Send a request twice, as a client does that has lost the first response."""
+        headers = {"Idempotency-Key": str(uuid4())}
+        first, second = (self.http.post(path, json=body, headers=headers).raise_for_status() for _ in range(2))
+        assert first.json() == second.json()
+        return second
 
     def transfer(self, count, meanwhile=lambda: None):
         with ThreadPoolExecutor(8) as clients:
             requests = []
-            for _ in range(count):
+            for number in range(count):
                 payer, payee = self.chance.sample(self.accounts, 2)
                 cents = self.chance.randint(1, 99)
-                requests.append(clients.submit(self.post, "/transfers", payer=payer, payee=payee, cents=cents))
+                path = "/payments" if number % 2 else "/transfers"
+                if number == 1:
+                    payee = str(uuid4())  # the saga refunds this payment
+                requests.append(clients.submit(self.post, path, payer=payer, payee=payee, cents=cents))
             requests[0].result()
             meanwhile()
             for request in requests:
@@ -83,19 +98,18 @@ class Bank:
 
     def fold(self):
         """Compute the views from the stored events, without the example's classes, its upcaster or its store."""
-        signs = {"Deposited": 1, "Withdrawn": -1, "FeeCharged": -1}
         balances = []
         lines = []
         with Journals.open_sync(self.url) as journals:
             for account in sorted(journals.ids(self.topic)):
                 opened, *events = (record.event for record in journals[self.topic, account].read())
-                changes = [signs[each["type"]] * (each.get("cents") or each["euros"] * 100) for each in events]
+                changes = list(map(change_of, events))
                 balances.append((account, opened["name"], sum(changes)))
-                lines += [(account, number, cents) for number, cents in enumerate(changes, start=2)]
+                lines += [(account, number, cents) for number, cents in enumerate(changes, start=2) if cents]
         return balances, lines
 
     def check(self, *, cents, lines):
-        expected = self.fold()
+        expected = wait_until(self.fold, accept=lambda found: len(found[1]) >= lines, timeout_s=120)
         assert sum(row[2] for row in expected[0]) == cents
         assert len(expected[1]) == lines
         return wait_until(self.views, accept=lambda found: found == expected)
@@ -122,7 +136,20 @@ def deploy_fees(bank, old_workers):
     return [new, bank.start("worker")]
 
 
-@pytest.mark.timeout(400)
+def add_a_column(bank):
+    """Change a model, and generate and apply its migration while the workers run."""
+    release = shutil.copytree(PROGRAM.parent, bank.folder / "next")
+    column = "    name: Mapped[str]\n"
+    (release / "bank.py").write_text(PROGRAM.read_text().replace(column, f"{column}    note: Mapped[str | None]\n"))
+    alembic = [sys.executable, "-m", "alembic", "-c", release / "bank_migrations" / "alembic.ini"]
+    subprocess.run([*alembic, "revision", "--autogenerate", "-m", "note"], cwd=bank.folder, check=True)
+    (migration,) = release.glob("bank_migrations/versions/*_note.py")
+    assert "exactlog" not in migration.read_text()
+    assert bank.start("migrate", program=release / "bank.py").wait() == 0
+    assert bank.query("SELECT DISTINCT note FROM balances") == [(None,)]
+
+
+@pytest.mark.timeout(600)
 def test_money_adds_up_and_each_view_equals_its_rebuild(bank, tmp_path):
     def crash():
         workers[0].kill()
@@ -133,6 +160,7 @@ def test_money_adds_up_and_each_view_equals_its_rebuild(bank, tmp_path):
     old_release.write_text(PROGRAM.read_text().replace("Withdrawn, FeeCharged]", "Withdrawn]"))
     assert old_release.read_text() != PROGRAM.read_text()
     bank.exactlog("topic", "create", "accounts", "--partitions", "2", "--config", "retention.ms=-1")
+    assert bank.start("migrate").wait() == 0
     workers = [bank.start("worker", program=old_release) for _ in range(2)]
     server = bank.serve()
     first = str(uuid4())
@@ -144,6 +172,7 @@ def test_money_adds_up_and_each_view_equals_its_rebuild(bank, tmp_path):
     bank.transfer(16)
 
     workers = deploy_fees(bank, workers)
+    add_a_column(bank)
     bank.transfer(16, meanwhile=crash)
     before = bank.check(cents=8 * 9_995, lines=16 + 2 * 48)
 
@@ -152,6 +181,7 @@ def test_money_adds_up_and_each_view_equals_its_rebuild(bank, tmp_path):
         process.wait()
     store = f"sqlite:///{tmp_path}/bank-store.db"
     bank.exactlog("journal", "copy", "accounts", "wider", "--partitions", "5", "--store", store)
+    bank.exactlog("journal", "retire", "accounts", "--store", store, "--yes")
     bank.topic = "wider"
     assert bank.start("rebuild").wait() == 0
     assert bank.views() == before
