@@ -1,18 +1,21 @@
-"""Transactions and small requests, compared with another checkout of exactlog.
+"""Transactions, small requests and WAL scans, compared with another checkout of exactlog.
 
 git worktree add ../baseline REVISION && make -C ../baseline setup
 make bench ARGS='--only baseline --baseline ../baseline'
 """
 
-from functools import cache
+import os
+import subprocess
+import sys
+from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
 from bench.broker import MANY_PRODUCERS
 from bench.librdkafka import produce_singly
 from bench.loads import on
-from bench.rows import MeasurementError, Row, Session
-from bench.systems import exactlog, new_broker
+from bench.rows import VALUE, MeasurementError, Row, Run, Session
+from bench.systems import exactlog, new_broker, new_folder
 
 PEER: Final = "The baseline"
 
@@ -29,7 +32,24 @@ def _baseline(session: Session) -> str:
     return session.enter_context(new_broker(session, checkout=_checkout(session))).address
 
 
+def _wal_scans(session: Session, *, is_baseline: bool) -> Run:
+    program = Path(__file__).with_name("wal_scan.py")
+    checkout = _checkout(session) if is_baseline else program.parents[1]
+    command = [sys.executable, "-P", str(program), f"{new_folder()}/log", str(session.size(400, quick=10))]
+    environment = os.environ | {"PYTHONPATH": str(checkout / "src")}
+    return lambda _seconds: {VALUE: float(subprocess.check_output(command, env=environment))}
+
+
 ROWS: Final = (
+    Row(
+        "baseline-wal-scan",
+        "WAL scan, entry by entry, embedded",
+        "entries/s",
+        partial(_wal_scans, is_baseline=False),
+        partial(_wal_scans, is_baseline=True),
+        PEER,
+        is_default=False,
+    ),
     *(
         Row(
             f"baseline-txn-{protocol}",
