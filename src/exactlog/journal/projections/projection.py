@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from exactlog.client.tasks import stop_task
 from exactlog.core.journal.append_outcome import Appended, topic_of
-from exactlog.core.journal.errors import HeadLost, JournalInputError
+from exactlog.core.journal.errors import CursorMismatch, HeadLost, JournalInputError
 from exactlog.core.journal.keys import LogPosition
 from exactlog.core.journal.projection_format import HEADER_KEY, FailedEvent
 from exactlog.core.journal.validation import check_integer, check_text, check_topic
@@ -33,7 +33,7 @@ from exactlog.journal.projections.target import Handler, RejectedError, Reset, T
 from exactlog.journal.projections.topic_target import TopicTarget
 from exactlog.journal.projections.worker import Worker
 from exactlog.journal.scans.event_feed import EventFeed
-from exactlog.journal.stores.errors import StoreUrlError
+from exactlog.journal.stores.errors import StoreRejectedError, StoreUrlError
 from exactlog.journal.stores.postgres_location import POSTGRES_SCHEMES
 from exactlog.journal.stores.store_url import sqlite_path
 
@@ -272,7 +272,7 @@ class Projection:
         async with self._target() as target, parts.topics.ids.connect() as client:
             if self._database is not None:
                 await target.names()  # a wrong URL or password fails now, instead of looking like an outage
-            await Worker(
+            worker = Worker(
                 parts,
                 client,
                 self._definition,
@@ -280,7 +280,13 @@ class Projection:
                 self._registry,
                 is_followed=is_followed,
                 accepts_loss=accepts_loss,
-            ).run()
+            )
+            try:
+                await worker.run()
+            except (CursorMismatch, StoreRejectedError):
+                if worker.has_started and isinstance(target, SqlTarget):  # a migration may have run meanwhile
+                    await target.check_positions()
+                raise
 
     @asynccontextmanager
     async def _target(self) -> AsyncIterator[Target]:

@@ -131,8 +131,7 @@ class SqlTarget:
 
     async def open(self, new: Header, update: Callable[[Header], Header]) -> None:
         """See `Target`."""
-        if await self.has_lost_positions():
-            raise table_lost(self._name, self._database.label)
+        await self.check_positions()
         await self._run(partial(self._open, new, update))
         try:
             await self._run(self._create_marker)
@@ -144,6 +143,11 @@ class SqlTarget:
                     self._name,
                     error.__cause__,
                 )
+
+    async def check_positions(self) -> None:
+        """Raise `CursorMismatch` if `has_lost_positions`."""
+        if await self.has_lost_positions():
+            raise table_lost(self._name, self._database.label)
 
     async def has_lost_positions(self) -> bool:
         """Return whether the projection has run, lacks its positions, and has no `reset` to start afresh."""

@@ -6,7 +6,7 @@ from exactlog.core.journal.errors import JournalInputError
 from exactlog.journal.projections.sql_target import MARKER_PREFIX, TABLE
 
 if TYPE_CHECKING:
-    from sqlalchemy import Connection, MetaData, Table
+    from sqlalchemy import MetaData, Table
 
 
 def positions_table(metadata: "MetaData") -> "Table":
@@ -35,11 +35,13 @@ def positions_table(metadata: "MetaData") -> "Table":
     return table
 
 
-def _drop_markers(metadata: "MetaData", connection: "Connection", **_: object) -> None:
+def _drop_markers(metadata: "MetaData", connection: object, **_: object) -> None:
     import sqlalchemy as sql  # noqa: PLC0415  optional dependency
 
-    inspector = sql.inspect(connection, raiseerr=False)  # a mock engine, which only prints statements, has none
-    if inspector is None or any(inspector.has_table(table.name, table.schema) for table in metadata.tables.values()):
+    if not isinstance(connection, sql.Connection):  # a mock engine, which only prints statements
+        return
+    inspector = sql.inspect(connection)
+    if any(inspector.has_table(table.name, table.schema) for table in metadata.tables.values()):
         return  # `drop_all(tables=...)` has dropped only some
     for view in inspector.get_view_names():
         if view.startswith(MARKER_PREFIX):

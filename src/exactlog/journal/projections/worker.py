@@ -95,6 +95,11 @@ class Worker:
             "exactlog_projection_failing", "1 during an outage and after a failure.", {"projection": definition.name}
         )
 
+    @property
+    def has_started(self) -> bool:
+        """Whether the stored state has been opened."""
+        return bool(self._group)
+
     async def run(self) -> None:
         """Apply events until the goals are reached or the task is cancelled."""
         watching = asyncio.create_task(self._watch_broker())

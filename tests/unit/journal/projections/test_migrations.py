@@ -1,5 +1,8 @@
 """A view whose tables belong to Alembic never gets an event twice."""
 
+import asyncio
+from uuid import uuid4
+
 import pytest
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
@@ -115,3 +118,30 @@ async def test_reset_may_recreate_all_tables(*, journals, journal, topic, engine
         await projection.run(follow=False)
         assert await sql_view.events() == ["a"]
         await projection.rebuild()
+
+
+async def test_running_worker_reports_the_loss(projection, journal, engine, metadata):
+    working = asyncio.create_task(projection.run())
+    await projection.wait_for(await journal.append(["b"]), timeout_s=60)
+    migrate(engine, metadata)
+    with pytest.raises(CursorMismatch):
+        await working
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize("sql_view", ["postgres"], indirect=True)
+async def test_role_that_cannot_create_the_marker_runs_with_a_warning(
+    *, journals, journal, topic, engine, metadata, sql_view, caplog
+):
+    role = f"worker_{uuid4().hex}"
+    positions_table(metadata).create(engine)
+    with engine.begin() as db:
+        db.exec_driver_sql(f"CREATE ROLE {role}; GRANT ALL ON seen, exactlog_projections TO {role}")
+        db.exec_driver_sql("REVOKE CREATE ON SCHEMA public FROM PUBLIC")
+    url = engine.url.set(drivername="postgresql").update_query_dict({"options": f"-crole={role}"})
+    projection = sql_view.projection(journals, topic, database=url.render_as_string(hide_password=False), reset=None)
+    await journal.append(["a"])
+    await projection.run(follow=False)
+    await projection.delete()
+    assert await sql_view.events() == ["a"]
+    assert [record.levelname for record in caplog.records if record.name.endswith("sql_target")] == ["WARNING"]
