@@ -82,6 +82,14 @@ class _Aiosqlite(_AsyncDatabase, SqliteEngine):
 
 
 class _AsyncPsycopg(_AsyncDatabase, PostgresEngine):
+    def close(self) -> None:
+        driver = self._driver
+        try:
+            super().close()
+        finally:
+            if driver is not None:  # SQLAlchemy leaves a detached connection of this driver open
+                await_only(driver.close())
+
     def _configure(self) -> None:
         self._driver.prepare_threshold = None  # a pooler may give each transaction another session
 
