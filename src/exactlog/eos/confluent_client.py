@@ -164,9 +164,9 @@ class ConfluentClient:
 
     def typed(self, error: Exception, *, doing: str) -> TransactionError | None:
         """Classify an error by librdkafka's own flags as fatal, retriable or abortable."""
-        if not isinstance(error, self._kafka.KafkaException):
+        reported = reported_error(error)
+        if reported is None:
             return None
-        reported = error.args[0]
         if reported.code() == self._kafka.KafkaError._FATAL:  # noqa: SLF001
             reported = self._first_fatal_error() or reported
         return error_of(
@@ -196,6 +196,18 @@ class ConfluentClient:
             names._MSG_TIMED_OUT: ErrorCode.REQUEST_TIMED_OUT,  # noqa: SLF001
         }
         return local.get(number) or code_of(number)
+
+
+def reported_error(error: BaseException | None) -> Any:  # noqa: ANN401  KafkaError | None
+    """Return the `KafkaError` of an exception of confluent-kafka, or None for any other exception.
+
+    `flush` and `poll` can run a callback while a fatal error is pending, which Python turns into a `SystemError`.
+    """
+    while isinstance(error, SystemError):
+        error = error.__cause__
+    if error is None or not isinstance(error, import_module("confluent_kafka").KafkaException):
+        return None
+    return error.args[0]
 
 
 @lru_cache(_CONSUMER_STATES_MAX)

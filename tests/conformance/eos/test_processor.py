@@ -218,6 +218,16 @@ def test_commit_that_succeeds_but_reports_an_error_is_not_repeated(broker, error
     assert invoices(broker) == ORDERS
 
 
+def test_fencing_while_records_are_in_flight_is_survived(broker):
+    broker.faults.delay("Produce", 200, times=1)
+    fault = broker.faults.fail("Produce", "INVALID_PRODUCER_EPOCH", times=1)
+
+    processor(broker).run(follow=False)
+
+    assert fault.hits == 1
+    assert invoices(broker) == ORDERS
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["drop", "drop_response"])
 def test_unknown_outcome_in_a_long_outage_is_resolved(broker, start, fault, caplog):

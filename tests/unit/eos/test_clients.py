@@ -241,3 +241,10 @@ def test_original_fatal_error_is_reported():
     typed = client.typed(confluent_error(KafkaError._FATAL), doing="cannot send")
 
     assert type(typed) is FencedError
+
+
+def test_fatal_error_that_a_callback_masks_is_classified():
+    masked = SystemError("a callback returned a result with an exception set")
+    masked.__cause__ = confluent_error(KafkaError._FENCED, fatal=True)
+
+    assert type(ConfluentClient(FencedProducer(), None, called).typed(masked, doing="cannot send")) is FencedError

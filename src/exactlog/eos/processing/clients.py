@@ -184,9 +184,9 @@ class Clients:
 
     def close(self) -> None:
         """Leave the group. A static member leaves only if it unsubscribes first."""
-        with suppress(KafkaException):  # there is usually no transaction; otherwise its timeout ends it
+        with suppress(KafkaException, SystemError):  # there is usually no transaction; otherwise its timeout ends it
             self._producer.abort_transaction(_LEAVE_TIMEOUT_S)
-        with suppress(KafkaException):  # a producer reports its fatal error once more
+        with suppress(KafkaException, SystemError):  # the fatal error once more; see `reported_error`
             self._producer.purge(blocking=False)
             self._producer.poll(0)
         self._producer = None

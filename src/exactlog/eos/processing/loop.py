@@ -21,6 +21,7 @@ from confluent_kafka import KafkaError, KafkaException, TopicPartition
 
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.blocks import retry_pause_s
+from exactlog.eos.confluent_client import reported_error
 from exactlog.eos.errors import RecordFailedError
 from exactlog.eos.processing.backlog import Backlog
 from exactlog.eos.processing.batch import ANY_PARTITION, CURRENT_TIME, Handled, Output, ProcessorTransaction
@@ -63,11 +64,10 @@ class Loop:
                 timeout_s = None  # the settings work, so a later failure to connect is an outage
                 if not self._job.is_stopping:
                     self._process(clients)
-            except KafkaException as error:
-                raise_if_permanent(error.args[0], f"group {self._job.group} cannot process {list(self._job.topics)}")
-                if self._job.is_named:
-                    clients.check_not_replaced(error.args[0])
-                _logger.warning("The processor restarts from the offsets of group %s: %s", self._job.group, error)
+            except Exception as error:
+                if (reported := reported_error(error)) is None:
+                    raise
+                self._check_can_restart(clients, reported)
             else:
                 return
             finally:
@@ -75,6 +75,12 @@ class Loop:
             self._batch.clear()
             self._rejections = 0
             self._back_off()
+
+    def _check_can_restart(self, clients: Clients, error: KafkaError) -> None:
+        raise_if_permanent(error, f"group {self._job.group} cannot process {', '.join(self._job.topics)}")
+        if self._job.is_named:
+            clients.check_not_replaced(error)
+        _logger.warning("The processor restarts from the offsets of group %s: %s", self._job.group, error.str())
 
     def _process(self, clients: Clients) -> None:
         if not self._follow and self._backlog is None:
