@@ -16,6 +16,7 @@ Call = Callable[..., Awaitable[Any]]
 """Runs a blocking function, either directly or in a thread."""
 
 _ROOM_POLL_S: Final = 0.1
+_FLUSH_BEFORE_ABORT_S: Final = 2.0
 _WRONG_STATE: Final = ("_STATE", "_CONFLICT")  # the second follows a call that timed out, until that call is resumed
 _CONSUMER_STATES_MAX: Final = 4_096
 
@@ -145,6 +146,9 @@ class ConfluentClient:
 
     async def abort(self, *, timeout_s: float) -> None:
         """See `TransactionalClient`."""
+        # librdkafka also sends the abort if the coordinator has yet to accept the transaction's first partition. Just
+        # after a commit, Apache Kafka rejects that with a fatal error.
+        await self._call(self._producer.flush, min(timeout_s, _FLUSH_BEFORE_ABORT_S))
         await self._call(self._producer.abort_transaction, timeout_s)
 
     async def rewind(self, *, timeout_s: float) -> None:

@@ -42,14 +42,15 @@ def test_each_order_is_billed_once_through_kills_and_rebalances(bootstrap, judge
     admin = AdminClient({"bootstrap.servers": bootstrap})
 
     def committed():
-        listed = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)])[group].result()
-        return sum(max(each.offset, 0) for each in listed.topic_partitions)
+        listed = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)])[group]
+        if listed.exception():  # Apache Kafka's coordinator is still starting
+            return 0
+        return sum(max(each.offset, 0) for each in listed.result().topic_partitions)
 
     def wait_for_progress():
         goal = committed() + 3_000
         wait_until(lambda: committed() >= goal, timeout_s=120)
 
-    judge.committed(group, group)  # waits for Apache Kafka's coordinator
     with ExitStack() as stack:
 
         def start(name, follow="yes"):

@@ -12,6 +12,17 @@ from exactlog.eos.processing.settings import selects
 
 _REQUEST_TIMEOUT_S: Final = 10.0
 _CHECK_INTERVAL_S: Final = 1.0
+_TRANSIENT: Final = frozenset(
+    {
+        "_TIMED_OUT",
+        "_TRANSPORT",
+        "_WAIT_COORD",
+        "NOT_COORDINATOR",
+        "COORDINATOR_LOAD_IN_PROGRESS",
+        "COORDINATOR_NOT_AVAILABLE",
+        "UNSTABLE_OFFSET_COMMIT",
+    }
+)
 
 
 class Backlog:
@@ -43,6 +54,6 @@ class Backlog:
         try:
             return consumer.committed([TopicPartition(*partition) for partition in self._ends], _CHECK_INTERVAL_S)
         except KafkaException as error:
-            if error.args[0].name() not in {"_TIMED_OUT", "_WAIT_COORD"}:
+            if error.args[0].name() not in _TRANSIENT:
                 raise
             return []  # another member's transaction is open, or the broker is restarting
