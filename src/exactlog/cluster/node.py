@@ -38,8 +38,8 @@ from exactlog.cluster.settings import (
     is_secured,
     listen_address,
     print_address,
-    shared_settings,
 )
+from exactlog.cluster.shared_settings import shared_settings
 from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, ClusterState, MemberEntry
 from exactlog.core.cluster.timing import Timing
 from exactlog.core.config.broker_configs import BrokerConfig
@@ -209,7 +209,7 @@ class ClusterNode:
             listeners={each.name: print_address(*each.advertised_address) for each in self.listeners},
             link_address=self.config.cluster_advertised or print_address(*listener.getsockname()[:2]),
             format_max=FORMAT_VERSION,
-            settings=shared_settings(self.config),
+            settings=shared_settings(self.config, salt=stored.cluster.history),
             rack=self.config.broker_rack,
             http_url=advertised_http_url(self.config, first.http_url),
         )

@@ -95,17 +95,6 @@ def etcd_login(config: BrokerConfig) -> EtcdLogin | None:
     return EtcdLogin(user, password) if user else None
 
 
-def shared_settings(config: BrokerConfig) -> dict[str, str]:
-    """Return the settings that decide what the cluster guarantees, and so should not depend on which member leads."""
-    return {
-        "acl.enabled": str(config.acl_enabled).lower(),
-        "cluster.lag.ms": str(config.cluster_lag_ms),
-        "cluster.min.in.sync": str(config.cluster_min_in_sync),
-        "cluster.timeout.ms": str(config.cluster_timeout_ms),
-        "schema.registry.enable": str(config.schema_registry_enable).lower(),
-    }
-
-
 def is_secured(config: BrokerConfig) -> bool:
     """Return whether some clients must authenticate, or are subject to ACLs."""
     protocols = (config.http_protocol, *(listener.protocol for listener in config.client_listeners))

@@ -9,6 +9,9 @@ from exactlog.core.model.errors import DecodeError
 
 FORMAT_VERSION: Final = 4
 """The newest format. Releases that know only an older one cannot be members of a cluster that has this one."""
+DIGEST_PREFIX: Final = "digest:"
+"""Marks the stored value of a confidential setting."""
+_STORES_ALL_SETTINGS_SINCE: Final = 4
 
 
 class MemberEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -34,6 +37,11 @@ class MemberEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):
     http_url: str = ""
     format_max: int = 1
     settings: dict[str, str] = {}
+
+    def setting(self, key: str) -> str | None:
+        """Return the stored value of a setting, or None if it is unknown, as for an older release."""
+        omits_only_defaults = self.settings and self.format_max >= _STORES_ALL_SETTINGS_SINCE
+        return self.settings.get(key, "the default" if omits_only_defaults else None)
 
     def address_on(self, listener: str) -> str:
         """Return the HOST:PORT of a listener, or empty text if it has none of that name. No name means the first."""
@@ -79,9 +87,13 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         """Describe each setting whose value is not the same on all members."""
         found = []
         for key in sorted({key for member in self.members for key in member.settings}):
-            values = {member.node_id: member.settings[key] for member in self.members if key in member.settings}
-            if len(set(values.values())) > 1:
-                found.append(f"{key} is {', '.join(f'{value} on node {node}' for node, value in values.items())}")
+            values = {member.node_id: value for member in self.members if (value := member.setting(key)) is not None}
+            distinct = list(dict.fromkeys(values.values()))
+            if len(distinct) > 1:
+                digests = (value for value in distinct if value.startswith(DIGEST_PREFIX))
+                shown = {digest: f"hidden value {number}" for number, digest in enumerate(digests, 1)}
+                parts = (f"{shown.get(value, value)} on node {node}" for node, value in values.items())
+                found.append(f"{key} is {', '.join(parts)}")
         return found
 
     def member(self, directory_id: str | None) -> MemberEntry | None:
