@@ -11,12 +11,14 @@ from msgspec.structs import replace
 from demo.etcd import Etcd
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.main import main
-from exactlog.cluster.admin import update_state
+from exactlog.cluster.admin import hand_over, update_state
 from exactlog.cluster.protocol.etcd_access import EtcdAccess
 from exactlog.cluster.protocol.state_store import EtcdLogin, EtcdStateStore, split_login
-from exactlog.core.cluster.cluster_state_format import ClusterState, Position
+from exactlog.cluster.shared_settings import shared_settings
+from exactlog.core.cluster.cluster_state_format import ClusterState, MemberEntry, Position
 from exactlog.core.cluster.timing import Timing
-from exactlog.core.model.errors import ConfigError
+from exactlog.core.model.errors import ConfigError, UnavailableError
+from exactlog.node.config import load_config
 from exactlog.testing import Cluster
 from tests.cluster.support import FAST, new_producer, numbered, produce
 from tests.cluster.test_repair import flip_bit, segment_of, wait_until_applied, write
@@ -195,3 +197,43 @@ def test_probe_finds_the_nospace_alarm_and_changes_nothing(etcd_program, tmp_pat
         call(etcd, "maintenance/alarm", {"action": "DEACTIVATE", **alarm})
         access.probe(stored)
         assert (access.problem, access.read()) == (None, stored)
+
+
+def member_with(node_id, settings):
+    shared = shared_settings(load_config(overrides=settings.items()), salt="h")
+    return MemberEntry(node_id=node_id, directory_id=str(node_id), format_max=4, settings=shared)
+
+
+def test_settings_that_a_failover_would_change_are_named_without_their_secrets():
+    first = {"backup.url": "s3://secret/a", "http.token": "secret", "log.retention.ms": "-1", "audit.log.file": "a"}
+    second = {"http.token": "secret 2", "audit.log.file": "b", "port": "9192", "broker.rack": "b", "data.dir": "b"}
+    older = MemberEntry(node_id=3, directory_id="3", format_max=3, settings={"cluster.lag.ms": "5000"})
+    never_started = MemberEntry(node_id=4, directory_id="4", format_max=4)
+    state = replace(STATE, members=(member_with(1, first), member_with(2, second), older, never_started))
+
+    assert state.differing_settings() == [
+        "backup.url is hidden value 1 on node 1, the default on node 2",
+        "http.token is hidden value 1 on node 1, hidden value 2 on node 2",
+        "retention.ms is -1 on node 1, the default on node 2",
+    ]
+    assert "secret" not in repr(state)
+    assert replace(STATE, members=(member_with(1, first), member_with(2, first))).differing_settings() == []
+
+
+@pytest.mark.slow
+def test_handover_that_times_out_says_why(monkeypatch, caplog):
+    with Cluster(size=2) as cluster:
+        checking = replace(cluster._running[2][0]._member.health, condition="checking")
+        monkeypatch.setattr("exactlog.cluster.protocol.member.Member.health", checking)
+        cluster.restart(2)
+
+        def failure():
+            with pytest.raises(UnavailableError) as caught:
+                hand_over(cluster._store, 2, timeout_s=2)
+            return str(caught.value)
+
+        wait_until(lambda: "still checking its files" in failure())
+        assert "the handover to node 2 waits" in caplog.text
+        cluster.kill(2)
+        cluster.kill(1)
+        assert "node 1 does not respond" in failure()

@@ -107,6 +107,7 @@ class ClusterStatus(Struct, frozen=True, kw_only=True):
         differing_settings: the settings that are not the same on all members.
         damage_count: how often this member has found damage in its files since it started.
         unrepaired_file: a damaged file of this member for which no reachable member has the right bytes.
+        unfit_to_lead: on the leader, why followers cannot take over now, by node id.
     """
 
     epoch: int
@@ -120,6 +121,7 @@ class ClusterStatus(Struct, frozen=True, kw_only=True):
     differing_settings: tuple[str, ...] = ()
     damage_count: int = 0
     unrepaired_file: str | None = None
+    unfit_to_lead: dict[int, str] = {}
 
 
 class Membership(Protocol):

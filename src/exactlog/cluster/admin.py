@@ -29,6 +29,8 @@ from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.disk.replication_log import create_log
 from exactlog.cluster.errors import LOST_STATE_HINT, EtcdUnavailableError
 from exactlog.cluster.protocol.state_store import StateStore, StoredState
+from exactlog.cluster.protocol.tls import ClusterTls
+from exactlog.cluster.status import why_not_leader
 from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, ClusterState, MemberEntry
 from exactlog.core.cluster.replication_log_format import parse_log_name
 from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
@@ -47,6 +49,7 @@ from exactlog.storage.offline.store import offline_store
 
 _ATTEMPTS_MAX: Final = 20
 _POLL_S: Final = 0.05
+_WAIT_S: Final = 0.25
 _PROBE_TIMEOUT_S: Final = 1.0
 _DETACH_EPOCHS: Final = 1_000
 """A detached directory skips this many leader epochs, which the cluster may have used without it."""
@@ -87,6 +90,45 @@ def update_state(store: StateStore, change: Callable[[ClusterState], ClusterStat
     raise EtcdUnavailableError(f"cannot confirm a change to the state of cluster {store.name!r}", hint="Try again.")
 
 
+def wait_for_state(store: StateStore, *, must_exist: bool, timeout_s: float) -> ClusterState | None:
+    """Read the cluster state, and wait for an etcd or a first member that is starting. Raises as `read_state`."""
+    deadline = time.monotonic() + timeout_s
+    while True:
+        try:
+            stored = read_state(store) if must_exist else store.read()
+        except (NotFoundError, EtcdUnavailableError):
+            if time.monotonic() >= deadline:
+                raise
+            time.sleep(_WAIT_S)
+        else:
+            return None if stored is None else stored.cluster
+
+
+def is_registered(data_dir: Path, cluster: ClusterState, *, node_id: int | None) -> bool:
+    """Return whether a directory is a member of this cluster. It may be running.
+
+    Raises:
+        ConfigError: it is one, but has another node id.
+    """
+    member = read_member_file(_DISK, str(data_dir.absolute()))
+    if member is None or member.history != cluster.history or cluster.member(member.directory_id) is None:
+        return False
+    if node_id not in (None, member.node_id):
+        raise ConfigError(
+            f"data directory {data_dir} belongs to node {member.node_id}, not to node {node_id}",
+            hint="Check --node-id, and that the right volume is mounted.",
+        )
+    return True
+
+
+def has_never_started(cluster: ClusterState, node_id: int) -> bool:
+    """Return whether a node id is registered for a directory that has no data, as after an interrupted join."""
+    return any(
+        member.node_id == node_id and not member.link_address and member.directory_id not in cluster.in_sync
+        for member in cluster.members
+    )
+
+
 def init_cluster(data_dir: Path, store: StateStore, *, node_id: int | None, replaces: bool = False) -> ClusterState:
     """Create a cluster whose only member is an empty directory or that of a stopped single node.
 
@@ -104,8 +146,9 @@ def init_cluster(data_dir: Path, store: StateStore, *, node_id: int | None, repl
     if stored is not None and not replaces:
         raise ConfigError(
             f"etcd already has a cluster named {store.name!r}",
-            hint="To rebuild it from this directory after all its members were lost, add --accept-loss. Otherwise "
-            "choose another --name, or add a member with `exactlog cluster join` on an empty directory.",
+            hint="If this was a member, check that its disk is mounted; if the data is lost, run `exactlog cluster "
+            "join --replace`. To rebuild the cluster from this directory after all its members were lost, add "
+            "--accept-loss. Otherwise choose another --name, or add a member with `exactlog cluster join`.",
         )
     epoch = 1
     revision = 0
@@ -318,7 +361,7 @@ def _find_member(store: StateStore, cluster: ClusterState, node_id: int) -> Memb
     return found
 
 
-def hand_over(store: StateStore, node_id: int, *, timeout_s: float) -> ClusterState:
+def hand_over(store: StateStore, node_id: int, *, timeout_s: float, tls: ClusterTls | None = None) -> ClusterState:
     """Make an in-sync member the leader, and wait until it has taken over.
 
     Raises:
@@ -326,7 +369,9 @@ def hand_over(store: StateStore, node_id: int, *, timeout_s: float) -> ClusterSt
         ConfigError: it is not in sync.
         UnavailableError: it has not taken over in time, or another member has.
     """
-    successor = _find_member(store, read_state(store).cluster, node_id).directory_id
+    before = read_state(store).cluster
+    member = _find_member(store, before, node_id)
+    successor = member.directory_id
 
     def request(cluster: ClusterState) -> ClusterState:
         if successor not in cluster.in_sync:
@@ -345,9 +390,11 @@ def hand_over(store: StateStore, node_id: int, *, timeout_s: float) -> ClusterSt
         cluster = read_state(store).cluster
     cluster = update_state(store, withdraw).cluster
     if cluster.leader != successor:
+        other = cluster.member(cluster.leader) if cluster.epoch > before.epoch else None
+        reason = why_not_leader(cluster, member, tls) if other is None else f"node {other.node_id} took over first"
         raise UnavailableError(
-            f"node {node_id} has not taken over",
-            hint="Check that it and the leader are running, and that the leader's release supports a handover.",
+            f"node {node_id} has not taken over, because {reason}",
+            hint="Wait until `exactlog cluster status` shows it as ok, and try again, or pass a longer --timeout.",
         )
     return cluster
 

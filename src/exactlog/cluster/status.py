@@ -103,6 +103,23 @@ def ask_members(cluster: ClusterState, tls: ClusterTls | None) -> Report:
     return replace(report, members=members, problem=problem, warnings=tuple(warnings))
 
 
+def why_not_leader(cluster: ClusterState, successor: MemberEntry, tls: ClusterTls | None) -> str:
+    """Ask the members why a handover has not happened. This blocks for a few seconds at most."""
+    leader = cluster.member(cluster.leader)
+    asked = leader or successor
+    response = _ask(asked, cluster.history, tls)
+    if response is None:
+        return f"node {asked.node_id} runs a release that does not report a reason"
+    if isinstance(response, str):
+        return f"node {asked.node_id} does not respond: {response}"
+    if response.etcd_problem is not None:
+        return f"node {asked.node_id} cannot use etcd: {response.etcd_problem}"
+    if leader is None:
+        return "the leader has resigned, and the takeover is still in progress"
+    finishing = f"node {leader.node_id} is still finishing its requests, or has only just seen the request"
+    return response.unfit_to_lead.get(successor.node_id) or response.problem or finishing
+
+
 def _complete(
     member: MemberStatus, own: ClusterStatus | str | None, of_leader: ClusterStatus | str | None
 ) -> MemberStatus:

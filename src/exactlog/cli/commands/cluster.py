@@ -21,11 +21,14 @@ from exactlog.cluster.admin import (
     detach_directory,
     force_leader,
     hand_over,
+    has_never_started,
     init_cluster,
+    is_registered,
     join_cluster,
     read_state,
     remove_member,
     upgrade_cluster,
+    wait_for_state,
 )
 from exactlog.cluster.protocol.state_store import EtcdLogin, EtcdStateStore, split_login
 from exactlog.cluster.protocol.tls import ClusterTls, load_cluster_tls
@@ -34,7 +37,7 @@ from exactlog.core.cluster.cluster_state_format import ClusterState
 from exactlog.core.model.errors import UnavailableError
 
 _ETCD_TIMEOUT_S: Final = 5.0
-_HANDOVER_TIMEOUT_S: Final = 30.0
+_WAIT_MS: Final = 30_000
 _STATUS_WAIT_MS: Final = 5_000  # a failover is no failure
 _STATUS_POLL_S: Final = 0.2
 _URLS_VARIABLE: Final = "EXACTLOG_CLUSTER_ETCD"
@@ -45,6 +48,18 @@ _STATUS_COLUMNS: Final = ("node_id", "role", "in_sync", "condition", "entries_be
 
 _data_dir = click.option(
     "--data-dir", type=DataDirectory(file_okay=False), required=True, help="The member's data directory."
+)
+_own_data_dir = click.option(
+    "--data-dir",
+    type=DataDirectory(file_okay=False),
+    envvar="EXACTLOG_DATA_DIR",
+    required=True,
+    help="The member's data directory. Default: $EXACTLOG_DATA_DIR.",
+)
+_if_needed = click.option(
+    "--if-needed",
+    is_flag=True,
+    help="Succeed without a change if the directory is already this member. Waits for etcd, for --timeout or 30 s.",
 )
 _name = click.option(
     "--name",
@@ -135,32 +150,76 @@ cluster.add_command(copy_settings)
 
 
 @cluster.command()
-@_data_dir
+@_own_data_dir
 @_etcd()
 @_name
-@click.option("--node-id", type=_NODE_ID, help="Id of this member. Default: the directory's node id, or 1.")
+@click.option(
+    "--node-id",
+    type=_NODE_ID,
+    envvar="EXACTLOG_NODE_ID",
+    help="Id of this member. Default: $EXACTLOG_NODE_ID, the directory's node id, or 1.",
+)
 @click.option("--accept-loss", is_flag=True, help="Replace a stopped cluster of this name, and give up its records.")
+@_if_needed
 @click.pass_obj
 def init(
-    settings: Settings, /, *, data_dir: Path, etcd: _Etcd, name: str, node_id: int | None, accept_loss: bool
+    settings: Settings,
+    /,
+    *,
+    data_dir: Path,
+    etcd: _Etcd,
+    name: str,
+    node_id: int | None,
+    accept_loss: bool,
+    if_needed: bool,
 ) -> None:
     """Create a cluster from an empty directory, or from that of a stopped single node, whose data it keeps."""
+    if if_needed:
+        _reject_at_each_start("--accept-loss", is_given=accept_loss)
+        state = wait_for_state(etcd.store(name), must_exist=False, timeout_s=_wait_s(settings))
+        if state is not None and is_registered(data_dir, state, node_id=node_id):
+            _show(state, settings)
+            return
     _show(init_cluster(data_dir, etcd.store(name), node_id=node_id, replaces=accept_loss), settings)
     _say_how_to_serve(settings, data_dir, etcd, name)
 
 
 @cluster.command()
-@_data_dir
+@_own_data_dir
 @_etcd()
 @_name
-@click.option("--node-id", type=_NODE_ID, required=True, help="Id of the new member.")
+@click.option(
+    "--node-id",
+    type=_NODE_ID,
+    required=True,
+    envvar="EXACTLOG_NODE_ID",
+    help="Id of the new member. Default: $EXACTLOG_NODE_ID.",
+)
 @click.option("--replace", is_flag=True, help="Take over the node id of a member whose directory is lost.")
 @click.option("--discard", is_flag=True, help="Delete any data in the directory.")
+@_if_needed
 @click.pass_obj
 def join(
-    settings: Settings, /, *, data_dir: Path, etcd: _Etcd, name: str, node_id: int, replace: bool, discard: bool
+    settings: Settings,
+    /,
+    *,
+    data_dir: Path,
+    etcd: _Etcd,
+    name: str,
+    node_id: int,
+    replace: bool,
+    discard: bool,
+    if_needed: bool,
 ) -> None:
     """Register a directory as a member. It copies the data from the leader when it is first served."""
+    if if_needed:
+        _reject_at_each_start("--discard", is_given=discard)
+        state = wait_for_state(etcd.store(name), must_exist=True, timeout_s=_wait_s(settings))
+        assert state is not None
+        if is_registered(data_dir, state, node_id=node_id):
+            _show(state, settings)
+            return
+        replace = replace or has_never_started(state, node_id)
     _show(join_cluster(data_dir, etcd.store(name), node_id=node_id, replaces=replace, discards=discard), settings)
     _say_how_to_serve(settings, data_dir, etcd, name)
 
@@ -223,8 +282,11 @@ def remove(settings: Settings, /, *, node_id: int, etcd: _Etcd, name: str) -> No
 @_name
 @click.pass_obj
 def handover(settings: Settings, /, *, node_id: int, etcd: _Etcd, name: str) -> None:
-    """Make an in-sync member the leader. The old leader finishes its requests first."""
-    _show(hand_over(etcd.store(name), node_id, timeout_s=_HANDOVER_TIMEOUT_S), settings)
+    """Make an in-sync member the leader. The old leader finishes its requests first.
+
+    It waits for --timeout or 30 s, and then says why the member has not taken over.
+    """
+    _show(hand_over(etcd.store(name), node_id, timeout_s=_wait_s(settings), tls=etcd.tls), settings)
 
 
 @cluster.command()
@@ -267,6 +329,18 @@ def force(settings: Settings, /, *, data_dir: Path, etcd: _Etcd, accept_loss: bo
         )
     _show(force_leader(data_dir, etcd.store), settings)
     settings.say("start this member, then run `exactlog cluster join --discard` on the directories of the others")
+
+
+def _wait_s(settings: Settings) -> float:
+    return (settings.timeout_ms or _WAIT_MS) / 1000
+
+
+def _reject_at_each_start(option: str, *, is_given: bool) -> None:
+    if is_given:
+        raise InvalidUsageError(
+            f"--if-needed cannot be used with {option}, because a wrong volume would then lose data unattended",
+            hint=f"Run the command once with only {option}.",
+        )
 
 
 def _say_how_to_serve(settings: Settings, data_dir: Path, etcd: _Etcd, name: str) -> None:

@@ -403,6 +403,11 @@ class Leader:
             ready = filter(self._view().is_fit, self.replica.state.leadership.in_sync)
             return sorted(ready, key=lambda each: (self.progress[each].is_disk_full, each))
 
+    def why_unfit(self, follower: str) -> str | None:
+        """Explain why a follower cannot take over now. Return None if it can, or if the leadership has ended."""
+        with self.changed:
+            return None if self.is_closed else self._view().why_unfit(follower)
+
     @property
     def can_write_without_own_disk(self) -> bool:
         """Whether the leader's disk is full, while enough followers have room to form a set without it."""
@@ -434,7 +439,7 @@ class Leader:
         shortage = None
         if full:
             nodes = ", ".join(sorted(str(self.node_id(each)) for each in full))
-            shortage = f"The disk of node {nodes} is full, apart from disk.reserve.bytes. {FULL_DISK_HINT}"
+            shortage = f"The disk of node {nodes} is full, apart from its reserve of bytes or inodes. {FULL_DISK_HINT}"
         if shortage != self._disk_shortage:
             _logger.warning("%s", shortage or "the in-sync members have room again, so producers are accepted")
         self._disk_shortage = shortage

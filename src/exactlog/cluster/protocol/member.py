@@ -423,6 +423,9 @@ class Member:
         elif leader.can_write_without_own_disk:
             reason = "its disk is full"
         else:
+            successor = self.stored.cluster.member(self.stored.cluster.successor)
+            if successor is not None and (obstacle := leader.why_unfit(successor.directory_id)):
+                self._warn("the handover to node %d waits, because %s", successor.node_id, obstacle)
             return self.stored.cluster.successor in ready
         self._warn("this member gives up the leadership, because %s", reason)
         return True

@@ -95,11 +95,19 @@ class MemberView:
             differing_settings=tuple(cluster.differing_settings()),
             damage_count=self.member.health.damage_count,
             unrepaired_file=self.member.unrepaired_file,
+            unfit_to_lead=self._unfit_to_lead(),
         )
 
     def describe(self) -> bytes:
         """Return `status` as JSON."""
         return msgspec.json.encode(self.status())
+
+    def _unfit_to_lead(self) -> dict[int, str]:
+        leading = self.leading
+        if leading is None:
+            return {}
+        followers = (each for each in self.cluster.members if each.directory_id != self.replica.member.directory_id)
+        return {each.node_id: reason for each in followers if (reason := leading.why_unfit(each.directory_id))}
 
     def _problem(self) -> str | None:
         leading = self.leading

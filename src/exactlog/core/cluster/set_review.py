@@ -75,6 +75,21 @@ class SetReview(Struct, frozen=True, kw_only=True):
         is_ready = progress.is_caught_up and (progress.is_proven or self._is_excused(progress))
         return is_ready and self.is_alive(progress) and not self._should_leave(follower)
 
+    def why_unfit(self, follower: str) -> str | None:
+        """Explain why a follower cannot take over, or return None if it can."""
+        if self.is_fit(follower):
+            return None
+        progress = self.progress[follower]
+        reasons = (
+            (progress.has_hung_up or not self.is_alive(progress), "it does not respond to the leader"),
+            (progress.condition == "checking", "it is still checking its files"),
+            (progress.condition != "ok", f"its condition is {progress.condition}"),
+            (self._stops_producers(progress), "its disk is full"),
+            (not progress.is_caught_up, "it has not caught up with the leader"),
+            (not progress.is_proven, "its files have not been compared with the leader's yet"),
+        )
+        return next((reason for applies, reason in reasons if applies), "it is late with a write")
+
     @property
     def _followers(self) -> list[str]:
         return sorted(self.state.leadership.in_sync - {self.state.directory_id})
