@@ -16,17 +16,31 @@ groups:
         labels: {severity: critical}
         annotations: {summary: A consumer has reached a corrupt batch. The broker's log names the partition.}
       - alert: ExactlogCommitsFail
-        expr: increase(exactlog_rounds_refused_total[5m]) > 0
+        expr: increase(exactlog_write_failures_total[5m]) > 0 or increase(exactlog_rounds_refused_total[5m]) > 0
         labels: {severity: critical}
         annotations: {summary: The disk rejects writes.}
       - alert: ExactlogDiskNearlyFull
         expr: exactlog_disk_free_bytes < exactlog_disk_size_bytes / 10 or exactlog_disk_free_bytes < 2 * exactlog_disk_reserve_bytes
         labels: {severity: warning}
         annotations: {summary: Less than a tenth of the disk or twice the reserve is free.}
+      - alert: ExactlogInodesNearlyUsedUp
+        expr: exactlog_disk_free_inodes < exactlog_disk_inodes / 10
+        labels: {severity: warning}
+        annotations: {summary: Less than a tenth of the disk's inodes is free.}
       - alert: ExactlogDiskFull
         expr: exactlog_disk_full == 1
         labels: {severity: critical}
         annotations: {summary: Only the reserve is free. Producers are rejected or the member has left the in-sync set.}
+      - alert: ExactlogLimitNearlyReached
+        # At the excluded limits, the broker evicts idle entries and rejects no client.
+        expr: exactlog_limit_usage_ratio{limit!~"transactional_ids|partition_producers|fetch_session.*"} > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: Four fifths of a limit are used. The label names it.}
+      - alert: ExactlogAuditLinesLost
+        expr: increase(exactlog_audit_lines_lost_total[15m]) > 0
+        labels: {severity: warning}
+        annotations: {summary: The audit log cannot be written.}
       - alert: ExactlogTransactionStuck
         expr: exactlog_transaction_age_seconds_max > 300
         labels: {severity: warning}
@@ -78,7 +92,7 @@ groups:
       - alert: ExactlogCertificateExpires
         expr: exactlog_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
-        annotations: {summary: The broker's certificate expires within two weeks.}
+        annotations: {summary: A certificate expires within two weeks. The broker's log names the file.}
       - alert: ExactlogClockJumped
         expr: exactlog_clock_jump_seconds != 0
         labels: {severity: critical}
@@ -97,6 +111,12 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations: {summary: A member is not in sync. The cluster status names it.}
+      - alert: ExactlogSettingsDiffer
+        # The delay lets a rolling restart finish.
+        expr: exactlog_cluster_differing_settings > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: A failover would change settings. The cluster status names them.}
       - alert: ExactlogEtcdUnavailable
         expr: exactlog_cluster_etcd_available == 0
         for: 1m

@@ -1,13 +1,15 @@
 """Mutual TLS between members and to etcd."""
 
+import re
 import select
 import socket
 import ssl
 import struct
 import subprocess
 import traceback
+import urllib.request
 from concurrent.futures import ThreadPoolExecutor
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
 import trustme
@@ -152,3 +154,21 @@ def test_etcd_with_client_certificates_serves_only_our_authority(tmp_path, capsy
                 EtcdStateStore(url, "default", timeout_s=10, tls=foreign).read()
         finally:
             server.kill()
+
+
+def test_each_member_reports_the_expiry_of_its_certificate_and_sees_a_renewal(tmp_path, caplog):
+    def expiries(node_id):
+        with urllib.request.urlopen(f"{cluster.http_url(node_id)}/metrics", timeout=60) as response:
+            found = re.findall(r'expiry_timestamp_seconds\{setting="(.+)"\} (.+)', response.read().decode())
+        return {setting: float(value) for setting, value in found}
+
+    tomorrow = datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)
+    tls = issue(tmp_path, not_after=tomorrow)
+    config = {"cluster.tls.ca": tls.ca, "cluster.tls.cert": tls.cert, "cluster.tls.key": tls.key}
+    with Cluster(size=2, config=config, http=True) as cluster:
+        for node_id in (1, 2):
+            assert expiries(node_id)["cluster.tls.cert"] == tomorrow.timestamp() < expiries(node_id)["cluster.tls.ca"]
+        assert tls.cert in caplog.text
+
+        issue(tmp_path, not_after=tomorrow + timedelta(days=90))
+        assert expiries(2)["cluster.tls.cert"] == tomorrow.timestamp() + 90 * 86_400

@@ -30,6 +30,15 @@ tests:
       - {series: 'exactlog_cluster_etcd_available{job="exactlog"}', values: 1x20 0x19}
       - {series: 'exactlog_clock_jump_seconds{job="exactlog"}', values: 0x20 -3600x19}
       - {series: 'exactlog_stored_time_ahead_seconds{job="exactlog"}', values: 2x20 3600x19}
+      - {series: 'exactlog_write_failures_total{job="files"}', values: 0x20 1+1x19}
+      - {series: 'exactlog_disk_inodes{job="exactlog"}', values: 100x40}
+      - {series: 'exactlog_disk_free_inodes{job="exactlog"}', values: 50x20 5x19}
+      - {series: 'exactlog_disk_inodes{job="unlimited"}', values: 0x40}
+      - {series: 'exactlog_disk_free_inodes{job="unlimited"}', values: 0x40}
+      - {series: 'exactlog_limit_usage_ratio{limit="connections"}', values: 0.5x20 0.9x19}
+      - {series: 'exactlog_limit_usage_ratio{limit="fetch_sessions"}', values: 1x40}
+      - {series: 'exactlog_audit_lines_lost_total{job="exactlog"}', values: 0x20 1+1x19}
+      - {series: 'exactlog_cluster_differing_settings{job="exactlog"}', values: 0x20 1x19}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 20m, exp_samples: []}
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -38,7 +47,7 @@ tests:
           - {labels: '{alertname="ExactlogDown"}', value: 1}
           - {labels: '{alertname="ExactlogPartitionOffline"}', value: 1}
           - {labels: '{alertname="ExactlogCorruptRecords"}', value: 1}
-          - {labels: '{alertname="ExactlogCommitsFail"}', value: 1}
+          - {labels: '{alertname="ExactlogCommitsFail"}', value: 2}
           - {labels: '{alertname="ExactlogDiskNearlyFull"}', value: 2}
           - {labels: '{alertname="ExactlogDiskFull"}', value: 1}
           - {labels: '{alertname="ExactlogTransactionStuck"}', value: 1}
@@ -54,6 +63,10 @@ tests:
           - {labels: '{alertname="ExactlogEtcdUnavailable"}', value: 1}
           - {labels: '{alertname="ExactlogClockJumped"}', value: 1}
           - {labels: '{alertname="ExactlogStoredTimeAhead"}', value: 1}
+          - {labels: '{alertname="ExactlogInodesNearlyUsedUp"}', value: 1}
+          - {labels: '{alertname="ExactlogLimitNearlyReached"}', value: 1}
+          - {labels: '{alertname="ExactlogAuditLinesLost"}', value: 1}
+          - {labels: '{alertname="ExactlogSettingsDiffer"}', value: 1}
   # An old backup whose broker restarts, and pruning that fails once or every ten minutes.
   - interval: 1m
     input_series:

@@ -1,10 +1,14 @@
 """The free space that producers cannot use, and the manual's procedure for a full disk."""
 
+import errno
+import itertools
 import os
 import re
 import shutil
 import subprocess
 import sys
+import urllib.request
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -51,18 +55,53 @@ def test_broker_below_its_reserve_starts_and_rejects_only_producers(tmp_path):
         assert main(["topic", "delete", "orders", "--yes", "-b", broker.bootstrap_servers]) == 0
 
 
+@pytest.mark.parametrize(
+    ("total", "free", "outcome"), [(2_000, 99, "KAFKA_STORAGE_ERROR"), (2_000, 100, "OK"), (0, 0, "OK")]
+)
+def test_producers_cannot_use_the_last_inodes(tmp_path, monkeypatch, total, free, outcome):
+    real = os.statvfs(tmp_path)
+    monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result((*real[:5], total, free, free, *real[8:])))
+    with Broker(tmp_path) as broker:
+        broker.create_topic("orders")
+
+        assert write(broker.bootstrap_servers, ["orders"]) == {outcome}
+
+
+def test_failed_write_of_a_version_is_counted_although_its_records_are_committed(tmp_path, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.EDQUOT, "Disk quota exceeded")
+
+    with Broker(tmp_path, config={"flush.mode": "none"}) as broker, monkeypatch.context() as patch:
+        broker.create_topic("orders")
+        assert broker.metrics()["exactlog_write_failures_total"] == 0
+        patch.setattr(os, "link", fail)
+
+        assert write(broker.bootstrap_servers, ["orders"]) == {"OK"}
+        wait_until(lambda: broker.metrics()["exactlog_write_failures_total"])
+
+
 @pytest.mark.slow
 def test_procedure_of_the_guide_frees_a_disk_that_producers_have_filled(tmp_path):
+    run_on_small_disk(tmp_path, "producers")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("resource", ["inodes", "bytes"])
+def test_broker_starts_on_a_disk_that_another_program_has_exhausted_and_can_free_it(tmp_path, resource):
+    run_on_small_disk(tmp_path, resource)
+
+
+def run_on_small_disk(tmp_path, case):
     disk = tmp_path / "disk"
     disk.mkdir()
     as_root = ["--map-root-user"] if os.geteuid() else []
-    mount = f'mount -t tmpfs -o size=64m none {disk} && exec "$@"'
+    mount = f'mount -t tmpfs -o size=64m,nr_inodes=2000 none {disk} && exec "$@"'
     private = ["unshare", *as_root, "--mount", "sh", "-c", mount, "sh"]
     if not shutil.which("unshare") or subprocess.run([*private, "true"], check=False).returncode:
         pytest.skip("a small disk needs Linux, and root or user namespaces")
 
     subprocess.run(
-        [*private, sys.executable, "-m", "tests.durability.test_disk_reserve", disk], cwd=PROJECT, check=True
+        [*private, sys.executable, "-m", "tests.durability.test_disk_reserve", disk, case], cwd=PROJECT, check=True
     )
 
 
@@ -98,5 +137,41 @@ def fill_and_free(disk):
         broker.kill()
 
 
+def exhaust_and_free(disk, resource):
+    """Run in the mount namespace that has the small disk."""
+    options = ["--set=file.delete.delay.ms=0", "--http-port=0", "--set=disk.reserve.bytes=4000000"]
+
+    def metric(name):
+        with urllib.request.urlopen(f"{broker.ready['http_url']}/metrics", timeout=60) as response:
+            return float(re.search(rf"^exactlog_{name} (.+)", response.read().decode(), re.MULTILINE)[1])
+
+    def exhaust(prefix):
+        with suppress(OSError):
+            for number in itertools.count():
+                (disk / f"{prefix}{number}").write_bytes(bytes(MIB if resource == "bytes" else 0))
+
+    with ServedBroker(disk / "data", log=disk.parent / "broker.log", options=options) as broker:
+        address = broker.ready["bootstrap_servers"]
+        assert main(["topic", "create", "scratch", "-p", "100", "-b", address]) == 0
+        assert write(address, ["scratch"] * 20, 500_000) == write(address, ["orders"]) == {"OK"}
+        assert metric("write_failures_total") == 0
+        exhaust("a")
+        assert main(["topic", "create", "another", "-b", address, "--timeout", "2s"]) != 0
+        assert metric("write_failures_total") > 0
+        wait_until(lambda: metric("disk_full") == 1)
+        assert metric(f"disk_free_{resource}") < (100 if resource == "inodes" else 4_000_000)
+        broker.kill()
+        exhaust("b")
+
+        broker.start()
+        assert main(["topic", "delete", "scratch", "--yes", "-b", address]) == 0
+        wait_until(lambda: write(address, ["orders"]) == {"OK"})
+        wait_until((disk / "data" / "spare-files").exists)
+    assert main(["log", "verify", str(disk / "data")]) == 0
+
+
 if __name__ == "__main__":
-    fill_and_free(Path(sys.argv[1]))
+    if sys.argv[2] == "producers":
+        fill_and_free(Path(sys.argv[1]))
+    else:
+        exhaust_and_free(Path(sys.argv[1]), sys.argv[2])

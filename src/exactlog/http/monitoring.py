@@ -5,6 +5,7 @@ they cost nothing on the write path. They use the names of Kafka's JMX exporter 
 """
 
 import logging
+import os
 import shutil
 from collections import Counter as Totals
 from collections.abc import Iterable
@@ -125,6 +126,9 @@ def _add_broker(scrape: Scrape, caller: Caller) -> None:
         usage = shutil.disk_usage(services.config.data_dir)
         scrape.gauge("exactlog_disk_size_bytes", "The size of the data directory's file system.", usage.total)
         scrape.gauge("exactlog_disk_free_bytes", "Free space on the data directory's file system.", usage.free)
+        inodes = os.statvfs(services.config.data_dir)
+        scrape.gauge("exactlog_disk_inodes", "The inodes of that file system, or 0 if it has no limit.", inodes.f_files)
+        scrape.gauge("exactlog_disk_free_inodes", "Free inodes on that file system.", inodes.f_favail)
         reserve = services.disk_reserve
         scrape.gauge("exactlog_disk_reserve_bytes", "The free space that producers cannot use.", reserve.reserve_bytes)
         scrape.gauge("exactlog_disk_full", "1 while only the reserve is free.", reserve.shortage is not None)

@@ -7,7 +7,6 @@ it. It also drops the alert that tells a client why its certificate was rejected
 import asyncio
 import base64
 import logging
-import math
 import re
 import ssl
 from collections.abc import Callable, Iterable
@@ -93,13 +92,12 @@ def _principal(tls: ssl.SSLObject) -> str:
     return principal_of(certificate, subject) if certificate and subject else ANONYMOUS
 
 
-def certificate_expiry_s(config: BrokerConfig) -> float:
-    """Return when the first certificate of the broker's chain expires, or NaN while its file is unusable."""
+def certificate_expiries_s(path: str) -> list[int]:
+    """Return when each certificate of a PEM file expires, or nothing while the file is unusable."""
     try:
-        content = Path(config.ssl_certificate_location).read_bytes()
-        return min(expiry_s(base64.b64decode(each)) for each in _PEM_CERTIFICATE.findall(content))
+        return [expiry_s(base64.b64decode(each)) for each in _PEM_CERTIFICATE.findall(Path(path).read_bytes())]
     except (OSError, ValueError, IndexError):
-        return math.nan
+        return []
 
 
 def _reason(error: OSError) -> str:

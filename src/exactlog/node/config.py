@@ -47,6 +47,12 @@ ENVIRONMENT_OTHERS: Final = frozenset(
         "EXACTLOG_REGISTRY",
         "EXACTLOG_REGISTRY_LOGIN",
         "EXACTLOG_TO_REGISTRY",
+        # commonly set by images, compose files and installation scripts
+        "EXACTLOG_HOME",
+        "EXACTLOG_IMAGE",
+        "EXACTLOG_IMAGE_TAG",
+        "EXACTLOG_TAG",
+        "EXACTLOG_VERSION",
         # read by exactlog.journal.eventsourcing
         "EXACTLOG_REPLICATE",
         "EXACTLOG_REPLICATION_FACTOR",

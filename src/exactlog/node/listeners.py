@@ -7,7 +7,6 @@ import asyncio
 import ipaddress
 import logging
 from collections.abc import Callable, Iterator
-from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -25,32 +24,15 @@ from exactlog.network.server import TcpServer, bind
 
 _logger = logging.getLogger(__name__)
 
-_EXPIRY_WARNING_DAYS: Final = 14
 _ACL_WARNINGS_MAX: Final = 20
 
 
 def check_certificates(config: BrokerConfig) -> None:
     """Raise `ConfigError` if TLS is used and its files cannot be loaded."""
-    if _uses_tls(config):
+    if uses_tls(config):
         from exactlog.network.tls import Certificates  # noqa: PLC0415
 
         Certificates(config, config.ssl_client_auth)
-
-
-def watch_certificate_expiry(config: BrokerConfig, metrics: Registry, *, now_ms: int) -> None:
-    """If TLS is used, export the certificate's expiry time, and warn if that time is near or past."""
-    if not _uses_tls(config):
-        return
-    from exactlog.network.tls import certificate_expiry_s  # noqa: PLC0415
-
-    description = "When the broker's TLS certificate, or one in its chain, expires."
-    expiry = metrics.gauge(
-        "exactlog_tls_certificate_expiry_timestamp_seconds", description, read=partial(certificate_expiry_s, config)
-    )
-    days = (expiry.value - now_ms / 1000) / 86_400
-    if days < _EXPIRY_WARNING_DAYS:
-        state = "has expired, so clients cannot connect" if days < 0 else f"expires in {days:.1f} days"
-        _logger.warning("the TLS certificate %s %s; replace the file", config.ssl_certificate_location, state)
 
 
 def watch_signing_keys(config: BrokerConfig, access: AccessControl, timers: Timers, metrics: Registry) -> None:
@@ -60,7 +42,8 @@ def watch_signing_keys(config: BrokerConfig, access: AccessControl, timers: Time
         metrics.gauge("exactlog_oauth_signing_keys", "Keys that can verify a token.", read=access.tokens.keys.count)
 
 
-def _uses_tls(config: BrokerConfig) -> bool:
+def uses_tls(config: BrokerConfig) -> bool:
+    """Return whether a listener or HTTP uses TLS."""
     return config.http_protocol.has_tls or any(listener.protocol.has_tls for listener in config.client_listeners)
 
 

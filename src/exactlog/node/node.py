@@ -50,9 +50,10 @@ from exactlog.extras import install_hint
 from exactlog.network.connection import FrameHandler
 from exactlog.network.limits import NetworkLimits
 from exactlog.network.server import TcpServer
+from exactlog.node.certificate_expiry import watch_certificate_expiry
 from exactlog.node.clock import new_broker_clock
 from exactlog.node.durability import Durability
-from exactlog.node.listeners import check_certificates, open_listeners, watch_certificate_expiry, watch_signing_keys
+from exactlog.node.listeners import check_certificates, open_listeners, watch_signing_keys
 from exactlog.storage.catalog.boot_id import note_boot
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog
 from exactlog.storage.engines.commit_journal_engine import CommitJournalEngine
@@ -64,6 +65,7 @@ from exactlog.storage.fs.disk_reserve import DiskReserve
 from exactlog.storage.fs.filesystem import Filesystem, MemoryFilesystem, OsFilesystem
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.fs.sync_failure import check_no_sync_failure, record_sync_failure
+from exactlog.storage.fs.write_failures import WriteFailures
 from exactlog.storage.group_commit.scheduler import CommitScheduler
 from exactlog.storage.guarded_clock import deletion_time_ms, is_test_clock
 from exactlog.storage.partition_store import NodeSettings, PartitionStore
@@ -195,6 +197,7 @@ class Node:
         check_certificates(self.config)
         backup_store = _open_backup_store(self.config)
         self._lock = self.lock_directory()
+        self._write_failures = WriteFailures(str(self.config.data_dir or _ROOT_IN_MEMORY), self.metrics_registry)
         try:
             if self.membership is None and self.config.data_dir is not None:  # the lock checks only the real disk
                 check_no_sync_failure(self.filesystem, str(self.config.data_dir))
@@ -204,7 +207,7 @@ class Node:
                 on_failure.pop_all()
             services = self._parts.services
             self.cluster_id = services.cluster_id
-            watch_certificate_expiry(self.config, services.metrics, now_ms=services.clock.now_ms())
+            watch_certificate_expiry(self.config, services.metrics, services.timers, services.clock)
             watch_signing_keys(self.config, services.access, services.timers, services.metrics)
             if self._parts.backup is not None and self.membership is None:  # a leader must serve in any case
                 await self._parts.backup.check()

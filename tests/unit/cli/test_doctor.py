@@ -4,6 +4,7 @@ import shutil
 import socket
 import sys
 import threading
+from datetime import UTC, datetime
 from importlib import metadata
 
 import pytest
@@ -26,6 +27,7 @@ from exactlog.cli.diagnostics.machine_checks import (
 from exactlog.client.ports import BrokerAddress, ClientSettings, ClusterDescription, LogDirectory
 from exactlog.client.wire.addresses import Address
 from exactlog.core.model.errors import UnavailableError, UnsupportedError
+from tests.cluster.test_tls import issue
 
 NOW_S = 1_800_000_000.0
 QUICK = ClientSettings(connect_timeout_ms=60_000, request_timeout_ms=60_000)
@@ -289,3 +291,24 @@ def test_full_disk_gets_the_advice_to_free_space(monkeypatch, tmp_path):
     (finding,) = check_disk(tmp_path)
 
     assert finding.hint.startswith("Free some space")
+
+
+def test_doctor_reads_the_variables_and_the_file_of_serve(run, exactlog_broker, tmp_path, monkeypatch):
+    tls = issue(tmp_path, not_after=datetime(2020, 1, 1, tzinfo=UTC))
+    (tmp_path / "broker.toml").write_text(f'[broker]\ncluster.tls.cert = "{tls.cert}"\ncluster.tls.ca = "{tls.ca}"\n')
+    monkeypatch.delenv("EXACTLOG_BOOTSTRAP")
+    for name, value in {"DATA_DIR": tmp_path, "PORT": exactlog_broker.port, "VERSION": "1.0"}.items():
+        monkeypatch.setenv(f"EXACTLOG_{name}", str(value))
+
+    rows = run("doctor", "--config", str(tmp_path / "broker.toml")).rows
+
+    messages = {row["check"]: row["message"] for row in rows}
+    assert str(tmp_path) in messages["data directory"]
+    assert exactlog_broker.bootstrap_servers in messages["port"]
+    assert [row["verdict"] for row in rows if row["check"] == "certificate"] == ["fail", "ok"]
+
+
+def test_doctor_reports_a_variable_that_would_stop_serve(run, monkeypatch):
+    monkeypatch.setenv("EXACTLOG_FLUSH_MOD", "none")
+
+    assert [row["check"] for row in run("doctor").rows if row["verdict"] == "fail"] == ["configuration"]

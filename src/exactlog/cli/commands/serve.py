@@ -1,10 +1,12 @@
 """`exactlog serve`: runs a broker in the foreground."""
 
 import asyncio
+import logging
 import os
 import re
 import signal
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -30,6 +32,8 @@ from exactlog.node.config import load_config
 from exactlog.node.config_paths import with_absolute_paths
 from exactlog.node.event_loop import new_event_loop
 from exactlog.node.systemd import notifying_systemd
+
+_logger = logging.getLogger(__name__)
 
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 KILL_AT: Final = "EXACTLOG_KILL_AT"
@@ -106,7 +110,7 @@ def serve(
 ) -> int:
     """Run a broker. SIGTERM or Ctrl-C shuts it down gracefully; a second signal stops it immediately.
 
-    Options override EXACTLOG_* environment variables, which override --config and the defaults.
+    SIGHUP is ignored. Options override EXACTLOG_* environment variables, which override --config and the defaults.
 
     For crash tests, EXACTLOG_KILL_AT=POINT[:N] kills the broker with SIGKILL the Nth time it reaches a fault point.
     """
@@ -121,7 +125,29 @@ def serve(
         overrides += [("data.dir", str(data_dir)), ("in.memory", "false")]
     overrides += [split_setting(assignment) for assignment in assignments]
     config = load_config(file, overrides=overrides, environment=os.environ)
-    return run_broker(config, settings, is_ready_printed=print_ready is not None, restores=restore_if_missing)
+    with _ignoring_hangups():
+        return run_broker(
+            config,
+            settings,
+            is_ready_printed=print_ready is not None,
+            restores=restore_if_missing,
+            after_announcing=_log_hangups,
+        )
+
+
+@contextmanager
+def _ignoring_hangups() -> Iterator[None]:
+    """Survive SIGHUP from the beginning of the startup. Log rotation and certificate renewal often send it."""
+    previous = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGHUP, previous)
+
+
+def _log_hangups(_: RunningNode) -> None:
+    message = "SIGHUP is ignored: certificates and the audit log are reopened without it, and settings need a restart"
+    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, _logger.warning, message)
 
 
 def reject_client_properties(settings: Settings) -> None:
@@ -147,15 +173,20 @@ def run_broker(
     compiled.prefer_broker_build()
     with permanent_objects():
         from exactlog.node.node import Node  # noqa: PLC0415  slow to import, so load it after the options are parsed
+        from exactlog.storage.fs import spare_files  # noqa: PLC0415
 
     if restores:
         from exactlog.backup.restore import restore_missing_directory  # noqa: PLC0415  most brokers do not need it
 
         restore_missing_directory(config)
+    if config.data_dir is not None:
+        spare_files.release_if_exhausted(config.data_dir)
     arm_kill(os.environ.get(KILL_AT, ""), settings)
     port_warnings = list(shared_port_warnings(config))  # printed later, because a failed bind has its own error
 
     def on_ready(node: RunningNode) -> None:
+        if config.data_dir is not None:
+            spare_files.keep_replenished(config.data_dir)
         collect_rarely()
         release_when_idle()
         for warning in port_warnings:
@@ -292,7 +323,7 @@ async def _start(node: RunningNode, requests: StopRequests) -> None:
         filename = f": {error.filename}" if error.filename else ""
         raise CannotStartError(
             f"the broker cannot start: {error.strerror or error}{filename}",
-            hint="Check that the data directory is writable and has free space, or choose another with --data-dir.",
+            hint="Check that the data directory is writable and has free space and inodes, or change --data-dir.",
         ) from error
 
 

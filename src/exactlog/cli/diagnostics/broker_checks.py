@@ -210,7 +210,7 @@ def _clock(directory: LogDirectory) -> Iterator[Finding]:
 def _disk(path: str, usable: int, total: int, *, is_full: bool) -> Finding:
     message = f"{usable / 1e9:.1f} of {total / 1e9:.1f} GB are free in {path}"
     if is_full:
-        why = "only disk.reserve.bytes are left, so producers are rejected"
+        why = "only the reserve of bytes or inodes is left, so producers are rejected"
         return fail("broker's disk", message, why=why, hint=FULL_DISK_HINT)
     if usable >= _DISK_FREE_MIN * total:
         return ok("broker's disk", message)

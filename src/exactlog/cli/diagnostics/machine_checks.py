@@ -1,6 +1,8 @@
-"""The `doctor` checks of this machine: Python, packages, disk, clock and open-file limit."""
+"""The `doctor` checks of this machine: Python, packages, certificates, disk, clock and open-file limit."""
 
 import errno
+import math
+import os
 import platform
 import shutil
 import statistics
@@ -14,8 +16,11 @@ from typing import Final
 
 from exactlog import compiled
 from exactlog.cli.diagnostics.findings import Finding, fail, ok, warn
+from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.limits import OPEN_FILES_MAX
 from exactlog.extras import install_hint
+from exactlog.node.certificate_expiry import certificate_files
+from exactlog.node.clock import SystemClock
 from exactlog.storage.engines.commit_times_file import read_commit_times
 from exactlog.storage.fs.descriptor_limit import descriptor_limits
 from exactlog.storage.fs.filesystem import OsFilesystem
@@ -88,6 +93,22 @@ def _installed(package: str) -> Finding | None:
         return None
 
 
+def check_certificates(config: BrokerConfig) -> Iterator[Finding]:
+    """Check when each configured certificate expires."""
+    clock = SystemClock()
+    why = "new connections need a valid certificate"
+    for file in certificate_files(config):
+        expiry_s = file.expiry_s(clock)
+        if math.isnan(expiry_s):
+            message = f"{file.path} ({file.setting}) is not a readable PEM certificate"
+            yield fail("certificate", message, why=why, hint="Check the path, and run this as the broker's user.")
+        elif warning := file.warning(clock):
+            report = fail if expiry_s * 1000 < clock.now_ms() else warn
+            yield report("certificate", warning, why=why, hint="Renew it, and replace the file. No restart is needed.")
+        else:
+            yield ok("certificate", f"{file.path} is valid until {time.strftime('%Y-%m-%d', time.gmtime(expiry_s))}")
+
+
 def check_disk(data_directory: Path) -> Iterator[Finding]:
     """Check that the data directory's volume is writable, has free space, is durable and syncs quickly."""
     existing = nearest_directory(data_directory)
@@ -97,7 +118,7 @@ def check_disk(data_directory: Path) -> Iterator[Finding]:
     except OSError as error:
         hint = "Choose another directory with --data-dir, or run the broker as the directory's owner."
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
-            hint = "Free some space on this disk. A running broker then accepts writes again."
+            hint = "Free some space on this disk, and check its inodes (df -i) and quota. Writes then resume."
         yield fail(
             "data directory",
             f"{where}: {error.strerror or error}",
@@ -119,6 +140,10 @@ def check_space(existing: Path) -> Finding:
     hint = "Free some space, or lower retention.ms and retention.bytes."
     if free < FREE_BYTES_MIN:
         return fail("free space", message, why=why, hint=hint)
+    inodes = os.statvfs(existing)
+    if 0 <= inodes.f_favail < inodes.f_files // 10:
+        message += f", but only {inodes.f_favail:,} of {inodes.f_files:,} inodes"
+        return warn("free space", message, why=why, hint="Delete topics, or the small files of other programs.")
     return ok("free space", message) if free >= FREE_BYTES_SCARCE else warn("free space", message, why=why, hint=hint)
 
 

@@ -32,6 +32,7 @@ from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
 from exactlog.core.security.security_state_format import SecurityState, decode_security_state, encode_security_state
 from exactlog.storage.catalog.owner_epoch import Startup, current_startup, forked_epoch, forked_schema_id
 from exactlog.storage.fs.permissions import deny_others
+from exactlog.storage.fs.write_failures import count_failed_write
 
 _FORMAT_VERSION = 1
 _FORMAT_VERSIONS = {(False, False): 1, (True, False): 2, (False, True): 3, (True, True): 4}
@@ -139,7 +140,10 @@ class Catalog:
             try:
                 yield
             except sqlite3.Error as error:
-                raise CatalogError(f"{self._path}: {error}") from error
+                failure = CatalogError(f"{self._path}: {error}")
+                if isinstance(error, sqlite3.OperationalError):  # as opposed to a name that is taken
+                    count_failed_write(self._path, failure)
+                raise failure from error
 
     def close(self) -> None:
         """Close the database. No flush is needed, because every change is durable when its call returns."""

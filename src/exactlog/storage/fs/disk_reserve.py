@@ -1,10 +1,11 @@
-"""Keeps producers from using the last free space of the data directory's disk.
+"""Keeps producers from using the last free bytes and inodes of the data directory's disk.
 
 Deleting records, committing an offset and starting a broker all write before anything is freed. So a disk that
 producers had filled completely could never be freed again.
 """
 
 import logging
+import os
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -14,6 +15,7 @@ _logger = logging.getLogger(__name__)
 
 _SCALED_BYTES_MIN: Final = 16 * 1024**2
 _SCALED_BYTES_MAX: Final = 1024**3
+_RESERVE_INODES_MAX: Final = 10_000
 _MEASUREMENTS_PER_RESERVE: Final = 16
 COPIES: Final = 2  # a batch is written to its segment, and to the commit journal or the replication log
 _NEVER: Final = 2**60
@@ -47,12 +49,16 @@ class DiskReserve:
         self._room_bytes = _NEVER
         self.reserve_bytes = 0
         self.free_bytes: int | None = None
+        self._reserve_inodes = 0
+        self._free_inodes = 0
         self.shortage: str | None = None
         self.pending_bytes: Callable[[], int] = lambda: 0
 
     @property
     def is_nearly_used_up(self) -> bool:
         """Whether less than a quarter of the reserve is left."""
+        if self._free_inodes < self._reserve_inodes // 4:
+            return True
         return self.free_bytes is not None and self.free_bytes < self.reserve_bytes // 4
 
     def admit(self, batch_bytes: int) -> str | None:
@@ -73,6 +79,7 @@ class DiskReserve:
             return
         try:
             usage = shutil.disk_usage(self._directory)
+            inodes = os.statvfs(self._directory)
         except OSError as error:  # writes report a directory that is missing or broken
             _logger.debug("cannot measure the free space of %s: %s", self._directory, error)
             return
@@ -83,9 +90,17 @@ class DiskReserve:
         self.free_bytes = usage.free
         self._bytes_until_measurement = reserve // _MEASUREMENTS_PER_RESERVE or _NEVER
         self._room_bytes = usage.free - reserve if reserve else _NEVER
+        # A file system without a limit reports 0 inodes.
+        self._reserve_inodes = min(inodes.f_files // 20, _RESERVE_INODES_MAX) if reserve else 0
+        self._free_inodes = inodes.f_favail
+        room_inodes = self._free_inodes - self._reserve_inodes if self._reserve_inodes else _NEVER
+        has_margin = self._room_bytes >= reserve // 8 and room_inodes >= self._reserve_inodes // 8  # against flapping
         if self.shortage is None and self._room_bytes < 0:
             self.shortage = f"The disk is full, apart from {reserve} bytes (disk.reserve.bytes). {FULL_DISK_HINT}"
             _logger.warning("%s: %s", self._directory, self.shortage)
-        elif self.shortage is not None and self._room_bytes >= reserve // 8:  # the margin prevents flapping
+        elif self.shortage is None and room_inodes < 0:
+            self.shortage = f"The disk has fewer than {self._reserve_inodes} free inodes. {FULL_DISK_HINT}"
+            _logger.warning("%s: %s", self._directory, self.shortage)
+        elif self.shortage is not None and has_margin:
             self.shortage = None
             _logger.warning("%s: the disk has room again, with %d bytes free", self._directory, usage.free)

@@ -17,6 +17,7 @@ from typing import Protocol
 
 from exactlog.storage.fs.gradual_removal import remove_gradually
 from exactlog.storage.fs.sync import sync_descriptor, sync_volume
+from exactlog.storage.fs.write_failures import count_failed_write
 
 Buffer = bytes | bytearray | memoryview
 
@@ -119,15 +120,19 @@ class OsFile:
                 self.write_at(part, position)
                 position += sum(map(len, part))
             return
-        if len(buffers) == 1:
-            size, written = len(buffers[0]), os.pwrite(self._descriptor, buffers[0], position)
-        else:  # macOS 10 has no pwritev
-            size = sum(map(len, buffers))
-            written = os.pwritev(self._descriptor, buffers, position) if hasattr(os, "pwritev") else 0
-        if written < size:  # a short write: a signal, a full disk, or more than 2 GiB
-            rest = memoryview(b"".join(buffers))
-            while written < size:
-                written += os.pwrite(self._descriptor, rest[written:], position + written)
+        try:
+            if len(buffers) == 1:
+                size, written = len(buffers[0]), os.pwrite(self._descriptor, buffers[0], position)
+            else:  # macOS 10 has no pwritev
+                size = sum(map(len, buffers))
+                written = os.pwritev(self._descriptor, buffers, position) if hasattr(os, "pwritev") else 0
+            if written < size:  # a short write: a signal, a full disk, or more than 2 GiB
+                rest = memoryview(b"".join(buffers))
+                while written < size:
+                    written += os.pwrite(self._descriptor, rest[written:], position + written)
+        except OSError as error:
+            count_failed_write(self.path, error)
+            raise
 
     def read_at(self, size: int, position: int) -> bytes:
         found = os.pread(self._descriptor, size, position)
@@ -161,7 +166,11 @@ class OsFile:
         return content.getvalue()[:count]
 
     def truncate(self, size: int) -> None:
-        os.ftruncate(self._descriptor, size)
+        try:
+            os.ftruncate(self._descriptor, size)
+        except OSError as error:
+            count_failed_write(self.path, error)
+            raise
 
     def sync_data(self) -> None:
         sync_descriptor(self._descriptor, data_only=True)
@@ -184,7 +193,12 @@ class OsFilesystem:
             flags |= os.O_CREAT
         if exclusive:
             flags |= os.O_EXCL
-        return self.file_class(path, os.open(path, flags | os.O_CLOEXEC, 0o644))
+        try:
+            return self.file_class(path, os.open(path, flags | os.O_CLOEXEC, 0o644))
+        except OSError as error:
+            if not read_only:
+                count_failed_write(path, error)
+            raise
 
     def read_file(self, path: str) -> bytes:
         file = self.open(path, read_only=True)
@@ -200,7 +214,11 @@ class OsFilesystem:
         return os.listdir(directory)
 
     def make_directories(self, path: str) -> None:
-        os.makedirs(path, exist_ok=True)
+        try:
+            os.makedirs(path, exist_ok=True)
+        except OSError as error:
+            count_failed_write(path, error)
+            raise
 
     def remove(self, path: str) -> None:
         if path.endswith(".log"):  # Only segments are large enough to be worth the extra calls.
@@ -212,10 +230,18 @@ class OsFilesystem:
         os.rmdir(path)
 
     def rename(self, source: str, target: str) -> None:
-        os.rename(source, target)
+        try:
+            os.rename(source, target)
+        except OSError as error:
+            count_failed_write(target, error)
+            raise
 
     def link(self, source: str, target: str) -> None:
-        os.link(source, target)
+        try:
+            os.link(source, target)
+        except OSError as error:
+            count_failed_write(target, error)
+            raise
 
     def sync_directory(self, path: str) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

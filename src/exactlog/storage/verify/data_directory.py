@@ -35,6 +35,7 @@ from exactlog.storage.engines.commit_journal_replay import JournaledTail, Replay
 from exactlog.storage.fs.directory_lock import LOCK_NAME, MEMBER_FILE
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
+from exactlog.storage.fs.spare_files import SPARE_DIRECTORY
 from exactlog.storage.member_advice import MEMBER_ADVICE, is_in_member
 from exactlog.storage.verify.findings import (
     Finding,
@@ -56,6 +57,7 @@ _KNOWN_NAMES: Final = frozenset(
         _CATALOG_JOURNAL_NAME,
         LOCK_NAME,
         STAMP_NAME,
+        SPARE_DIRECTORY,
         COMMIT_TIMES_NAME,
         print_temporary_name(COMMIT_TIMES_NAME),
         JOURNAL_DIRECTORY,
