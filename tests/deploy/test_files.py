@@ -82,7 +82,7 @@ def test_prometheus_scrapes_a_broker_with_the_configuration_of_the_guide(tmp_pat
     with skip_without_peer():
         prometheus, environment = unpacked("prometheus", "usr/bin/prometheus")
     security = Security({"prometheus": "secret"})
-    shutil.copy(security.ca_file, tmp_path / "cert.pem")
+    shutil.copy(security.ca_file, tmp_path / "ca.pem")
     shutil.copy(DEPLOY / "alerts.yaml", tmp_path)
     (tmp_path / "exactlog-password").write_text("secret\n")
     text = re.findall(r"```yaml\n(.*?)```", GUIDE.read_text(), re.DOTALL)[is_secured]

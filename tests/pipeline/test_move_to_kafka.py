@@ -1,4 +1,4 @@
-"""A consumer group moves with its topic from a cluster to Apache Kafka, as docs/move-to-kafka.md describes."""
+"""A consumer group moves with its topic between a cluster and Apache Kafka, as docs/move-to-kafka.md says."""
 
 import uuid
 from contextlib import closing
@@ -55,30 +55,33 @@ def read_in_group(bootstrap_servers, topic, *, per_partition):
     return [message.value() for messages in found for message in messages]
 
 
-def test_group_continues_on_kafka_without_losing_or_repeating_a_record(spark, apache_kafka, tmp_path):
-    name, kafka = uuid.uuid4().hex, apache_kafka.bootstrap_servers
+@pytest.mark.parametrize("direction", ["out", "in"])
+def test_group_continues_without_losing_or_repeating_a_record(spark, apache_kafka, tmp_path, direction):
+    name = uuid.uuid4().hex
     with Cluster() as cluster:
-        source = cluster.bootstrap_servers
+        source, target = cluster.bootstrap_servers, apache_kafka.bootstrap_servers
+        if direction == "in":
+            source, target = target, source
         assert main(["topic", "create", name, "-p", str(PARTITIONS), "--config", "retention.ms=-1", "-b", source]) == 0
-        copy_settings = ["cluster", "copy-settings", name, "-b", source, "--to", kafka]
+        copy_settings = ["cluster", "copy-settings", name, "-b", source, "--to", target]
         assert main(copy_settings) == 0
 
         def copy():
             options = {"txn_app_id": name, "checkpoint": tmp_path / "checkpoint", "bytes_per_batch": 2_000}
-            copy_topics(spark, bootstrap=source, topics=[name], to=kafka, **options)
+            copy_topics(spark, bootstrap=source, topics=[name], to=target, **options)
 
         written = write(source, name, range(9))
         copy()
         written += write(source, name, range(9, 15))
         before = read_in_group(source, name, per_partition=(7, 100, 0))
-        copy_offsets = ["group", "copy-offsets", name, "-b", source, "--to", kafka]
+        copy_offsets = ["group", "copy-offsets", name, "-b", source, "--to", target]
         assert main(copy_offsets) == ExitCode.CONFLICT
         copy()
         assert main(copy_offsets) == 0
         assert main([*copy_settings, "--final"]) == 0
-    written += write(kafka, name, range(15, 18))
+        written += write(target, name, range(15, 18))
 
-    after = read_in_group(kafka, name, per_partition=(100, 100, 100))
+        after = read_in_group(target, name, per_partition=(100, 100, 100))
 
     assert len(before) == 7 + 20
     assert sorted(before + after) == sorted(written)
