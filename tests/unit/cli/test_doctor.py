@@ -300,7 +300,7 @@ def test_doctor_reads_the_variables_and_the_file_of_serve(run, exactlog_broker, 
     for name, value in {"DATA_DIR": tmp_path, "PORT": exactlog_broker.port, "VERSION": "1.0"}.items():
         monkeypatch.setenv(f"EXACTLOG_{name}", str(value))
 
-    rows = run("doctor", "--config", str(tmp_path / "broker.toml")).rows
+    rows = run("doctor", "--config", str(tmp_path / "broker.toml")).value
 
     messages = {row["check"]: row["message"] for row in rows}
     assert str(tmp_path) in messages["data directory"]
@@ -311,4 +311,4 @@ def test_doctor_reads_the_variables_and_the_file_of_serve(run, exactlog_broker, 
 def test_doctor_reports_a_variable_that_would_stop_serve(run, monkeypatch):
     monkeypatch.setenv("EXACTLOG_FLUSH_MOD", "none")
 
-    assert [row["check"] for row in run("doctor").rows if row["verdict"] == "fail"] == ["configuration"]
+    assert [row["check"] for row in run("doctor").value if row["verdict"] == "fail"] == ["configuration"]
