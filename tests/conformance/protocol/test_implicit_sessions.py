@@ -117,7 +117,8 @@ def test_idle_partitions_are_read_only_once(broker, raw, connect, topic, monkeyp
 def test_waiting_fetch_returns_all_records_of_one_group_commit(broker, raw, connect, topic):
     send_and_wait(broker, raw, from_start(topic, max_wait_ms=LONG_MS))
 
-    connect().send_all(*((produce_request(topic, BATCH, partition=index), BY_ID) for index in (2, 5)))
+    first, second = (produce_request(topic, BATCH, partition=index) for index in (2, 5))
+    connect().ask(replace(first, topic_data=first.topic_data + second.topic_data), BY_ID)
 
     assert records(raw.receive()) == {2: [0], 5: [0]}
 

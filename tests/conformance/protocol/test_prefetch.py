@@ -6,7 +6,7 @@ from exactlog.broker.state import prefetches
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.testing import Broker
-from tests.support.raw_client import RawClient, base_offsets, offsets_and_values
+from tests.support.raw_client import RawClient, base_offsets, batch_of, offsets_and_values
 from tests.support.waiting import wait_until
 
 VALUE = bytes(150_000)
@@ -71,6 +71,17 @@ def test_prefetches_take_at_most_a_quarter_of_the_budget(broker, raw, topic):
         fetch(raw, topic, offset)
 
     assert held(broker) == BUDGET / 4
+
+
+def test_small_batches_are_prefetched_too(broker, raw):
+    topic, batch = raw.create_topic(), batch_of(bytes(7_000))
+    for _ in range(100):
+        raw.produce(topic, batch)
+    size = 40 * len(batch)
+
+    found = [(fetch(raw, topic, offset, size), held(broker)) for offset in (0, 40)]
+
+    assert found == [(list(range(40)), size), (list(range(40, 80)), 0)]
 
 
 def test_unused_prefetch_expires(broker, raw, topic, monkeypatch):

@@ -115,7 +115,8 @@ def test_uncached_response_ends_at_8_mib_without_waiting_for_min_bytes(raw, disk
 
 
 @pytest.mark.parametrize(("cached", "expected"), [(b"", None), (b"cd", None), (b"cdef", b"cdef")])
-def test_short_cached_read_is_complete_only_at_the_end_of_the_file(tmp_path, monkeypatch, cached, expected):
+@pytest.mark.parametrize("size", [100, 2**20], ids=["zeroed buffer", "uninitialised buffer"])
+def test_short_cached_read_is_complete_only_at_the_end_of_the_file(tmp_path, monkeypatch, cached, expected, size):
     def preadv(_, buffers, *__):
         buffers[0][: len(cached)] = cached
         return len(cached)
@@ -124,4 +125,4 @@ def test_short_cached_read_is_complete_only_at_the_end_of_the_file(tmp_path, mon
     monkeypatch.setattr(os, "RWF_NOWAIT", 8, raising=False)
     monkeypatch.setattr(os, "preadv", preadv)
 
-    assert OsFilesystem().open(str(tmp_path / "file")).read_cached(100, 2) == expected
+    assert OsFilesystem().open(str(tmp_path / "file")).read_cached(size, 2) == expected

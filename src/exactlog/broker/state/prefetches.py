@@ -5,12 +5,14 @@ and is valid for one delta version: retention, compaction and erasure all take e
 """
 
 import asyncio
+from itertools import islice
 from typing import Final
 
 from msgspec import Struct
 
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.errors import DamageError
+from exactlog.core.record.batch_format import iter_headers
 from exactlog.storage.fs.cached_reads import CachedReads, CacheMissError
 from exactlog.storage.partition.committed_log import CommittedLog
 from exactlog.storage.segments.lookup import verify_batches
@@ -18,6 +20,7 @@ from exactlog.storage.segments.lookup import verify_batches
 KEPT_S = 1.0
 """How long a prefetch waits for its consumer. With the memory limit, it also bounds the rate of wasted reads."""
 _BATCHES_MAX: Final = 10_000
+_WALKED_BATCHES_MAX: Final = 32
 
 _Key = tuple[CommittedLog, int]
 
@@ -48,12 +51,12 @@ class Prefetches:
         end_offset = committed.last_stable_offset
         try:
             with CachedReads():
-                start = committed.end_of_batches(offset, sent)
+                start = _end_of(committed, offset, sent)
                 if (committed, start) in self._ready:
                     return
                 read = committed.read(start, end_offset=end_offset, bytes_max=bytes_max, at_least_one_batch=False)
                 records, count = verify_batches(committed.segments, start, read, count_max=_BATCHES_MAX)
-                if not count or len(records) < len(read) or committed.end_of_batches(start, records) >= end_offset:
+                if not count or len(records) < len(read) or _end_of(committed, start, records) >= end_offset:
                     return
         except (CacheMissError, DamageError, OSError):  # the fetch of that range loads it, or reports the error
             return
@@ -75,3 +78,11 @@ class Prefetches:
             found.expiry.cancel()
             self.size_bytes -= found.bytes_max
         return found
+
+
+def _end_of(committed: CommittedLog, offset: int, verified: Buffer) -> int:
+    """Return the offset after batches. For a few large ones, their headers are quicker than the index."""
+    for position, header in islice(iter_headers(verified), _WALKED_BATCHES_MAX):
+        if position + header.size_bytes == len(verified):
+            return header.next_offset
+    return committed.end_of_batches(offset, verified)

@@ -8,6 +8,7 @@ Durability follows POSIX: data is durable after `File.sync` or `File.sync_data`,
 `Filesystem.sync_directory` on its directory. Nothing else is durable.
 """
 
+import ctypes
 import errno
 import io
 import os
@@ -22,6 +23,11 @@ from exactlog.storage.fs.write_failures import count_failed_write
 Buffer = bytes | bytearray | memoryview
 
 _BUFFERS_PER_WRITE_MAX = 1024  # IOV_MAX on Linux and macOS
+_UNFILLED_BYTES_MIN = 64 * 1024
+_new_bytes = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t)(
+    ("PyBytes_FromStringAndSize", ctypes.pythonapi)
+)
+"""With None as their source, the bytes are not initialised. Zeroing them costs as much as their checksum."""
 
 
 class File(Protocol):
@@ -154,7 +160,8 @@ class OsFile:
         flag = getattr(os, "RWF_NOWAIT", None)
         if flag is None:
             raise io.UnsupportedOperation
-        content = io.BytesIO(bytes(size))  # unlike a bytearray, it returns `bytes` without a copy
+        # Unlike a bytearray, it returns `bytes` without a copy. Beyond `count`, it may hold other clients' old data.
+        content = io.BytesIO(_new_bytes(None, size) if size >= _UNFILLED_BYTES_MIN else bytes(size))
         try:
             count = os.preadv(self._descriptor, [content.getbuffer()], position, flag)
         except BlockingIOError:
