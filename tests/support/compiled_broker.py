@@ -1,6 +1,9 @@
 """Support for the part `compiled`, in which the brokers inside the test process run compiled too."""
 
+import os
 import pkgutil
+import re
+from pathlib import Path
 from types import ModuleType
 
 import pytest
@@ -8,6 +11,17 @@ import pytest
 from exactlog.compiled import REQUEST_PATH
 from exactlog.core.model import limits
 from tools.compile import source_of
+
+SKIPS = Path(__file__).with_name("compiled_skips.txt")
+"""The tests that may be skipped on the compiled form, one on each line and without their parameters."""
+
+
+def skip_compiled(reason):
+    """Skip the running test if it is listed, and otherwise fail it, so that the list cannot grow unseen."""
+    name = re.split(r"[\[ @]", os.environ["PYTEST_CURRENT_TEST"])[0]
+    if name not in SKIPS.read_text().split():
+        pytest.fail(f"{name} cannot run compiled: {reason}. Change the test, or add it to {SKIPS.name}.")
+    pytest.skip(reason)
 
 
 def skip_tests_that_patch_compiled_code():
@@ -22,7 +36,7 @@ def skip_tests_that_patch_compiled_code():
             name = arguments[0]
             owner = target
         if _is_bound_at_build_time(owner, name):
-            pytest.skip(f"it patches {name}, which is compiled")
+            skip_compiled(f"it patches {name}, which is compiled")
         usual(patch, target, *arguments, **options)
 
     pytest.MonkeyPatch.setattr = patch_or_skip
