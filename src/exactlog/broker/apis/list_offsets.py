@@ -24,7 +24,7 @@ from exactlog.broker.topics.partition_lookup import closed_partitions, find_part
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, DecodeError, KafkaError
-from exactlog.core.model.ids import ZERO_UUID, TopicPartition
+from exactlog.core.model.ids import ZERO_UUID, Offset, TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.model.steps import Steps, run_steps
 from exactlog.core.protocol.messages.list_offsets import (
@@ -35,6 +35,7 @@ from exactlog.core.protocol.messages.list_offsets import (
     ListOffsetsTopicResponse,
 )
 from exactlog.storage.partition.partition_log import PartitionLog
+from exactlog.storage.segments.record_count import count_records
 from exactlog.storage.segments.time_lookup import FoundRecord
 
 LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING_UPLOAD = -1, -2, -3, -4, -5, -6
@@ -59,7 +60,8 @@ def handle(
         (TopicPartition(topic.name, part.partition_index) for topic in request.topics for part in topic.partitions),
     )
     times = {part.timestamp for topic in request.topics for part in topic.partitions}
-    if closed or MAX_TIMESTAMP in times or max(times, default=LATEST) >= 0:
+    counts = any(part.count_from >= 0 for topic in request.topics for part in topic.partitions)
+    if closed or counts or MAX_TIMESTAMP in times or max(times, default=LATEST) >= 0:
         return _handle_slowly(request, context, closed)
     return run_steps(_respond(request, context))
 
@@ -107,6 +109,9 @@ def _look_up(
             raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
         partition = _find_partition(context, topic, part)
         found = yield from _find(request, context, partition, part.timestamp)
+        record_count = -1
+        if part.count_from >= 0 and context.allows(Operation.READ, ResourceType.TOPIC, topic):
+            record_count = yield from _count(request, partition, range(part.count_from, part.count_to))
     except KafkaError as error:
         return ListOffsetsPartitionResponse(partition_index=part.partition_index, error_code=error.error_code)
     except (DamageError, DecodeError, OSError) as fault:
@@ -123,6 +128,7 @@ def _look_up(
         timestamp=found.timestamp_ms,
         offset=found.offset,
         leader_epoch=found.leader_epoch if context.api_version >= 4 else -1,
+        record_count=record_count,
     )
 
 
@@ -152,6 +158,18 @@ def _find(
             return (yield from partition.committed.find_latest_in_time(end_offset=end)) or _NOTHING
         case _:
             return (yield from partition.committed.find_by_time(time, end_offset=end)) or _NOTHING
+
+
+def _count(request: ListOffsetsRequest, partition: PartitionLog, offsets: range) -> Steps[int]:
+    """Count the records that a consumer gets from a range. Return -1 unless all of the range is readable."""
+    is_committed_only = request.isolation_level == READ_COMMITTED
+    end = partition.last_stable_offset if is_committed_only else partition.high_watermark
+    if not partition.log_start_offset <= offsets.start <= offsets.stop <= end:
+        return -1
+    if not is_committed_only or not offsets:
+        return (yield from count_records(partition.segments, offsets, ()))
+    aborted = partition.committed.aborted_transactions(Offset(offsets.start), Offset(offsets.stop))
+    return (yield from count_records(partition.segments, offsets, aborted))
 
 
 def _epoch_of_log_start(partition: PartitionLog, context: RequestContext) -> int:

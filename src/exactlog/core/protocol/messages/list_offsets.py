@@ -10,8 +10,9 @@
 - v10: a timeout (KIP-1075).
 - v11: timestamp -6 selects the earliest offset not yet in tiered storage (KIP-1023).
 
-exactlog adds two tagged fields (KIP-482). If a request sets `wants_topic_ids`, the response has each topic's id,
-because a name does not reveal that the offsets are those of a recreated topic.
+exactlog adds tagged fields (KIP-482). If a request sets `wants_topic_ids`, the response has each topic's id,
+because a name does not reveal that the offsets are those of a recreated topic. If a partition sets `count_from` and
+`count_to`, its result has `record_count`; see docs/formats/record_counts.md.
 """
 
 from typing import Annotated
@@ -27,6 +28,8 @@ class ListOffsetsPartition(Structure):
     current_leader_epoch: Annotated[Int32, Field("4+", ignorable=True)] = -1
     timestamp: Int64 = 0
     max_num_offsets: Annotated[Int32, Field("0")] = 1
+    count_from: Annotated[Int64, Field("6+", tag=FIRST_TAG_OF_OUR_OWN, ignorable=True)] = -1
+    count_to: Annotated[Int64, Field("6+", tag=FIRST_TAG_OF_OUR_OWN + 1, ignorable=True)] = -1
 
 
 class ListOffsetsTopic(Structure):
@@ -57,6 +60,7 @@ class ListOffsetsPartitionResponse(Structure):
     timestamp: Annotated[Int64, Field("1+")] = -1
     offset: Annotated[Int64, Field("1+")] = -1
     leader_epoch: Annotated[Int32, Field("4+")] = -1
+    record_count: Annotated[Int64, Field("6+", tag=FIRST_TAG_OF_OUR_OWN, ignorable=True)] = -1
 
 
 class ListOffsetsTopicResponse(Structure):
