@@ -196,3 +196,15 @@ def test_upsert_gets_past_a_constraint_with_a_corrected_record_instead_of_a_tran
 
     assert "upsert" in raised.value.hint
     assert cells(table, "total") == [(2,)]
+
+
+def test_inner_join_broadcasts_the_lookup_table_and_not_the_records(spark, export):
+    plans = []
+
+    def join(records):
+        joined = records.join(spark.range(10_000).selectExpr("int(id) AS id", "string(id) AS name"), "id")
+        plans.append(joined._jdf.queryExecution().sparkPlan().toString())
+        return joined.select("id", "name")
+
+    assert export(transform=join).rows == 2
+    assert "BuildRight" in plans[-1]

@@ -81,7 +81,7 @@ class Transformation:
         """Write the result for the records of one commit. Return its files, and the counts of the records."""
         self._counts.value = {}
         build = partial(_build_rows, read=read, columns=columns, totals=self._counts)
-        result = self._apply(inputs.mapInArrow(build, _labelled(columns)), self._table_type)
+        result = self._apply(_of_unknown_size(inputs).mapInArrow(build, _labelled(columns)), self._table_type)
         _require_covered(result.schema, self._table_type)
         write = partial(_write_result, schema=arrow_schema(self._table_type), layout=layout)
         files = [file for written in collect_results(result, write) for file in written]
@@ -127,6 +127,17 @@ class _Union(AccumulatorParam[_CountsByTask]):
     def addInPlace(self, value1: _CountsByTask, value2: _CountsByTask) -> _CountsByTask:  # noqa: N802  Spark's name
         value1.update(value2)
         return value1
+
+
+def _of_unknown_size(inputs: DataFrame) -> DataFrame:
+    """Hide the size of the tasks' input from Spark's planner.
+
+    The input has one small row for each task, and Spark assumes that the records are as small. It would then choose
+    them as the side of a join to collect in the driver and broadcast. It assumes that an RDD is large.
+    """
+    spark = inputs.sparkSession
+    rows = inputs._jdf  # noqa: SLF001  `DataFrame.rdd` would pass the rows through two more Python workers
+    return DataFrame(spark._jsparkSession.createDataFrame(rows.rdd(), rows.schema()), spark)  # noqa: SLF001
 
 
 def _labelled(columns: ExportColumns) -> StructType:
