@@ -16,7 +16,7 @@ from tests.peers.spark_cluster import SparkCluster, python_without, spark_home
 from tests.peers.toolchain import PROJECT
 from tests.support.export_targets import Delta, Iceberg
 from tests.support.generated_logs import write_log
-from tests.support.naive_reader import naive_rows
+from tests.support.naive_reader import naive_rows, whole_rows
 from tests.support.transactions import BrokerWriter
 from tests.support.waiting import wait_until
 from tests.support.written_topics import committed_in
@@ -122,7 +122,7 @@ def test_read_and_export_survive_a_lost_worker(cluster, wheel, log, tmp_path):
     result = json.loads((place / "result.json").read_text())
     wanted = [
         [row["topic"], row["partition"], row["offset"], None if row["value"] is None else row["value"].hex()]
-        for row in naive_rows(log)
+        for row in whole_rows(log)
     ]
     assert sorted(result["rows"]) == sorted(wanted)
     assert str(wheel) in result["home"]
@@ -132,7 +132,7 @@ def test_read_and_export_survive_a_lost_worker(cluster, wheel, log, tmp_path):
     table = DeltaTable(place / "table").to_pyarrow_table()
     found = zip(table["partition"].to_pylist(), table["offset"].to_pylist(), strict=True)
     assert sorted(found) == sorted((row["partition"], row["offset"]) for row in naive_rows(log))
-    assert result["exported"] == len(wanted)
+    assert result["exported"] == len(naive_rows(log))
 
 
 @pytest.mark.parametrize("way", [pytest.param("exactlog pipeline", marks=pytest.mark.long), "spark-submit"])

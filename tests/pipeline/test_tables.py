@@ -10,7 +10,7 @@ from exactlog.pipeline import explain, export_parquet, profile, register_tables
 from exactlog.pipeline.jobs.partition_profile import COUNTS
 from exactlog.testing import Broker
 from tests.support.generated_logs import write_log
-from tests.support.naive_reader import NaiveTable, naive_rows
+from tests.support.naive_reader import NaiveTable, whole_rows
 from tests.support.transactions import BrokerWriter
 
 pytestmark = pytest.mark.peer
@@ -84,7 +84,7 @@ def test_each_topic_is_a_view_with_all_its_partitions(spark, log):
 
     assert names == {"orders": "t1_orders", "pay.ments": "t1_pay_ments"}
     for topic, name in names.items():
-        rows = naive_rows(log, [topic])
+        rows = [row for row in whole_rows(log) if row["topic"] == topic]
         found = spark.sql(f"SELECT partition, offset FROM {name} ORDER BY partition, offset").collect()
         assert [tuple(row) for row in found] == [(row["partition"], row["offset"]) for row in rows]
 

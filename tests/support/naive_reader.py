@@ -88,11 +88,12 @@ class NaiveTable:
         """Return the commit time of a version, in milliseconds since 1970."""
         return round(datetime.fromisoformat(self.commits[version]["timestamp"]).timestamp() * 1_000)
 
-    def rows(self, *, version=None, starting=0, committed=True, control=False):
+    def rows(self, *, version=None, starting=0, committed=True, control=False, end=None):
         """Return the rows as of `version` that were added in `starting` or later. Timestamps are in milliseconds."""
         version = self.newest if version is None else version
         commit = self.commits[version]
-        end = commit["last_stable_offset"] if committed else commit["end_offset"]
+        if end is None:
+            end = commit["last_stable_offset"] if committed else commit["end_offset"]
         rows = []
         for batch in self.batches:
             if batch["version"] > version or batch["version"] < starting:
@@ -107,10 +108,18 @@ class NaiveTable:
                     rows.append(self._row(batch, record) | {"row_seq": len(rows)})
         return rows
 
+    def committed_batches(self):
+        """Yield the batches of committed transactions, each with its producer and the time of its marker."""
+        for batch in self.batches:
+            is_kept = batch["last_offset"] >= self.commits[self.newest]["log_start_offset"]
+            marker = self._marker_of(batch) if is_kept and batch["attributes"] & 0x30 == 0x10 else None
+            if marker is not None and not self._is_aborted(batch):
+                yield batch, (batch["producer_id"], marker.timestamp_ms)
+
     def _is_aborted(self, batch):
-        """Return whether the producer's next marker is an abort."""
+        """Return whether the producer's next marker is an abort, or is missing."""
         marker = self._marker_of(batch)
-        return marker is not None and marker.key[3] == 0
+        return marker is None or marker.key[3] == 0
 
     def _marker_of(self, batch):
         for other in self.batches:
@@ -146,9 +155,24 @@ class NaiveTable:
 
 def naive_rows(data_dir, topics=None, **more):
     """Return the rows of all partitions of a data directory, ordered by topic and partition. See `NaiveTable.rows`."""
+    return [row for table in _tables(data_dir, topics) for row in table.rows(**more)]
+
+
+def whole_rows(data_dir, topics=None, **more):
+    """Return `naive_rows`, extended until no committed transaction is cut, as a batch read of the directory is."""
+    ends = {table: table.commits[table.newest]["last_stable_offset"] for table in _tables(data_dir, topics)}
+    batches = [(table, batch, transaction) for table in ends for batch, transaction in table.committed_batches()]
+    for _ in batches:
+        shown = {transaction for table, batch, transaction in batches if batch["base_offset"] < ends[table]}
+        for table, batch, transaction in batches:
+            if transaction in shown:
+                ends[table] = max(ends[table], batch["last_offset"] + 1)
+    return [row for table, end in ends.items() for row in table.rows(end=end, **more)]
+
+
+def _tables(data_dir, topics):
     tables = sorted(
         (NaiveTable(path) for path in Path(data_dir).glob("topic=*-part=*")),
         key=lambda table: (table.topic, table.partition),
     )
-    wanted = [table for table in tables if (table.topic in topics if topics else not table.topic.startswith("__"))]
-    return [row for table in wanted for row in table.rows(**more)]
+    return [table for table in tables if (table.topic in topics if topics else not table.topic.startswith("__"))]

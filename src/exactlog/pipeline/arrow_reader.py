@@ -1,16 +1,20 @@
 """Reads topics as Arrow batches in this process, with the reader of Spark's tasks and without Spark."""
 
 from collections.abc import Iterator, Sequence
+from datetime import date
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Unpack
 
 from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.connection import Connection
+from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.read.lost_records import ACCEPT_LOSS
 from exactlog.pipeline.read.option_names import naming_options
 from exactlog.pipeline.read.read_options import options_of_log, parse_read_options
+from exactlog.pipeline.schema import COLUMN_NAMES
 from exactlog.pipeline.spark.spark_requirements import require_arrow
 from exactlog.pipeline.typed.value_conventions import ValueFormat, ValueFormatArguments
+from exactlog.pipeline.typed.value_schema import CORRUPT, CORRUPT_KEY, DELETED, ValueSchemaError
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -29,6 +33,9 @@ def read_arrow(
     topics: Sequence[str] = (),
     schema: str | None = None,
     flatten: bool = False,
+    columns: Sequence[str] | None = None,
+    since: str | int | date | None = None,
+    until: str | int | date | None = None,
     version_as_of: int | None = None,
     timestamp_as_of: str | int | None = None,
     fail_on_data_loss: bool = True,
@@ -46,6 +53,10 @@ def read_arrow(
             holds the values that do not fit. None keeps values as bytes.
         flatten: whether the fields are top-level columns, as in a Spark read with `valueSchema`. `schema` then defaults
             to `infer`.
+        columns: the columns to decode and return, in this order. Naming a field of the values implies `flatten`.
+        since: read only the records whose timestamp is at or after this time: a `datetime`, a `date`, ISO 8601, epoch
+            milliseconds or `-1h`. A time without a zone is in UTC.
+        until: read only the records whose timestamp is before this time.
         version_as_of: read this version of each partition. Requires `path`.
         timestamp_as_of: read the log as it was at this time: ISO 8601, epoch milliseconds or `-1h`. Requires `path`.
         fail_on_data_loss: whether to fail if records are deleted before the stream reaches them.
@@ -64,10 +75,15 @@ def read_arrow(
     from exactlog.pipeline.typed.ddl import parse_fields  # noqa: PLC0415
 
     stated = ValueFormat(**value_format)
+    fields = _fields_among(columns)
+    is_untyped = schema is None and not flatten
+    flatten = flatten or bool(fields)
     if schema is None and (flatten or not stated.is_default):
         schema = stated.implied_schema
     named = {
         "valueSchema": schema,
+        "since": since,
+        "until": until,
         "versionAsOf": version_as_of,
         "timestampAsOf": timestamp_as_of,
         "failOnDataLoss": fail_on_data_loss,
@@ -76,8 +92,14 @@ def read_arrow(
     with naming_options(_OWN_WORDS):
         options = parse_read_options(options_of_log(path, bootstrap, topics) | given | stated.options())
         plan = ColumnPlan(registry_plan(options))
-        columns = pa.schema(parse_fields(default_schema(options, plan.registry)))
-        layout = RowLayout(columns, options, plan=plan, is_nested=not flatten)
+        try:
+            available = pa.schema(parse_fields(default_schema(options, plan.registry)))
+        except ValueSchemaError as error:
+            if not (fields and is_untyped):
+                raise
+            hint = f"They have {', '.join(COLUMN_NAMES)}. For the fields of the values, pass schema."
+            raise InvalidOptionError(f"the rows have no column {fields[0]}: {error}", hint=hint) from error
+        layout = RowLayout(available, options, plan=plan, is_nested=not flatten, selected=columns)
         scan = BatchScan(layout, options)
         tasks = scan.plan()
 
@@ -86,3 +108,12 @@ def read_arrow(
             yield from scan.read(tasks)
 
     return pa.RecordBatchReader.from_batches(layout.schema, batches())
+
+
+def _fields_among(columns: Sequence[str] | None) -> list[str]:
+    """Check `columns`, and return those that can only be fields of the values."""
+    if columns is None:
+        return []
+    if isinstance(columns, str) or not columns or len(set(columns)) < len(columns):
+        raise InvalidOptionError(f"columns must be a list of one or more different names, not {columns!r}")
+    return [name for name in columns if name not in {*COLUMN_NAMES, CORRUPT, CORRUPT_KEY, DELETED}]

@@ -13,6 +13,7 @@ from pyspark.sql.datasource import (
 
 from exactlog.pipeline.capabilities import has_admission_control
 from exactlog.pipeline.errors import preserve_hints
+from exactlog.pipeline.read.catalog_tables import is_table_creation, table_schema, with_table_options
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
@@ -36,12 +37,14 @@ class ExactlogDataSource(DataSource):
     def name(cls) -> str:
         return "exactlog"
 
-    def schema(self) -> str:
+    def schema(self) -> "str | StructType":
         """Return all columns. If the user passes a schema with a subset of them, Spark uses that instead."""
         from exactlog.pipeline.read.read_options import parse_read_options  # noqa: PLC0415  imported on demand
         from exactlog.pipeline.read.row_layout import ColumnPlan, default_schema, registry_plan  # noqa: PLC0415
 
         with preserve_hints():
+            if is_table_creation(self.options):
+                return table_schema(self.options)
             options = parse_read_options(self.options, is_stream=None)
             self._plan = ColumnPlan(registry_plan(options))
             return default_schema(options, self._plan.registry)
@@ -49,16 +52,17 @@ class ExactlogDataSource(DataSource):
     def reader(self, schema: "StructType") -> DataSourceReader:
         from exactlog.pipeline.read.batch_reader import BatchReader  # noqa: PLC0415  imported on demand
 
-        return BatchReader(schema, self.options, frame_id=self._frame_id, plan=self._plan)
+        return BatchReader(schema, with_table_options(self.options, schema), frame_id=self._frame_id, plan=self._plan)
 
     def streamReader(self, schema: "StructType") -> DataSourceStreamReader:  # noqa: N802  Spark's name
+        options = with_table_options(self.options, schema)
         if has_admission_control():
             from exactlog.pipeline.read.limited_stream_reader import StreamReader  # noqa: PLC0415  needs Spark 4.2
 
-            return StreamReader(schema, self.options, plan=self._plan)
+            return StreamReader(schema, options, plan=self._plan)
         from exactlog.pipeline.read.stream_reader import UnlimitedStreamReader  # noqa: PLC0415  imported on demand
 
-        return UnlimitedStreamReader(schema, self.options, plan=self._plan)
+        return UnlimitedStreamReader(schema, options, plan=self._plan)
 
     def writer(self, schema: "StructType", overwrite: bool) -> DataSourceWriter:  # noqa: FBT001  Spark's signature
         from exactlog.pipeline.write.batch_writer import BatchWriter  # noqa: PLC0415  imported on demand

@@ -17,10 +17,22 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import HINT_NOTE, ExactlogError, KafkaError
 
 JARS_HINT: Final = "In a clone of exactlog, make spark-jars fetches the connectors. Load them with session(jars=...)."
+VIEW_HINT: Final = "Use CREATE TEMPORARY VIEW NAME USING exactlog OPTIONS (...), which takes the same options."
 _UPDATE_HINT: Final = (
     'Replace format("exactlog") with `sink = exactlog.pipeline.exactly_once_sink(bootstrap=..., topic=..., '
     'txn_app_id=...)` and `df.writeStream.outputMode("update").foreachBatch(sink)`.'
 )
+_SPARK_LIMITS: Final = {
+    "exactlog does not support Update mode": (
+        'Spark allows no Python data source in outputMode("update")',
+        _UPDATE_HINT,
+    ),
+    "exactlog is not a valid Spark SQL Data Source": (
+        "Spark cannot query a table of a Python data source in a session with another catalog, such as Delta's",
+        VIEW_HINT,
+    ),
+}
+"""The message and the hint for each of Spark's errors about what a Python data source cannot do."""
 _MESSAGE_LENGTH_MAX: Final = 500
 _NOISE_PREFIXES: Final = (
     "WARNING",
@@ -226,8 +238,9 @@ def _known(error: BaseException, text: str) -> ExactlogError | None:
     if source := _MISSING_SOURCE.search(text):
         hint = "Call exactlog.pipeline.register(spark) first." if source[1] == "exactlog" else JARS_HINT
         return ConnectorMissingError(f"this Spark session does not know the format {source[1]}", hint=hint)
-    if "exactlog does not support Update mode" in text:
-        return SparkRefusedError('Spark allows no Python data source in outputMode("update")', hint=_UPDATE_HINT)
+    for words, (message, hint) in _SPARK_LIMITS.items():
+        if words in text:
+            return SparkRefusedError(message, hint=hint)
     if "Python worker exited unexpectedly" in text:
         return ExecutorLostError(
             "the Python of a Spark worker ended unexpectedly", hint="It may have been killed because memory ran out."

@@ -32,6 +32,8 @@ _NEEDS_QUOTES: Final = re.compile(r'[",\r\n]|^$|^\s|\s$')
 @click.command(cls=QueryCommand)
 @click.argument("query")
 @as_of_option
+@click.option("--since", metavar="TIME", help="Read the records whose timestamp is at or after this time, such as -1h.")
+@click.option("--until", metavar="TIME", help="Read the records whose timestamp is before this time.")
 @click.option(
     "--schema",
     "schemas",
@@ -50,6 +52,8 @@ def sql(
     job: Job,
     query: str,
     as_of: str | None,
+    since: str | None,
+    until: str | None,
     schemas: tuple[str, ...],
     raw: bool,
     value_format: "ValueFormatArguments",
@@ -60,7 +64,7 @@ def sql(
     With -o csv, the result is printed as CSV.
     """
     from exactlog.pipeline.errors import explain  # noqa: PLC0415  keeps startup fast
-    from exactlog.pipeline.jobs.tables import create_views, describe_corrupt, list_topics, view_names  # noqa: PLC0415
+    from exactlog.pipeline.jobs.tables import create_views, list_topics, view_names  # noqa: PLC0415
     from exactlog.pipeline.read.read_options import options_of_log  # noqa: PLC0415
     from exactlog.pipeline.typed.value_conventions import ValueFormat  # noqa: PLC0415
 
@@ -69,26 +73,32 @@ def sql(
         raise InvalidUsageError("--raw decodes no value, so it cannot be combined with options for decoding values")
     if job.path is None:
         run_with_client(settings, lambda client: client.describe_cluster())  # Report a missing broker immediately.
-    past = as_of_options(as_of)
+    times = {name: text for name, text in (("since", since), ("until", until)) if text is not None}
+    past = as_of_options(as_of) | times
     with naming_as_of():
         views = view_names(list_topics(options_of_log(job.path, job.bootstrap, job.topics) | past))
     value_schemas = _schemas_by_topic(schemas, views, default=None if raw else stated.implied_schema)
     used = _mentioned(query, views)
     with naming_as_of(), running(settings, job) as (spark, _):
+        from exactlog.pipeline.jobs.queries import analyzed, corrupt_warnings, observe_corrupt  # noqa: PLC0415
+
         options = options_of_log(job.path, job.bootstrap, ()) | past | stated.options()
         options |= {"subscribe": ",".join(used), "includeHeaders": "true", "warnOnCorrupt": "false"}
-        typed = create_views(spark, options, used, value_schemas) if used else {}
+        typed = create_views(spark, options, used, value_schemas, finish=observe_corrupt) if used else {}
         try:
-            result = spark.sql(query)
+            result = analyzed(spark, query, () if typed or raw else used.values())
             columns = _distinct(result.columns)
-            rows = result.toDF(*columns).toArrow().to_pylist(maps_as_pydicts="strict")
-            warnings = [describe_corrupt(spark, used[topic], read) for topic, read in typed.items()]
+            result = result.toDF(*columns)
+            rows = result.toArrow().to_pylist(maps_as_pydicts="strict")
+            warnings = corrupt_warnings(result, {used[topic]: read for topic, read in typed.items()})
         except Exception as error:
             cause = explain(error)
             if "TABLE_OR_VIEW_NOT_FOUND" in str(error):
                 cause.hint = f"The tables are: {', '.join(views.values())}." if views else "There are no topics."
+            elif "UNRESOLVED_" in str(error) and (untyped := sorted(used.keys() - typed.keys())):
+                cause.hint = f"No field of topic {untyped[0]} is known. Name them with --schema '{untyped[0]}=DDL'."
             raise cause from error
-    for warning in filter(None, warnings):
+    for warning in warnings:
         _log.warning("%s", warning)
     if columns and settings.is_csv:
         _write_csv([columns, *(row.values() for row in rows)])

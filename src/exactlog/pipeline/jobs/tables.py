@@ -11,17 +11,20 @@ from typing import TYPE_CHECKING, Final, Unpack
 from msgspec.structs import replace
 
 from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.pipeline.connection import Connection
-from exactlog.pipeline.errors import explain
+from exactlog.pipeline.errors import InvalidOptionError, explain
 from exactlog.pipeline.jobs.partition_profile import COUNTS, COUNTS_DDL, CountedSlice, count_slices
 from exactlog.pipeline.read.backup_source import choose_cut
 from exactlog.pipeline.read.lost_records import GuardedSource
+from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.planning import plan_tasks
 from exactlog.pipeline.read.read_options import ReadOptions, options_of_log, parse_read_options
-from exactlog.pipeline.read.source import Slice
+from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.schema import arrow_schema
+from exactlog.pipeline.session_zone import SESSION_ZONE, zone_warning
 from exactlog.pipeline.typed.value_conventions import LOGIN_OPTIONS, OPTION_NAMES, ValueFormat, ValueFormatArguments
 from exactlog.pipeline.typed.value_schema import (
     CORRUPT,
@@ -107,7 +110,7 @@ def register_tables(
     """
 
     def register() -> dict[str, str]:
-        given = _options(path, bootstrap, topics, options) | ValueFormat(**value_format).options()
+        given = dict(options or {}) | options_of_log(path, bootstrap, topics) | ValueFormat(**value_format).options()
         names = view_names(list_topics(given), prefix=prefix)
         create_views(spark, given, names, value_schema)
         return names
@@ -127,38 +130,52 @@ def create_views(
     options: Mapping[str, str],
     names: Mapping[str, str],
     value_schema: str | Mapping[str, str] | None,
+    *,
+    finish: "Callable[[DataFrame, str], DataFrame]" = lambda rows, _: rows,
 ) -> dict[str, ReadOptions]:
-    """Create a view for each topic in `names`, as `register_tables` documents. Return the options of the typed ones."""
+    """Create a view for each topic in `names`, as `register_tables` documents. Return the options of the typed ones.
+
+    Args:
+        finish: returns the view, given its rows and its name.
+    """
+    zoneless = parse_read_options(options).zoneless_times
+    if zoneless and (warning := zone_warning(str(spark.conf.get(SESSION_ZONE)), zoneless)):
+        _log.warning("%s", warning)
     options = _at_one_moment(options)
     parsed = parse_read_options(options)
     if value_schema is None and parsed.value_schema is None and not parsed.value_format.is_default:
         value_schema = parsed.value_format.implied_schema
     typed = {}
     with closing(open_source(parsed)) as source:
-        extents = source.extents()
+        extents = source.extents_at_one_moment() if isinstance(source, PathSource) else source.extents()
+        moment_ms = source.moment_ms if isinstance(source, PathSource) else None
     shared = {name: value for name, value in options.items() if name.lower() not in _SET_FOR_EACH_VIEW}
     try:
         for topic, name in names.items():
-            pieces = [
-                Slice(*topic_partition, extent.start_offset, extent.end_offset, extent.version, None, extent.size_bytes)
-                for topic_partition, extent in extents.items()
-                if topic_partition.topic == topic
-            ]
+            of_topic = {each: extent for each, extent in extents.items() if each.topic == topic}
             schema = value_schema.get(topic) if isinstance(value_schema, Mapping) else value_schema
             own = {"subscribe" if parsed.has_kafka_columns else "topics": topic}
+            if moment_ms is not None and any(map(_passes_open_transaction, of_topic.values())):
+                own["timestampAsOf"] = str(moment_ms)  # End offsets alone would show it once it commits.
             schema, stated = _registered(replace(parsed, topics=(topic,), value_schema=schema or parsed.value_schema))
             if is_inferred(schema):
-                schema = _infer(spark, parsed, pieces)
+                schema = _infer(spark, parsed, of_topic)
             if schema:
                 own |= {"valueSchema": schema, **stated.options()}
                 typed[topic] = parse_read_options(shared | own)
             elif stated.key_schema is not None:
                 own |= ValueFormat(registry=stated.registry, key_schema=stated.key_schema).options()
             rows = spark.read.format("exactlog").options(**shared, **own).load()
-            rows.where(_is_below(pieces, _fields_of(rows))).createOrReplaceTempView(name)
+            finish(rows.where(_is_below(of_topic, _fields_of(rows))), name).createOrReplaceTempView(name)
     except Exception as error:
         raise explain(error) from error
     return typed
+
+
+def _passes_open_transaction(extent: Extent) -> bool:
+    """Return whether an extent has records of a transaction whose marker it lacks."""
+    unmarked = () if extent.cutoff is None else extent.cutoff.open_transactions
+    return any(each.first_offset < extent.end_offset for each in unmarked)
 
 
 def describe_corrupt(spark: "SparkSession", view: str, options: ReadOptions) -> str | None:
@@ -195,11 +212,16 @@ def _registered(options: ReadOptions) -> tuple[str | None, ValueFormat]:
     return schema, stated
 
 
-def _infer(spark: "SparkSession", options: ReadOptions, pieces: Sequence[Slice]) -> str:
-    from exactlog.pipeline.read.inference import advise, scan_fields  # noqa: PLC0415  only inference needs these
+def _infer(spark: "SparkSession", options: ReadOptions, extents: Mapping[TopicPartition, Extent]) -> str:
+    from exactlog.pipeline.read.inference import INFERRED_OFFSETS_MIN, advise, scan_fields  # noqa: PLC0415  need Arrow
+    from exactlog.pipeline.read.time_range import extents_since  # noqa: PLC0415
     from exactlog.pipeline.typed.shapes import fields_ddl  # noqa: PLC0415
 
     with closing(open_source(options)) as source:
+        pieces = [
+            Slice(*name, each.start_offset, each.end_offset, each.version, None, each.size_bytes, each.cutoff)
+            for name, each in extents_since(source, extents, options, offsets_min=INFERRED_OFFSETS_MIN).items()
+        ]
         guarded = GuardedSource(source, fail_on_data_loss=options.fail_on_data_loss)
         tasks = plan_tasks(guarded, pieces, bytes_max=options.bytes_per_partition_max)
     fields = scan_fields(spark, options, tasks)
@@ -252,6 +274,8 @@ def profile(
         ExactlogError: the log cannot be read.
     """
     parsed = parse_read_options(_options(path, bootstrap, topics, options))
+    if parsed.has_time_range:
+        raise InvalidOptionError("a profile counts whole partitions, so it takes neither since nor until")
     try:
         extents, counted = _plan(parsed)
         rows = spark.createDataFrame(extents, _EXTENTS_DDL)
@@ -276,9 +300,9 @@ def _options(
 def _at_one_moment(options: Mapping[str, str]) -> dict[str, str]:
     """Make all reads use the same time and the same cut of a backup, so that a join sees whole transactions."""
     parsed = parse_read_options(options)
-    if parsed.timestamp_as_of_ms is not None:  # Each read would resolve a relative time again.
-        options = {name: value for name, value in options.items() if name.lower() != "timestampasof"}
-        options = {**options, "timestampAsOf": str(parsed.timestamp_as_of_ms)}
+    times = {"timestampasof": parsed.timestamp_as_of_ms, "since": parsed.since_ms, "until": parsed.until_ms}
+    # Each read would resolve a relative time again.
+    options = {name: str(times.get(name.lower(), value)) for name, value in options.items()}
     if not parsed.reads_backup:
         return dict(options)
     others = {name: value for name, value in options.items() if name.lower() not in {"backupcut", "backuptime"}}
@@ -316,10 +340,10 @@ def _plan(options: ReadOptions) -> tuple[list[tuple[object, ...]], list[CountedS
     return rows, counted
 
 
-def _is_below(pieces: Sequence[Slice], field_names: Collection[str]) -> str:
+def _is_below(extents: Mapping[TopicPartition, Extent], field_names: Collection[str]) -> str:
     """Build the SQL condition that limits a view to these end offsets, because Spark plans the scan only later."""
     partition, offset = (log_column_name(name, field_names) for name in ("partition", "offset"))
-    cases = " ".join(f"WHEN {piece.partition} THEN `{offset}` < {piece.end_offset}" for piece in pieces)
+    cases = " ".join(f"WHEN {name.partition} THEN `{offset}` < {each.end_offset}" for name, each in extents.items())
     return f"CASE `{partition}` {cases} ELSE false END" if cases else "false"
 
 

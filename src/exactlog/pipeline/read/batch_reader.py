@@ -14,6 +14,7 @@ from exactlog.pipeline.read.read_options import parse_read_options
 from exactlog.pipeline.read.row_layout import ColumnPlan, RowLayout
 from exactlog.pipeline.read.source import Slice
 from exactlog.pipeline.schema import arrow_schema
+from exactlog.pipeline.session_zone import warn_of_zoneless_options
 from exactlog.pipeline.worker_warnings import warn_from_worker
 
 if TYPE_CHECKING:
@@ -55,7 +56,7 @@ class BatchReader(DataSourceReader):
             self._scan = BatchScan(RowLayout(arrow_schema(schema), parsed, plan=plan), parsed, frame_id=frame_id)
         if parsed.push_down:
             warn_from_worker(
-                "pushDown has no effect. Narrow the read with topics, startingVersion or a partition's path."
+                "pushDown has no effect. Narrow the read with topics, since, startingVersion or a partition's path."
             )
 
     def partitions(self) -> list[InputPartition]:
@@ -63,6 +64,7 @@ class BatchReader(DataSourceReader):
             return [TaskPieces(pieces) for pieces in self._scan.plan()]
 
     def read(self, partition: InputPartition) -> "Iterator[pa.RecordBatch]":
+        warn_of_zoneless_options(self._scan.options.zoneless_times)
         if not isinstance(partition, TaskPieces):  # Spark passes a placeholder if no task was planned.
             return
         with preserve_hints():

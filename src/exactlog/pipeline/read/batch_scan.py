@@ -22,6 +22,7 @@ from exactlog.pipeline.read.read_options import ReadOptions, absolute_path
 from exactlog.pipeline.read.row_layout import RowLayout
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
+from exactlog.pipeline.read.time_range import extents_since, rows_in_range
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -43,6 +44,10 @@ class BatchScan:
             choose = partial(choose_cut, options)
             cut = choose() if frame_id is None else pinned(f"{frame_id}-cut", choose, int)
             options = replace(options, backup_cut=cut, backup_time_ms=None)
+        if options.has_time_range and frame_id is not None:  # Each plan would resolve a relative time again.
+            times = (options.since_ms, options.until_ms)
+            since_ms, until_ms = pinned(f"{frame_id}-times", lambda: times, tuple[int | None, int | None])
+            options = replace(options, since_ms=since_ms, until_ms=until_ms)
         self.options = options
         self._frame_id = frame_id
         self._layout = layout
@@ -51,40 +56,40 @@ class BatchScan:
     def plan(self) -> list[tuple[Slice, ...]]:
         """Return the slices of one or more tasks for each partition that has rows."""
         with closing(open_source(self.options, self._columns)) as source:
+            pieces = list(self._pieces(source))
+            if self._counts_rows and self.options.has_time_range:  # Only the records show how many rows match.
+                return [(piece,) for piece in pieces]
+            can_split = not self._counts_rows or source.counts_from_headers(pieces)
             return plan_tasks(
                 self._guarded(source),
-                list(self._pieces(source)),
-                bytes_max=self.options.bytes_per_partition_max if self._can_skip_rows else None,
+                pieces,
+                bytes_max=self.options.bytes_per_partition_max if can_split else None,
                 tasks_min=self.options.tasks_min,
                 offsets_max=self.options.offsets_per_task_max,
             )
 
     def read(self, tasks: Sequence[Sequence[Slice]]) -> "Iterator[pa.RecordBatch]":
+        select = partial(rows_in_range, options=self.options) if self.options.has_time_range else None
         with closing(open_source(self.options, self._columns)) as source:
             for pieces in tasks:
-                yield from self._layout.read(source, pieces)
+                yield from self._layout.read(source, pieces, select=select)
 
     @property
     def _counts_rows(self) -> bool:
         return ROW_COLUMN in self._columns
 
-    @property
-    def _can_skip_rows(self) -> bool:
-        """Return whether a task may start mid-partition. Over a broker, `row_seq` needs all earlier rows."""
-        return self.options.path is not None or not self._counts_rows
-
     def _guarded(self, source: BrokerSource | PathSource) -> GuardedSource:
         return GuardedSource(source, fail_on_data_loss=self.options.fail_on_data_loss)
 
     def _extents(self, source: BrokerSource | PathSource) -> Mapping[TopicPartition, Extent]:
-        extents = source.extents()
         if not isinstance(source, PathSource):
-            return bounded_extents(self.options, extents, source)
+            return extents_since(source, bounded_extents(self.options, source.extents(), source), self.options)
+        extents = source.extents_at_one_moment()
         if isinstance(version := self.options.starting_version, int) and version:  # Version 0 means earliest.
             for topic_partition, extent in extents.items():
                 start = source.first_added(topic_partition, version)
                 check_start(self.options, topic_partition, extent, start, extent.end_offset)
-        return extents
+        return extents_since(source, extents, self.options)
 
     def _pieces(self, source: BrokerSource | PathSource) -> Iterator[Slice]:
         """Yield the slice to read from each partition."""

@@ -23,6 +23,7 @@ from exactlog.client.wire.commit_spans import request_commit_spans
 from exactlog.client.wire.consumer import FetchLoop
 from exactlog.client.wire.fetched_batches import FetchedBatch
 from exactlog.client.wire.histories import WireHistories
+from exactlog.client.wire.record_counts import request_record_count
 from exactlog.client.wire.retries import retry
 from exactlog.core.log.commit_spans import CommitSpan
 from exactlog.core.log.positions import PartitionHistory
@@ -133,8 +134,29 @@ class BrokerSource:
         ]
 
     def count_rows(self, piece: Slice) -> int:
-        """Count rows by fetching them, because Kafka's protocol cannot return batch headers alone."""
-        return sum(_count_rows(batch, piece) for batch in self._fetched(piece))
+        """Have an exactlog broker count the rows. Other brokers cannot, so their records are fetched and counted."""
+        count = self._reported_count(piece)
+        return sum(_count_rows(batch, piece) for batch in self._fetched(piece)) if count is None else count
+
+    def counts_from_headers(self, pieces: Sequence[Slice]) -> bool:
+        """Return whether `count_rows` needs no records for these slices, by trying one offset."""
+        probes = [
+            replace(each, start_offset=each.end_offset - 1) for each in pieces if each.start_offset < each.end_offset
+        ]
+        return not probes or self._reported_count(probes[0]) is not None
+
+    def _reported_count(self, piece: Slice) -> int | None:
+        if self._include_control:
+            return None
+        offsets = range(piece.start_offset, piece.end_offset)
+        return self._run(
+            request_record_count(self._cluster, self._settings, _partition_of(piece), offsets, self._isolation)
+        )
+
+    def starts_since(self, extents: Mapping[TopicPartition, Extent], time_ms: int) -> dict[TopicPartition, int]:
+        """Return an offset for each partition, before which all records are older than a time."""
+        found = self.offsets_at(dict.fromkeys(extents, time_ms)) if extents else {}
+        return {name: extents[name].end_offset if offset is None else offset for name, offset in found.items()}
 
     def batches(self, piece: Slice) -> Iterator[VisibleBatch]:
         for batch in self._fetched(piece):

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 from exactlog.core.model.ids import NO_PRODUCER_ID, NO_SEQUENCE
 from exactlog.core.model.sequences import SEQUENCE_MAX
 from exactlog.pipeline.read.record_columns import DecodedRecords, GatheredBatch
+from exactlog.pipeline.schema import CODEC
 
 if TYPE_CHECKING:
     import numpy as np
@@ -83,6 +84,7 @@ def _timestamp_type(one: GatheredBatch) -> str:
 
 
 _OF_BATCHES: Final[Mapping[str, tuple[str, Callable[[GatheredBatch], object]]]] = {
+    CODEC.name: ("int32", lambda one: int(one.batch.header.compression)),
     "topic": ("string", lambda one: one.piece.topic),
     "partition": ("int32", lambda one: one.piece.partition),
     "timestamp_type": ("string", _timestamp_type),

@@ -1,6 +1,6 @@
 """Infers the type of a log's JSON values, from a sample in one process or from all values with Spark."""
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -8,11 +8,13 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import pyarrow as pa
 from msgspec.structs import replace
 
+from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.arrow_rows import read_rows
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.read_options import ReadOptions
-from exactlog.pipeline.read.source import Slice, Source
+from exactlog.pipeline.read.source import Extent, Slice, Source
 from exactlog.pipeline.read.source_factory import open_source
+from exactlog.pipeline.read.time_range import extents_since
 from exactlog.pipeline.tasks import SparkTasks
 from exactlog.pipeline.typed.records import advise_fields, infer_fields
 from exactlog.pipeline.typed.shapes import Fields, merge
@@ -24,6 +26,8 @@ T = TypeVar("T")
 
 SAMPLED_OFFSETS: Final = 10_000
 """How many offsets a sample takes from each end of a partition."""
+INFERRED_OFFSETS_MIN: Final = 1_000
+"""How many of the newest offsets inference reads despite `since`, so that an empty range still has columns."""
 _ADVISED_OFFSETS: Final = 500
 _ADVISED_SLICES: Final = 4
 
@@ -34,13 +38,22 @@ _VALUES: Final = pa.schema([("value", pa.binary()), ("headers", HEADERS)])
 def sample_fields(options: ReadOptions) -> Fields:
     """Infer the fields from the oldest and the newest records of each partition."""
     with closing(open_source(options, _VALUES.names)) as source:
-        return _fields_of(source, end_slices(source, SAMPLED_OFFSETS), options)
+        extents = extents_since(source, source.extents(), options, offsets_min=INFERRED_OFFSETS_MIN)
+        return _fields_of(source, end_slices(extents, SAMPLED_OFFSETS), options)
 
 
-def end_slices(source: Source, count: int) -> list[Slice]:
+def is_empty(options: ReadOptions) -> bool:
+    """Return whether the topics of a read have no visible record. They may still have markers and aborted records."""
+    with closing(open_source(options, _VALUES.names)) as source:
+        extents = source.extents()
+        pieces = [Slice(*name, each.start_offset, each.end_offset, each.version) for name, each in extents.items()]
+        return next(tolerant_rows(source, pieces), None) is None
+
+
+def end_slices(extents: Mapping[TopicPartition, Extent], count: int) -> list[Slice]:
     """Return the first and the last `count` offsets of each partition."""
     pieces = []
-    for topic_partition, extent in source.extents().items():
+    for topic_partition, extent in extents.items():
         start, end = extent.start_offset, extent.end_offset
         head_end = min(start + count, end)
         ranges = ((start, head_end), (max(head_end, end - count), end))

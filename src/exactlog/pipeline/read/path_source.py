@@ -43,7 +43,8 @@ from exactlog.storage.catalog.catalog import CATALOG_NAME
 from exactlog.storage.deltalog.table_reader import TableReader, find_tables
 from exactlog.storage.deltalog.table_versions import VersionBounds
 from exactlog.storage.member_advice import correcting_advice
-from exactlog.storage.offline.directory_reader import DirectoryReader
+from exactlog.storage.offline.directory_reader import DirectoryReader, TableView
+from exactlog.storage.offline.one_moment import views_at_one_moment
 from exactlog.storage.offline.time_travel import explaining_time
 
 _IN_RECORDS: Final = frozenset(column.name for column in COLUMNS if column.is_in_records)
@@ -60,6 +61,7 @@ class PathSource:
 
     Attributes:
         topic_ids: the ids of the topics that `extents` found. A recreated topic has a new id.
+        moment_ms: the time that `extents_at_one_moment` chose, if it needed one.
 
     Args:
         options: what to read. A stream must clear `starting_version`, which would otherwise apply to every call.
@@ -74,6 +76,7 @@ class PathSource:
         self._reader = DirectoryReader()
         self._partitions: dict[Path, TopicPartition] = {}  # The requested partitions that `extents` found.
         self.topic_ids: dict[str, str] = {}
+        self.moment_ms: int | None = None
         self._reads_tails = options.version_as_of is None and options.ending_version is None
         self._time_ms = options.timestamp_as_of_ms
 
@@ -92,6 +95,36 @@ class PathSource:
             self.topic_ids = {name.topic: str(self._open(name).metadata.topic_id) for name in names}
             selected = list(filter(self._options.selects, names))
             return {name: self._extent(name) for name in self._existing_at_time(selected)}
+
+    def extents_at_one_moment(self) -> Mapping[TopicPartition, Extent]:
+        """List ranges that have whole transactions. They can pass an open one, so no reader may resume at their end."""
+        extents = self.extents()
+        options = self._options
+        is_present = self._reads_tails and self._time_ms is None and options.starting_version is None
+        if not extents or not is_present or options.isolation is not IsolationLevel.READ_COMMITTED:
+            return extents
+        with correcting_advice(self._path):
+            views = views_at_one_moment(self._reader, list(map(self._directory_of, extents)))
+            self.moment_ms = next((view.time_ms for view in views if view.time_ms is not None), None)
+            return {
+                name: self._extent_of(name, view, view.start_offset) for name, view in zip(extents, views, strict=True)
+            }
+
+    def starts_since(self, extents: Mapping[TopicPartition, Extent], time_ms: int) -> dict[TopicPartition, int]:
+        """Return an offset for each partition, before which all records are older than a time."""
+        starts = {}
+        for name, extent in extents.items():
+            start = extent.start_offset
+            piece = Slice(*name, start, extent.end_offset, extent.version, cutoff=extent.cutoff)
+            with self._reading(piece):
+                table, version, _ = self._locate(piece)
+                if start >= table.snapshot().log_start_offset:  # Deleted records may match, so the read reports them.
+                    start = table.start_since(time_ms, start, extent.end_offset, as_of_version=version)
+            starts[name] = start
+        return starts
+
+    def counts_from_headers(self, _pieces: Sequence[Slice]) -> bool:
+        return True
 
     def histories(self, topic_partitions: Collection[TopicPartition]) -> Mapping[TopicPartition, PartitionHistory]:
         with correcting_advice(self._path):
@@ -303,7 +336,11 @@ class PathSource:
         if isinstance(options.starting_version, int):
             with _naming_version(topic_partition, options.starting_version, is_one_of_many=is_one_of_many):
                 start = max(start, published.first_added(options.starting_version))
-        start = min(start, view.end_offset)
+        return self._extent_of(topic_partition, view, start)
+
+    def _extent_of(self, topic_partition: TopicPartition, view: TableView, start_offset: int) -> Extent:
+        published = self._open(topic_partition)
+        start = min(start_offset, view.end_offset)
         size = view.table.size_between(max(start, view.table.snapshot().log_start_offset), view.end_offset)
         return Extent(start, view.end_offset, min(view.version, published.snapshot().version), size, view.cutoff)
 

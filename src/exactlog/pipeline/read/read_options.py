@@ -6,6 +6,7 @@ Spark passes option names in lower case. Errors use the documented spelling.
 import re
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
+from datetime import datetime
 from pathlib import Path
 from typing import Final, Literal, TypeVar
 from urllib.parse import unquote, urlsplit
@@ -67,13 +68,16 @@ _STARTING_OPTIONS: Final = ("startingTimestamp", "startingOffsetsByTimestamp", "
 _ENDING_OPTIONS: Final = ("endingTimestamp", "endingOffsetsByTimestamp", "endingOffsets")
 """Both are in Spark's order of precedence."""
 _BACKUP_OPTIONS: Final = ("backupCut", "backupTime")
-_BATCH_OPTIONS: Final = (*_PAST_OPTIONS, *_BACKUP_OPTIONS, "pushDown", *_ENDING_OPTIONS)
+_BATCH_OPTIONS: Final = (*_PAST_OPTIONS, *_BACKUP_OPTIONS, "pushDown", *_ENDING_OPTIONS, "since", "until")
+_TIME_OPTIONS: Final = ("since", "until", "timestampAsOf", "backupTime", "startingTimestamp", "endingTimestamp")
 _STREAM_OPTIONS: Final = ("maxRowsPerTrigger", "maxBytesPerTrigger")
 _KAFKA_NAMES: Final = {"kafka.bootstrap.servers": "bootstrap", "kafka.isolation.level": "isolation"}
 READ_OPTION_NAMES: Final = (
     "path",
     "bootstrap",
     "topics",
+    "since",
+    "until",
     *_VERSION_OPTIONS,
     *_BACKUP_OPTIONS,
     "isolation",
@@ -117,6 +121,8 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         value_format: how the JSON values are written.
         warns_on_corrupt: whether a task logs how many of its values did not fit.
         fail_on_data_loss: see `lost_records`.
+        since_ms, until_ms: the range of the record timestamps to read. `until_ms` is exclusive.
+        zoneless_times: the options whose time has no zone, and so was read as UTC.
         version_as_of: the delta version at which each partition is read.
         timestamp_as_of_ms: the time at which each partition is read, in milliseconds since the epoch.
         starting_version: the first version whose rows are read, or the starting position of a stream.
@@ -154,6 +160,9 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
     value_format: ValueFormat = PLAIN
     warns_on_corrupt: bool = True
     fail_on_data_loss: bool = True
+    since_ms: int | None = None
+    until_ms: int | None = None
+    zoneless_times: tuple[str, ...] = ()
     version_as_of: int | None = None
     timestamp_as_of_ms: int | None = None
     starting_version: int | Start | None = None
@@ -181,6 +190,10 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         if self.bootstrap is None:
             return None
         return replace(connection_to(self.bootstrap), properties=self.client_properties)
+
+    @property
+    def has_time_range(self) -> bool:
+        return self.since_ms is not None or self.until_ms is not None
 
     @property
     def reads_backup(self) -> bool:
@@ -279,6 +292,9 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = F
         value_format=_parse_value_format(given),
         warns_on_corrupt=_parse_or(given, "warnOnCorrupt", _parse_boolean, default=True),
         fail_on_data_loss=_parse_or(given, "failOnDataLoss", _parse_boolean, default=True),
+        since_ms=_parse(given, "since", _parse_time),
+        until_ms=_parse(given, "until", _parse_time),
+        zoneless_times=tuple(name for name in _TIME_OPTIONS if _lacks_zone(given.get(name, ""))),
         version_as_of=_parse(given, "versionAsOf", _parse_number),
         timestamp_as_of_ms=_parse(given, "timestampAsOf", _parse_time),
         starting_version=_parse(given, "startingVersion", _parse_number if is_stream is False else _parse_start),
@@ -305,6 +321,8 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = F
     _check_source(given)
     _check_backup(given)
     _check_versions(parsed)
+    if parsed.since_ms is not None and parsed.until_ms is not None and parsed.until_ms < parsed.since_ms:
+        raise InvalidOptionError(f"until {given['until']} is before since {given['since']}", hint="Swap them.")
     _check_offsets(parsed, is_batch=is_stream is False)
     return parsed
 
@@ -358,7 +376,8 @@ def _check_source(given: Mapping[str, str]) -> None:
     if "path" not in given and "bootstrap" not in given:
         raise InvalidOptionError(
             "neither path nor bootstrap is given",
-            hint='name what to read: option("path", DATA_DIR) or option("bootstrap", "host:port")',
+            hint='name what to read: option("path", DATA_DIR) or option("bootstrap", "host:port"). '
+            "In CREATE TABLE, leave out the column list, because Spark drops the options of a table that has one.",
         )
     selectors = [name for name in ("topics", *_SELECTORS) if name in given]
     if len(selectors) > 1:
@@ -540,6 +559,14 @@ def _parse_start(name: str, text: str) -> int | Start:
     if text.lower() in {"earliest", "latest"}:
         return "earliest" if text.lower() == "earliest" else "latest"
     raise InvalidOptionError(f"{name} must be earliest, latest, or the number of a delta version, not {text!r}")
+
+
+def _lacks_zone(text: str) -> bool:
+    text = text.strip().removeprefix("@")
+    try:
+        return not text.isdigit() and datetime.fromisoformat(text).tzinfo is None
+    except ValueError:  # It is a relative time.
+        return False
 
 
 def _parse_time(name: str, text: str) -> int:

@@ -73,7 +73,7 @@ def plan_registry(options: ReadOptions, used: Collection[UsedSchema] | None = No
             subjects = [lookup.ids_of(f"{topic}-{part}") for topic in topics]
             # Only the records say which Protobuf message they hold, or which properties beyond their JSON Schema.
             if used is None and not all(ids and _is_avro(lookup, ids[0]) for ids in subjects):
-                used = _used_by(source, end_slices(source, SAMPLED_OFFSETS), options, resolver)
+                used = _used_by(source, end_slices(source.extents(), SAMPLED_OFFSETS), options, resolver)
             names = [each.name for each in used or () if each.part == part]
             unwraps = part == "value" and options.value_format.unwrap is not None
             declared = _rows(resolver, [each for ids in subjects for each in ids], names, unwraps=unwraps)

@@ -8,7 +8,7 @@ Only a schema that the user gave drops fields. Otherwise a record with a field t
 which keeps its bytes. A stream stops instead if the record's schema declares the field, because a restart adds it.
 """
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 import pyarrow as pa
@@ -20,7 +20,7 @@ from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.schema_check import check_schema, require_nullable
 from exactlog.pipeline.read.source import Slice, Source
-from exactlog.pipeline.schema import COLUMNS, KAFKA_COLUMNS, Column, ddl_of
+from exactlog.pipeline.schema import CODEC, COLUMNS, KAFKA_COLUMNS, Column, ddl_of
 from exactlog.pipeline.typed.ddl import ddl_type, parse_type, type_name
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
 from exactlog.pipeline.typed.value_conventions import REGISTRY_OPTION
@@ -68,7 +68,9 @@ def default_schema(options: ReadOptions, plan: RegistryPlan | None = None) -> st
     if options.value_schema is None:
         return ddl_of(columns)
     ddl = _planned_ddl(plan, "value") if is_from_registry(options.value_schema) else options.value_schema
-    fields = split_fields(_sampled_ddl(options) if is_inferred(ddl) else ddl)
+    if is_inferred(ddl) and not (ddl := _sampled_ddl(options)):
+        return ddl_of(columns)
+    fields = split_fields(ddl)
     typed = ", ".join(f"{quote(name)} {text}" for name, text in fields.items())
     return f"{typed}, {ddl_of(list(_beside_fields(columns, fields, options).values()))}"
 
@@ -85,6 +87,7 @@ class RowLayout:
         plan: None if the user gave the schema.
         is_stream: whether a field that the registry's schemas have gained is an error.
         is_nested: whether to return the fields in the struct `value`. The log's columns then keep their names.
+        selected: the columns to return, by their names in the result. None returns all.
 
     Raises:
         InvalidSchemaError, ValueSchemaError: the schema does not match the options.
@@ -99,10 +102,14 @@ class RowLayout:
         plan: ColumnPlan | None = None,
         is_stream: bool = False,
         is_nested: bool = False,
+        selected: Sequence[str] | None = None,
     ) -> None:
         self._flat_schema = schema
         self._options = options
-        field_names = _field_names(schema, options)
+        has_no_sample = plan is not None and is_inferred(options.value_schema) and CORRUPT not in schema.names
+        if has_no_sample and is_stream:  # A batch read of an empty topic needs no fields, but a stream will.
+            raise _cannot_infer()
+        field_names = () if has_no_sample else _field_names(schema, options)
         self._value_type = pa.schema([field for field in schema if field.name in field_names])
         others = pa.schema([field for field in schema if field.name not in field_names])
         self._key_name = _key_name(others, field_names, options)
@@ -110,24 +117,11 @@ class RowLayout:
         columns = {column.name: column for column in log_columns}
         if field_names:
             columns = _beside_fields(log_columns, field_names, options)
+        if CODEC.name in others.names:
+            columns[CODEC.name] = CODEC
         if others.names or not field_names:
             check_schema(others, list(columns.values()))
         self._origins = {column.name: name for name, column in columns.items() if name not in nulls}
-        read = {
-            origin: pa.field(origin, field.type, field.nullable)
-            for field in others
-            if (origin := self._origins.get(field.name, CORRUPT)) not in {CORRUPT, CORRUPT_KEY, DELETED}
-        }
-        needed = {
-            "key": self._key_name is not None or not (read or field_names),
-            "value": bool(field_names),
-            "headers": bool(options.registry_parts) and "headers" not in read,
-        }
-        read |= {
-            each.name: pa.field(each.name, parse_type(each.spark_type)) for each in COLUMNS if needed.get(each.name)
-        }
-        self._read_type = pa.schema(list(read.values()))
-        self.log_names = tuple(self._read_type.names)
         self._is_nested = is_nested and bool(field_names)
         self.schema = schema
         if self._is_nested:
@@ -135,19 +129,70 @@ class RowLayout:
             self.schema = pa.schema([("value", pa.struct(self._value_type)), *renamed])
         self._plan = registry_plan(options) if plan is None else plan.registry
         self._is_projection, self._is_stream = plan is None, is_stream
-        if field_names:
+        if selected is not None:
+            others = self._select(selected, others, has_no_sample=has_no_sample)
+        self._read_type = self._log_type(others)
+        self.log_names = tuple(self._read_type.names)
+        if self._value_type.names:
             for field in self._value_type:
                 require_nullable(field)
             self._decoder()  # This rejects unsupported types before any task starts.
 
-    def read(self, source: Source, pieces: Sequence[Slice]) -> Iterator[pa.RecordBatch]:
-        """Yield the rows of the slices. In a stream, it raises `ValueSchemaError` before a record with a new field."""
+    def _select(self, names: Sequence[str], others: pa.Schema, *, has_no_sample: bool) -> pa.Schema:
+        """Narrow the result and the decoded fields to some columns, and return those of `others` among them."""
+        known = self.schema.names
+        if not has_no_sample and (unknown := [name for name in names if name not in known]):
+            raise InvalidOptionError(f"the rows have no column {unknown[0]}", hint=f"They have {', '.join(known)}.")
+        self.schema = pa.schema([self.schema.field(name) if name in known else (name, pa.null()) for name in names])
+        others = pa.schema(
+            [each for each in others if (self._origins[each.name] if self._is_nested else each.name) in names]
+        )
+        needs_all_fields = any(self._origins[name] in {CORRUPT, DELETED} for name in others.names)
+        if not needs_all_fields and not (self._is_nested and "value" in names):
+            self._value_type = pa.schema(
+                [each for each in self._value_type if each.name in names and not self._is_nested]
+            )
+            self._is_projection = True
+        return others
+
+    def _log_type(self, others: pa.Schema) -> pa.Schema:
+        """Return the log's columns that the read needs: the requested ones, and those that it decodes or filters."""
+        read = {
+            origin: pa.field(origin, field.type, field.nullable)
+            for field in others
+            if (origin := self._origins.get(field.name, CORRUPT)) not in {CORRUPT, CORRUPT_KEY, DELETED}
+        }
+        has_fields = bool(self._value_type.names)
+        needed = {
+            "key": self._key_name is not None or not (read or has_fields),
+            "value": has_fields,
+            "headers": bool(self._options.registry_parts) and "headers" not in read,
+            "timestamp": self._options.has_time_range and "timestamp" not in read,
+        }
+        read |= {
+            each.name: pa.field(each.name, parse_type(each.spark_type)) for each in COLUMNS if needed.get(each.name)
+        }
+        return pa.schema(list(read.values()))
+
+    def read(
+        self,
+        source: Source,
+        pieces: Sequence[Slice],
+        *,
+        select: Callable[[Iterator[pa.RecordBatch]], Iterator[pa.RecordBatch]] | None = None,
+    ) -> Iterator[pa.RecordBatch]:
+        """Yield the rows of the slices. In a stream, it raises `ValueSchemaError` before a record with a new field.
+
+        Args:
+            select: filters the log's rows before their values are decoded.
+        """
         guarded = GuardedSource(source, fail_on_data_loss=self._options.fail_on_data_loss)
         decoder = self._decoder() if self._value_type.names else None
         keys = self._key_decoder()
         corrupt_count, example = 0, ""
         where = f"topic {pieces[0].topic}, partition {pieces[0].partition}" if pieces else ""
-        for batch in read_rows(guarded, pieces, self._read_type):
+        batches = read_rows(guarded, pieces, self._read_type)
+        for batch in batches if select is None else select(batches):
             read = dict(zip(batch.schema.names, batch.columns, strict=True))
             columns = {}
             if keys is not None:
@@ -168,7 +213,9 @@ class RowLayout:
             warn_from_worker(f"in {where}, {warning}")
 
     def _assembled(self, fields: dict[str, pa.Array], read: dict[str, pa.Array], row_count: int) -> pa.RecordBatch:
-        if self._is_nested:
+        if self._is_nested and not fields:
+            columns = read
+        elif self._is_nested:
             members = list(self._value_type)
             value = pa.StructArray.from_arrays(list(fields.values()), fields=members, mask=read["value"].is_null())
             columns = read | {"value": value}
@@ -263,13 +310,19 @@ def _field_names(schema: pa.Schema, options: ReadOptions) -> Collection[str]:
 
 
 def _sampled_ddl(options: ReadOptions) -> str:
-    from exactlog.pipeline.read.inference import sample_fields  # noqa: PLC0415  only inference needs these
+    """Return the inferred fields, or an empty text if the topics are empty."""
+    from exactlog.pipeline.read.inference import is_empty, sample_fields  # noqa: PLC0415  only inference needs these
     from exactlog.pipeline.typed.shapes import fields_ddl  # noqa: PLC0415
 
-    ddl = fields_ddl(sample_fields(replace(options, starting_version=None)), unknown="string")
-    if not ddl:
-        raise ValueSchemaError(
-            "cannot infer the value schema: the sampled records hold no JSON object with a field",
-            hint="Give valueSchema as DDL, or as registry for Avro or Protobuf, or leave it out to read bytes.",
-        )
+    options = replace(options, starting_version=None)
+    ddl = fields_ddl(sample_fields(options), unknown="string")
+    if not ddl and not is_empty(options):
+        raise _cannot_infer()
     return ddl
+
+
+def _cannot_infer() -> ValueSchemaError:
+    return ValueSchemaError(
+        "cannot infer the value schema: the sampled records hold no JSON object with a field",
+        hint="Give valueSchema as DDL, or as registry for Avro or Protobuf, or leave it out to read bytes.",
+    )

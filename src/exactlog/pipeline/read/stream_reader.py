@@ -44,6 +44,7 @@ from exactlog.pipeline.read.stream_offsets import (
 )
 from exactlog.pipeline.read.stream_source import StreamSource, open_stream_source
 from exactlog.pipeline.schema import arrow_schema
+from exactlog.pipeline.session_zone import warn_of_zoneless_options
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -122,8 +123,8 @@ class BaseStreamReader(DataSourceStreamReader):
                     self._report(topic_partition, LostRange(*topic_partition, found.start, found.end))
                 else:
                     pieces.append(self._readable(topic_partition, found, last, extents[topic_partition]))
-            # Counting rows over a broker fetches them, so do not split and count them again.
-            is_whole = self._counts_rows and not self._is_path
+            # If counting rows fetches them, do not split and count them again.
+            is_whole = self._counts_rows and not self._opened().counts_from_headers(pieces)
             tasks = plan_tasks(
                 self._guarded(),
                 pieces,
@@ -134,6 +135,7 @@ class BaseStreamReader(DataSourceStreamReader):
             return [self._task(task, first) for task in tasks]
 
     def read(self, partition: InputPartition) -> "Iterator[pa.RecordBatch]":
+        warn_of_zoneless_options(self._options.zoneless_times)
         if not isinstance(partition, StreamTask):  # Spark passes a placeholder if no task was planned.
             return
         with preserve_hints():

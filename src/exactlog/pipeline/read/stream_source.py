@@ -1,6 +1,6 @@
 """Extends the sources with what a stream needs: the log's identity, delta versions of positions, and sizes."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
@@ -28,6 +28,9 @@ class StreamSource(Source, Protocol):
     @property
     def cluster_id(self) -> str | None:
         """Return the cluster id, or None for a directory or a broker that reports none."""
+
+    def counts_from_headers(self, pieces: Sequence[Slice], /) -> bool:
+        """Return whether `count_rows` needs no records for these slices."""
 
     def size(self, piece: Slice, /) -> int:
         """Return the size of a slice in bytes, as exactly as the source can."""

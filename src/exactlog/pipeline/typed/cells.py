@@ -19,6 +19,7 @@ from zoneinfo import ZoneInfo
 import numpy as np
 import pyarrow as pa
 
+from exactlog.pipeline.session_zone import warn_of_zoneless_values
 from exactlog.pipeline.typed.json_objects import Json, Number, is_exact_double
 from exactlog.pipeline.typed.value_conventions import EPOCH_UNITS, ValueFormat, strptime_format
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
@@ -65,6 +66,7 @@ class CellRules:
         self.is_exact = is_exact
         self._nulls = frozenset(value_format.nulls)
         self._zone = UTC if value_format.time_zone is None else ZoneInfo(value_format.time_zone)
+        self._is_zone_unconfirmed = value_format.time_zone is None
         self._epoch_unit = EPOCH_UNITS.get(value_format.timestamp_format or "")
         patterns = (None if self._epoch_unit else value_format.timestamp_format, value_format.date_format)
         self._patterns = [strptime_format(pattern) for pattern in patterns if pattern is not None]
@@ -82,6 +84,12 @@ class CellRules:
             return convert(value)
 
         return unless_null
+
+    def note_zoneless_time(self) -> None:
+        """Report, once, that a time was given the default zone."""
+        if self._is_zone_unconfirmed:
+            self._is_zone_unconfirmed = False
+            warn_of_zoneless_values()
 
     def number_text(self, value: Json) -> str:
         """Return a number or a quoted number in the syntax of `Decimal`. Raises `ValueError`."""
@@ -190,6 +198,7 @@ class CellRules:
             if self.is_exact and self._changes_zone(found, has_zone=has_zone):
                 raise ValueError(value)
         if found.tzinfo is None and has_zone:
+            self.note_zoneless_time()
             found = found.replace(tzinfo=self._zone)
             if found.utcoffset() != found.replace(fold=1).utcoffset():  # A clock change repeats or skips this time.
                 raise ValueError(value)

@@ -180,6 +180,8 @@ class ValueDecoder:
         for pattern, step in _plain_notations(data_type, self._rules) if column.type == pa.string() else ():
             if converted.null_count > column.null_count:
                 is_plain = pc.match_substring_regex(column, f"^({pattern})$")
+                if pattern == _TIME and data_type.tz is not None and is_plain.true_count:
+                    self._rules.note_zoneless_time()
                 with suppress(pa.ArrowInvalid):  # such as February 30; Python then finds the misfit
                     converted = pc.coalesce(converted, pc.if_else(is_plain, column, None).cast(step).cast(data_type))
         return converted

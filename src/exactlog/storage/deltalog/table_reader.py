@@ -343,6 +343,40 @@ class TableReader:
                 size += end - start
         return size
 
+    def start_since(self, timestamp_ms: int, start_offset: int, end_offset: int, *, as_of_version: int | None) -> int:
+        """Return the start of the range's first batch that may have a record at or after a time, or else its end.
+
+        Raises:
+            VersionExpiredError, OffsetOutOfRangeError, DamageError: as for `read`.
+        """
+        version = self.bounds(as_of_version).version
+        with self._explaining_missing(start_offset):
+            segments, entries = self._past.of(version, self._snapshot, self._segments)
+            for entry in entries:
+                end = min(end_offset, entry.next_offset)
+                if max(start_offset, entry.base) >= end:
+                    continue
+                for batch in _batches(
+                    segments, entries, max(start_offset, self._indexed_start(entry, timestamp_ms)), end
+                ):
+                    header = batch.header
+                    if not header.is_control and (header.max_timestamp >= timestamp_ms or header.lacks_max_timestamp):
+                        return max(start_offset, header.base_offset)
+        return end_offset
+
+    def _indexed_start(self, entry: TableSegment, timestamp_ms: int) -> int:
+        """Return an offset of a segment before which the time index shows only older records."""
+        known = self._known_rows.get(entry.name)
+        if known is None or not known.size:
+            return entry.base
+        # The reader's own segments extend past the checkpoint, where their greatest timestamp is unknown.
+        indexed = self._files.attach(self.directory, known)
+        if indexed.lacks_timestamps():
+            return entry.base
+        if known.max_timestamp < timestamp_ms:
+            return known.next_offset
+        return indexed.offset_at(indexed.position_before_time(timestamp_ms))
+
     def batch_bounds(self, offset: int) -> tuple[Offset, Offset]:
         """Return the first offset and exclusive end of the batch that holds an offset, or of the next after a gap.
 

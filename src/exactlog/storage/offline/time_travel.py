@@ -51,7 +51,7 @@ def find_cutoff(
     while unmarked and (header := next(later, None)):
         if header.is_control and header.producer_id in unmarked:
             unmarked.remove(header.producer_id)
-            if header.max_timestamp <= time_ms and _is_commit_marker(table, header):
+            if header.max_timestamp <= time_ms and is_commit_marker(table, header):
                 found[header.producer_id] = replace(found[header.producer_id], is_committed=True)
     return version, Cutoff(base.log_start_offset, end_offset, tuple(found.values())), unmarked
 
@@ -135,7 +135,7 @@ def _untimed_end(table: TableReader, commit: DeltaCommit, start_offset: int, tim
     return end_offset
 
 
-def _is_commit_marker(table: TableReader, header: BatchHeader) -> bool:
+def is_commit_marker(table: TableReader, header: BatchHeader) -> bool:
     everything = IsolationLevel.READ_UNCOMMITTED
     records = table.read(header.base_offset, header.next_offset, isolation=everything, include_control=True)
     return any(marker is not None and marker.is_commit for marker in map(decode_marker, records))
