@@ -1,5 +1,6 @@
 """Exactly-once writes from real Spark: `df.write`, `writeStream` and `foreachBatch`."""
 
+import json
 import os
 import shutil
 import threading
@@ -20,6 +21,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableError
 from exactlog.pipeline import exactly_once, exactly_once_sink, explain, write_exactly_once
 from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.pipeline.typed.encode import UnencodableTypeError
 from exactlog.pipeline.write.batch_record import InputChangedError, TwoQueriesError
 from exactlog.pipeline.write.encode import InvalidRowError
 from exactlog.pipeline.write.sink_transaction import (
@@ -402,6 +404,85 @@ def test_one_name_and_version_is_written_once_to_each_topic(spark, broker, name)
 def test_sink_rejects_a_wrong_argument_before_it_connects(wrong):
     with pytest.raises(InvalidOptionError):
         exactly_once_sink(**{"bootstrap": "127.0.0.1:9092", "topic": "t", "txn_app_id": "a", **wrong})
+
+
+@pytest.mark.quick
+def test_second_frame_of_a_micro_batch_is_rejected_until_it_has_its_own_name(spark, broker, name, tmp_path):
+    write_files(tmp_path / "in", 1)
+    first, own = (
+        exactly_once_sink(bootstrap=broker.bootstrap_servers, topic=name, txn_app_id=each)
+        for each in (name, f"{name}-2")
+    )
+
+    def run(second):
+        def publish(rows, number):
+            first(rows.where("int(value) < 5"), number)
+            first(rows.where("int(value) <= 4"), number)
+            second(rows.where("int(value) >= 5"), number)
+
+        writer = in_lines(tmp_path / "in", spark).writeStream.foreachBatch(publish)
+        run_available(writer.option("checkpointLocation", str(tmp_path / "checkpoint")))
+
+    for _ in range(2):
+        with pytest.raises(InputChangedError):
+            run(first)
+    assert committed_values(broker.bootstrap_servers, name) == numbers(5)
+    run(own)
+    assert committed_values(broker.bootstrap_servers, name) == numbers(20)
+
+
+def test_batch_is_repeated_after_a_worker_dies_with_its_rows_written(spark, broker, name, tmp_path, monkeypatch):
+    def write_and_die_once(rows, **named):
+        outcome = exactly_once._write_task(rows, **named)  # The worker's module is not patched.
+        if not (tmp_path / "died").exists():
+            (tmp_path / "died").touch()
+            os._exit(1)
+        return outcome
+
+    monkeypatch.setattr(exactly_once, "_write_task", write_and_die_once)
+    target = {"bootstrap": broker.bootstrap_servers, "topic": name, "txn_app_id": name}
+
+    assert write_exactly_once(numbered(spark, 100), **target, txn_version=0)
+
+    assert (tmp_path / "died").exists()
+    assert committed_values(broker.bootstrap_servers, name) == numbers(100)
+
+
+def test_plain_format_accepts_a_repartitioned_frame_and_stream(spark, broker, name, tmp_path):
+    address = broker.bootstrap_servers
+    named = numbered(spark, 40, start=80).withColumn("partition", F.col("value").cast("int") % PARTITIONS)
+    write_files(tmp_path / "in", 2)
+
+    stream = spark.readStream.text(str(tmp_path / "in")).withColumn("key", F.col("value")).repartition(1)
+    run_available(by_format(stream, address, name, tmp_path / "checkpoint"))
+    save(numbered(spark, 40, start=40).repartition(1), address, name, {"txnAppId": f"{name}-one"})
+    save(named.repartition("partition"), address, name, {"txnAppId": f"{name}-named"})
+
+    assert committed_values(address, name) == numbers(120)
+
+
+def test_variant_is_written_as_its_json(spark, broker, name):
+    rows = spark.sql("""SELECT v, array(v, NULL) AS vs FROM (SELECT parse_json('{"a": [1.5, "é"]}') AS v)""")
+    target = {"bootstrap": broker.bootstrap_servers, "topic": name, "txn_app_id": name}
+
+    write_exactly_once(rows, **target, txn_version=0, value_format="json")
+    save(rows, broker.bootstrap_servers, name, {"txnVersion": 1, "valueFormat": "json"})
+
+    found = [each.record for some in committed_in(broker.bootstrap_servers, name).values() for each in some]
+    value = {"a": [1.5, "é"]}
+    assert [(json.loads(each.value), list(each.headers)) for each in found] == [
+        ({"v": value, "vs": [value, None]}, [])
+    ] * 2
+
+
+@pytest.mark.parametrize(
+    "value",
+    ["INTERVAL 1 DAY", "array(INTERVAL 1 YEAR)", "make_interval(1)", "named_struct('a', 1, 'a', 2)", "map(X'ff', 1)"],
+)
+def test_type_without_a_json_value_is_rejected_by_name(spark, broker, name, value):
+    target = {"bootstrap": broker.bootstrap_servers, "topic": name, "txn_app_id": name, "txn_version": 0}
+    with pytest.raises(UnencodableTypeError, match="column odd "):
+        write_exactly_once(spark.sql(f"SELECT {value} AS odd"), **target, value_format="json")
 
 
 def test_sink_can_be_pickled():

@@ -1,6 +1,7 @@
 """A topic copy writes each committed record once and in order, across stops and failures."""
 
 import pytest
+from confluent_kafka import Producer
 
 from exactlog.cli.exit_codes import ExitCode, exit_code_of
 from exactlog.core.model.errors import ExactlogError
@@ -121,3 +122,25 @@ def test_invalid_options_are_rejected(copy):
         copy(connector="pulsar")
     with pytest.raises(InvalidOptionError, match="target broker"):
         copy(to="")
+
+
+def test_compressed_records_fit_a_target_with_the_same_limit_at_about_the_same_size(copy, source, target):
+    large = b"handle with care " * 200_000
+    for partition, codec in enumerate(["gzip", "none"]):
+        settings = {"compression.type": codec, "message.max.bytes": 10**7, "linger.ms": 200}
+        producer = Producer({"bootstrap.servers": source.bootstrap_servers, **settings})
+        for value in [b"order %d " % number * 20 for number in range(2_000)] + [large] * (codec == "gzip"):
+            producer.produce("orders", value, partition=partition)
+        assert producer.flush(60) == 0
+
+    copy()
+
+    before, after = (committed_in(each.bootstrap_servers, "orders") for each in (source, target))
+    assert before[0][-1].record.value == large
+    for partition in (0, 1):
+        assert [each.record for each in after[partition]] == [each.record for each in before[partition]]
+        sizes = [
+            sum(file.stat().st_size for file in broker.data_dir.glob(f"topic=orders-part={partition}/*.log"))
+            for broker in (source, target)
+        ]
+        assert 0.75 < sizes[1] / sizes[0] < 1.25

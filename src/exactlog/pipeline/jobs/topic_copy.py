@@ -19,6 +19,7 @@ from exactlog.pipeline.errors import explain, preserve_hints
 from exactlog.pipeline.exactly_once import exactly_once_sink
 from exactlog.pipeline.jobs.kafka_source_positions import checked_batch
 from exactlog.pipeline.read.kafka_connector import KAFKA, Connector, require_broker, stream_of
+from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.read_options import (
     InvalidOptionError,
     options_of_log,
@@ -26,6 +27,7 @@ from exactlog.pipeline.read.read_options import (
     parse_read_options,
 )
 from exactlog.pipeline.read.source_factory import open_source
+from exactlog.pipeline.schema import CODEC, COLUMNS, ddl_of
 from exactlog.pipeline.write.checkpoint_files import checkpoint_of_query, local_checkpoint
 from exactlog.pipeline.write.sink_transaction import QUERY_PROPERTY
 
@@ -36,7 +38,9 @@ if TYPE_CHECKING:
 BYTES_PER_BATCH_DEFAULT: Final = 64 * 1024 * 1024
 """The amount of the log in one micro-batch, which is one transaction."""
 
-_COPIED: Final = ("key", "value", "headers", "timestamp")
+_COPIED: Final = ("key", "value", "headers", "timestamp", CODEC.name)
+_READ: Final = [column for column in (*COLUMNS, CODEC) if column.name in {*_COPIED, "topic", "partition"}]
+_SAMPLED_OFFSETS: Final = 100
 _HAS_JOURNALS: Final = "a topic holds event journals, which would lose events at other offsets"
 _IS_PLAIN: Final = f"headers IS NULL OR NOT array_contains(headers.name, '{ACTION_HEADER}')"
 _REJECT_JOURNALS: Final = f"assert_true({_IS_PLAIN}, '{_HAS_JOURNALS}') IS NULL"
@@ -90,6 +94,8 @@ def copy_topics(
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> CopyReport:
     """Copy the keys, values, headers and timestamps of committed records, once each and in partition order.
+
+    Records keep their compression codec, so they fit a target with the same `max.message.bytes`.
 
     Args:
         spark: a session, such as that of `exactlog.pipeline.session()`.
@@ -162,8 +168,25 @@ def _stream(
     spark: "SparkSession", read: Mapping[str, str], topics: Sequence[str], connector: Connector, bytes_per_batch: int
 ) -> "DataFrame":
     if connector == KAFKA:
-        return stream_of(spark.readStream, parse_read_options(read), topics)
-    return spark.readStream.format("exactlog").options(**read, **options_of_ordered_batches(bytes_per_batch)).load()
+        rows = stream_of(spark.readStream, parse_read_options(read), topics)
+        cases = "".join(f"WHEN '{topic}' THEN {codec} " for topic, codec in _sampled_codecs(read).items())
+        return rows.selectExpr("*", f"CASE topic {cases}ELSE 0 END AS {CODEC.name}" if cases else f"0 AS {CODEC.name}")
+    reader = spark.readStream.format("exactlog").schema(ddl_of(_READ))
+    return reader.options(**read, **options_of_ordered_batches(bytes_per_batch)).load()
+
+
+def _sampled_codecs(read: Mapping[str, str]) -> dict[str, int]:
+    """Find the codecs of the compressed topics at the ends of their partitions. Spark's Kafka source hides them."""
+    from exactlog.pipeline.read.inference import end_slices  # noqa: PLC0415  needs Arrow
+
+    with closing(open_source(parse_read_options(read))) as source:
+        tolerant = GuardedSource(source, fail_on_data_loss=False, report=lambda _: None)
+        return {
+            piece.topic: int(batch.header.compression)
+            for piece in end_slices(source.extents(), _SAMPLED_OFFSETS)
+            for batch in tolerant.batches(piece)
+            if batch.header.compression
+        }
 
 
 class _Run:

@@ -4,6 +4,7 @@ An INT96 time has nanoseconds in any year. Arrow's nanoseconds wrap around outsi
 microseconds drop digits. So such a file is read in both units, and their difference gives the last three digits.
 """
 
+import json
 from collections.abc import Iterator
 from datetime import date
 from typing import BinaryIO, Final
@@ -17,6 +18,7 @@ from exactlog.pipeline.typed.json_objects import leaves
 
 _ROWS: Final = 4_096
 _GREGORIAN_START: Final = date(1582, 10, 15)
+_SPARK_SCHEMA: Final = b"org.apache.spark.sql.parquet.row.metadata"
 
 
 class ParquetBatches:
@@ -30,10 +32,11 @@ class ParquetBatches:
         self.names: list[str] = self._in_micros.schema_arrow.names
         self.row_count: int = self._in_micros.metadata.num_rows
         self._notes = self._in_micros.metadata.metadata or {}
-        self._is_from_spark = b"org.apache.spark.sql.parquet.row.metadata" in self._notes
+        self._is_from_spark = _SPARK_SCHEMA in self._notes
 
     def __iter__(self) -> Iterator[pa.RecordBatch]:
-        """Yield the rows. Raises `InputError` at a date in the Julian calendar."""
+        """Yield the rows. Raises `InputError` at a date in the Julian calendar, or at a type that only Spark reads."""
+        self._reject_spark_types()
         has_int96 = self._in_nanos.schema_arrow != self._in_micros.schema_arrow
         in_nanos = self._in_nanos.iter_batches(_ROWS)
         for micros in self._in_micros.iter_batches(_ROWS):
@@ -43,6 +46,20 @@ class ParquetBatches:
                 self._reject_julian_dates(name, micros[name], nanos[name])
                 columns.append(self._exact(micros[name], nanos[name]))
             yield pa.RecordBatch.from_arrays(columns, names=self.names)
+
+    def _reject_spark_types(self) -> None:
+        """Reject the types whose stored form is not their value: the bytes of a variant, the count of an interval."""
+        try:
+            fields = json.loads(self._notes[_SPARK_SCHEMA])["fields"]
+        except (KeyError, TypeError, ValueError):  # Without Spark's schema, the file's own types hold.
+            return
+        for field in fields:
+            for kind in _scalar_types(field):
+                if kind.startswith(("variant", "interval")):
+                    raise InputError(
+                        f"column {field['name']} of {self._name} has the type {kind}, which only Spark can read",
+                        hint="Read the file with Spark, and write it with write_exactly_once.",
+                    )
 
     def _exact(self, micros: pa.Array, nanos: pa.Array) -> pa.Array:
         """Combine the two readings of a column. Their types differ only where the file has INT96."""
@@ -89,3 +106,12 @@ class ParquetBatches:
                     f"column {name} of {self._name} has a date before {_GREGORIAN_START} in Spark's legacy calendar",
                     hint="Read the file with Spark 4 and write it again, which converts such dates.",
                 )
+
+
+def _scalar_types(node: object) -> Iterator[str]:
+    """Yield the type names in a part of Spark's JSON schema."""
+    if isinstance(node, str):
+        yield node
+    elif isinstance(node, dict):
+        for part in (*node.get("fields", ()), *map(node.get, ("type", "elementType", "keyType", "valueType"))):
+            yield from _scalar_types(part)

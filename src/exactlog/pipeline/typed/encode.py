@@ -1,7 +1,7 @@
 """Encodes typed Arrow rows as JSON objects, a whole column at a time.
 
 NULL is written as `null`. Dates and times are ISO 8601, binary is base64, and NaN and the infinities are strings, as in
-Spark's `to_json`.
+Spark's `to_json`. A VARIANT is the JSON that it holds.
 """
 
 import json
@@ -9,6 +9,7 @@ from base64 import b64encode
 from collections.abc import Iterable
 from typing import Final
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -37,6 +38,39 @@ def check_encodable(schema: pa.Schema) -> None:
     _objects([(field.name, pa.nulls(1, field.type)) for field in schema], 1)
 
 
+def has_variant(data_type: pa.DataType) -> bool:
+    """Return whether a type is or contains Spark's VARIANT."""
+    return _is_variant(data_type) or any(has_variant(data_type.field(n).type) for n in range(data_type.num_fields))
+
+
+def _is_variant(data_type: pa.DataType) -> bool:
+    """Recognize the struct in which Spark passes the two binary parts of a VARIANT."""
+    return pa.types.is_struct(data_type) and any(b"variant" in (field.metadata or {}) for field in data_type)
+
+
+def _variants(column: pa.Array, name: str) -> pa.Array:
+    from pyspark.sql.types import VariantVal  # noqa: PLC0415  only Spark has this type
+
+    try:
+        texts = [None if parts is None else VariantVal(**parts).toJson() for parts in column.to_pylist()]
+        for text in filter(None, texts):
+            msgspec.json.decode(text, type=msgspec.Raw)  # PySpark prints NaN and the infinities without quotes.
+    except (ValueError, OverflowError) as error:
+        raise UnencodableTypeError(
+            f"column {name} has a VARIANT that cannot be written as JSON: {error}", hint="Convert it with to_json."
+        ) from error
+    return pa.array(texts, pa.string())
+
+
+def _member_names(keys: pa.Array, name: str) -> pa.Array:
+    try:
+        return _key(keys, name).cast(pa.string())
+    except pa.ArrowInvalid as error:
+        raise UnencodableTypeError(
+            f"column {name} has a map key that is not UTF-8", hint="Convert the keys with transform_keys and base64."
+        ) from error
+
+
 def _key(column: pa.Array, name: str) -> pa.Array:
     """Return text and binary as they are, and any other value as its JSON without quotes."""
     if pa.types.is_dictionary(column.type):
@@ -48,7 +82,11 @@ def _key(column: pa.Array, name: str) -> pa.Array:
 
 def _objects(fields: Iterable[tuple[str, pa.Array]], count: int) -> pa.Array:
     parts: list[str | pa.Array] = []
+    names = set()
     for name, column in fields:
+        if name in names:
+            raise UnencodableTypeError(f"a struct has two fields named {name}", hint="Rename one of them.")
+        names.add(name)
         parts += [f"{',' if parts else ''}{json.dumps(name, ensure_ascii=False)}:", _encode(column, name)]
     return _join("{", *parts, "}") if parts else pa.repeat("{}", count)
 
@@ -60,13 +98,15 @@ def _encode(column: pa.Array, name: str) -> pa.Array:
         return _encode(column.dictionary_decode(), name)
     if isinstance(data_type, pa.BaseExtensionType) and data_type.extension_name != "arrow.uuid":
         return _encode(column.storage, name)
-    if types.is_struct(data_type):
+    if _is_variant(data_type):
+        text = _variants(column, name)
+    elif types.is_struct(data_type):
         members = zip((field.name for field in data_type), column.flatten(), strict=True)
         text = pc.if_else(column.is_valid(), _objects(members, len(column)), None)
     elif types.is_map(data_type):
         entries = column.cast(pa.list_(pa.struct([data_type.key_field, data_type.item_field])))
         keys, items = entries.flatten().flatten()
-        pairs = _join(_quote(_key(keys, name).cast(pa.string())), ":", _encode(items, name))
+        pairs = _join(_quote(_member_names(keys, name)), ":", _encode(items, name))
         text = _join("{", _join_lists(entries, pairs), "}")
     elif types.is_list(data_type) or types.is_large_list(data_type) or types.is_fixed_size_list(data_type):
         text = _join("[", _join_lists(column, _encode(column.flatten(), name)), "]")

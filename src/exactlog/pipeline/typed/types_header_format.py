@@ -11,6 +11,7 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from exactlog.pipeline.typed.encode import has_variant
 from exactlog.pipeline.typed.infer import DEPTH_MAX
 from exactlog.pipeline.typed.json_objects import leaves
 from exactlog.pipeline.typed.shapes import DECIMAL_DIGITS_MAX, Fields, MapOf, Shape, shape_of_ddl
@@ -32,6 +33,8 @@ def types_header(rows: pa.RecordBatch) -> pa.Array:
     """Build the column `headers`, which declares the types that inference would not find in the JSON of these rows."""
     types = {}
     for name, column in zip(rows.schema.names, rows.columns, strict=True):
+        if has_variant(column.type):  # Only its JSON shows its type.
+            continue
         scalars = list(leaves(column))
         declared = _declared(column.type, has_nanos=any(map(_has_nanos, scalars)))
         if not _is_evident(declared) or any(map(_has_type_but_no_value, scalars)):

@@ -23,6 +23,7 @@ from exactlog.core.record.batch_format import (
     BatchHeader,
     checksum,
 )
+from exactlog.pipeline.schema import CODEC
 
 if TYPE_CHECKING:
     import numpy as np
@@ -54,12 +55,14 @@ class RecordRows(msgspec.Struct, frozen=True):
         values: binary.
         headers: binary: each record's header count and headers, already encoded.
         timestamps_ms: milliseconds since the epoch.
+        codecs: in a copy, the compression codec that each record had in its source.
     """
 
     keys: "pa.Array"
     values: "pa.Array"
     headers: "pa.Array"
     timestamps_ms: "Int64s"
+    codecs: "pa.Array | None" = None
 
     def __len__(self) -> int:
         return len(self.timestamps_ms)
@@ -67,7 +70,11 @@ class RecordRows(msgspec.Struct, frozen=True):
     def take(self, indexes: "Int64s") -> "RecordRows":
         """Select rows by index, in the given order."""
         return RecordRows(
-            self.keys.take(indexes), self.values.take(indexes), self.headers.take(indexes), self.timestamps_ms[indexes]
+            self.keys.take(indexes),
+            self.values.take(indexes),
+            self.headers.take(indexes),
+            self.timestamps_ms[indexes],
+            None if self.codecs is None else self.codecs.take(indexes),
         )
 
     def slice(self, start: int, end: int) -> "RecordRows":
@@ -78,6 +85,7 @@ class RecordRows(msgspec.Struct, frozen=True):
             self.values.slice(start, count),
             self.headers.slice(start, count),
             self.timestamps_ms[start:end],
+            None if self.codecs is None else self.codecs.slice(start, count),
         )
 
     def copied(self) -> "RecordRows":
@@ -85,6 +93,16 @@ class RecordRows(msgspec.Struct, frozen=True):
         import numpy as np  # noqa: PLC0415  optional dependency
 
         return self.take(np.arange(len(self)))
+
+    def source_compression(self) -> Compression:
+        """Return the codec that most of the compressed bytes had in the source of a copy, or none if there are none."""
+        import numpy as np  # noqa: PLC0415  optional dependency
+
+        if self.codecs is None:
+            return Compression.NONE
+        sizes = np.bincount(self.codecs.to_numpy(), weights=self.sizes())
+        sizes[Compression.NONE] = 0
+        return Compression(int(sizes.argmax()))
 
     def sizes(self) -> "Int64s":
         """Return an upper bound on the encoded size of each record."""
@@ -104,6 +122,7 @@ def concatenate(pieces: Sequence[RecordRows]) -> RecordRows:
         pa.concat_arrays([piece.values for piece in pieces]),
         pa.concat_arrays([piece.headers for piece in pieces]),
         np.concatenate([piece.timestamps_ms for piece in pieces]),
+        None if pieces[0].codecs is None else pa.concat_arrays([piece.codecs for piece in pieces]),
     )
 
 
@@ -122,6 +141,7 @@ def to_record_rows(batch: "pa.RecordBatch", *, now_ms: int) -> RecordRows:
         values=columns["value"].cast(pa.binary()),
         headers=_encode_headers(columns.get("headers"), batch.num_rows),
         timestamps_ms=_milliseconds(columns.get("timestamp"), batch.num_rows, now_ms=now_ms),
+        codecs=columns.get(CODEC.name),
     )
 
 
@@ -132,10 +152,11 @@ def build_batch_of_rows(
     producer_id: ProducerId,
     producer_epoch: ProducerEpoch,
     base_sequence: int,
+    level: int | None = None,
 ) -> bytearray:
     """Build a transactional record batch from one or more rows."""
     base_timestamp_ms = int(rows.timestamps_ms[0])
-    content = compress(compression, _encode_records(rows, base_timestamp_ms))
+    content = compress(compression, _encode_records(rows, base_timestamp_ms), level=level)
     header = BatchHeader(
         base_offset=Offset(0),
         batch_length=BATCH_OVERHEAD - LENGTH_OVERHEAD + len(content),

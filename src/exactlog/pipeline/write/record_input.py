@@ -11,16 +11,30 @@ from exactlog.schemas.values.value_types import UnsupportedSchemaError
 
 if TYPE_CHECKING:
     import pyarrow as pa
-    from pyspark.sql.types import StructType
+    from pyspark.sql.types import StructField, StructType
 
 
 def check_input_schema(schema: "StructType", options: WriteOptions) -> None:
     """Validate a DataFrame's columns. Raises `InvalidColumnsError` or `UnencodableTypeError`."""
     check_columns(((field.name, field.dataType.simpleString()) for field in schema.fields), options)
     if options.is_typed:
-        from exactlog.pipeline.typed.encode import check_encodable  # noqa: PLC0415  only typed writes need it
+        for field in schema.fields:
+            _check_type(field)
 
-        check_encodable(arrow_schema(schema))
+
+def _check_type(field: "StructField") -> None:
+    from pyspark.errors import PySparkException  # noqa: PLC0415  only typed writes need these
+    from pyspark.sql.types import StructType  # noqa: PLC0415
+
+    from exactlog.pipeline.typed.encode import UnencodableTypeError, check_encodable  # noqa: PLC0415
+
+    try:
+        check_encodable(arrow_schema(StructType([field])))
+    except (PySparkException, UnencodableTypeError) as error:  # Spark cannot pass every type to Arrow.
+        raise UnencodableTypeError(
+            f"column {field.name} has the type {field.dataType.simpleString()}, which cannot be written as a value",
+            hint="Cast it to a string.",
+        ) from error
 
 
 def with_registered_schema(schema: "StructType", options: WriteOptions) -> WriteOptions:

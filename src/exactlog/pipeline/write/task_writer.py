@@ -14,6 +14,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from exactlog.client.transactions import TOO_LARGE, SharedTransaction
+from exactlog.core.codec.compression import Compression
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
@@ -51,6 +52,9 @@ PENDING_BYTES_MAX: Final = 16 * 1024 * 1024
 
 IN_FLIGHT_BYTES_MAX: Final = 8 * 1024 * 1024
 """The limit on rows in batches that are built but not yet acknowledged."""
+
+_TIGHT_LEVELS: Final = {Compression.GZIP: 9, Compression.LZ4: 12, Compression.ZSTD: 19}
+"""For a record that is too large at the usual level. The source of a copy may have used a higher one."""
 
 _SEQUENCE_CONFLICT: Final = frozenset({ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER})
 
@@ -286,10 +290,12 @@ class _TransactionWriter:
         if self._failure is not None:
             raise self._failure
 
-    def _build(self, rows: RecordRows, sequence: int) -> bytearray:
+    def _build(self, rows: RecordRows, sequence: int, *, is_tight: bool = False) -> bytearray:
+        compression = self._options.compression or rows.source_compression()
         return build_batch_of_rows(
             rows,
-            compression=self._options.compression,
+            compression=compression,
+            level=_TIGHT_LEVELS.get(compression) if is_tight else None,
             producer_id=self._shared.producer_id,
             producer_epoch=self._shared.producer_epoch,
             base_sequence=sequence,
@@ -322,6 +328,10 @@ class _TransactionWriter:
             if error.kafka_error not in TOO_LARGE:
                 raise
             if len(rows) == 1:
+                tight = await asyncio.to_thread(self._build, rows, sequence, is_tight=True)
+                if len(tight) < len(batch):
+                    await self._append(buffer, rows, sequence, tight)
+                    return
                 raise InvalidRowError(
                     f"a row is too large for topic {buffer.topic_partition.topic}: its record takes {len(batch)} bytes",
                     hint="raise max.message.bytes of the topic, or write smaller rows",

@@ -28,6 +28,7 @@ from exactlog.pipeline.connection import Connection, split_client_options
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.read.kafka_options import WRITE_TUNING
 from exactlog.pipeline.read.read_options import rename_options
+from exactlog.pipeline.schema import CODEC
 from exactlog.pipeline.typed.value_conventions import LOGIN_OPTIONS, REGISTRY_OPTION, registry_url
 
 if TYPE_CHECKING:
@@ -228,7 +229,7 @@ def check_columns(columns: Iterable[tuple[str, str]], options: WriteOptions) -> 
     seen: set[str] = set()
     for given_name, type_name in columns:
         name = column_name(given_name, options)
-        if is_ignored(name, options):
+        if is_ignored(name, options) or name == CODEC.name:
             continue
         if name not in COLUMN_TYPES:
             nearest = nearest_name(name.lower(), COLUMN_TYPES)

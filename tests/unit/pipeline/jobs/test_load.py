@@ -14,6 +14,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from exactlog.cli.main import main
+from exactlog.errors import DamageError
 from exactlog.inputs.reader import InputOptions
 from exactlog.pipeline.load.file_reader import FileOptions
 from exactlog.pipeline.load.file_records import Loaded, decode_loads, encode_loads
@@ -351,3 +352,17 @@ def test_full_record_keeps_the_contents_and_drops_the_oldest_addresses():
     assert len(metadata.encode()) <= 4096
     assert [each.contents for each in kept] == [each.contents for each in loads[-64:]]
     assert (kept[0].address, kept[-1]) == (None, loads[-1])
+
+
+@pytest.mark.parametrize("metadata", ['{"v":2,"files":[]}', "[]", "text"])
+def test_unreadable_record_is_rejected_instead_of_loading_the_file_again(metadata):
+    with pytest.raises(DamageError):
+        decode_loads(metadata, group_id="g")
+
+
+def test_parquet_column_that_only_spark_can_read_is_rejected_by_name(load, tmp_path):
+    schema = {"fields": [{"name": "waits", "type": {"type": "array", "elementType": "interval day"}}]}
+    notes = {"org.apache.spark.sql.parquet.row.metadata": json.dumps(schema)}
+    pq.write_table(pa.table({"waits": [[86_400_000_000]]}, metadata=notes), tmp_path / "a.parquet")
+
+    assert "column waits " in load(tmp_path)["message"]

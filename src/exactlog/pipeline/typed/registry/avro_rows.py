@@ -7,7 +7,7 @@ from typing import Final
 import pyarrow as pa
 
 from exactlog.core.model.errors import EncodeError
-from exactlog.pipeline.typed.encode import UnencodableTypeError
+from exactlog.pipeline.typed.encode import UnencodableTypeError, has_variant
 from exactlog.schemas.values.registration import Encoder
 
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
@@ -21,6 +21,11 @@ def avro_schema_of(schema: pa.Schema) -> str:
     Raises:
         UnencodableTypeError: Avro does not allow a column's name or type.
     """
+    if variants := [field.name for field in schema if has_variant(field.type)]:
+        raise UnencodableTypeError(
+            f"column {variants[0]} has the type variant, from which no Avro type follows",
+            hint="Cast it to a struct, or convert it with to_json.",
+        )
     return json.dumps(_avro_type(pa.struct(schema), _RECORD_NAME), separators=(",", ":"))
 
 
