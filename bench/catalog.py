@@ -24,6 +24,7 @@ from bench import (
     security,
     soak,
     spark,
+    spark_growth,
     spark_writes,
     stalls,
     table_age,
@@ -57,6 +58,7 @@ SECTIONS: Final = (
     Section("Pauses", soak.ROWS),
     Section("Cluster", cluster.ROWS),
     Section("Spark", table_age.ROWS),
+    Section("Spark", spark_growth.ROWS),
     Section("Spark", (*spark.ROWS, *spark_writes.ROWS)),  # last, because its JVM lives until this process ends
 )
 ROWS: Final = tuple(row for section in SECTIONS for row in section.rows)

@@ -32,8 +32,8 @@ from demo.served_broker import ServedBroker
 from exactlog import pipeline
 from exactlog.client.registry import RegistryClient
 from exactlog.core.schemas.framing import id_prefix
-from exactlog.pipeline.connection import Connection
-from exactlog.pipeline.load.loaded_files import load_records
+from exactlog.pipeline.write.task_writer import commit_task
+from exactlog.pipeline.write.write_options import WriteOptions
 from exactlog.schemas.values.registration import register
 from tests.peers import PROJECT
 from tests.peers.spark_jars import spark_jars
@@ -115,7 +115,7 @@ def _topic(session: Session, encoding: str, copies: int) -> str:
         values = list(map(encode, values))
     table = pa.table({"key": [flight.key for flight in flights], "value": values})
     batches = pa.concat_tables([table] * copies).to_batches(10_000)
-    load_records(batches, connection=Connection(broker.address), topic=topic, name=topic, contents=topic)
+    commit_task(WriteOptions(bootstrap=broker.address, topic=topic), f"bench-{topic}", batches, spread_from=0)
     return topic
 
 
