@@ -52,8 +52,8 @@ def with_table_options(options: Mapping[str, str], schema: "StructType") -> Mapp
     """Add a table's options to those of a query, unless the query names its own source."""
     if _SOURCES.intersection(map(str.lower, options)):
         return options
-    stored = next((field.metadata[_METADATA_KEY] for field in schema if _METADATA_KEY in field.metadata), {})
-    return {**stored, **options}
+    stored = [field.metadata[_METADATA_KEY] for field in schema if _METADATA_KEY in field.metadata]
+    return {**stored[0], **options} if stored else options
 
 
 def _reject_logins(options: Mapping[str, str]) -> None:

@@ -135,9 +135,10 @@ def _of_unknown_size(inputs: DataFrame) -> DataFrame:
     The input has one small row for each task, and Spark assumes that the records are as small. It would then choose
     them as the side of a join to collect in the driver and broadcast. It assumes that an RDD is large.
     """
-    spark = inputs.sparkSession
     rows = inputs._jdf  # noqa: SLF001  `DataFrame.rdd` would pass the rows through two more Python workers
-    return DataFrame(spark._jsparkSession.createDataFrame(rows.rdd(), rows.schema()), spark)  # noqa: SLF001
+    is_streaming = False
+    rebuilt = rows.sparkSession().internalCreateDataFrame(rows.queryExecution().toRdd(), rows.schema(), is_streaming)
+    return DataFrame(rebuilt, inputs.sparkSession)
 
 
 def _labelled(columns: ExportColumns) -> StructType:
