@@ -71,6 +71,17 @@ def test_jump_ahead_deletes_records_offsets_ids_and_cuts_only_after_an_hour(mach
         assert broker.metrics()["exactlog_clock_jump_seconds"] == 0
 
 
+def test_record_from_a_short_jump_does_not_block_compaction(machine, tmp_path):
+    with machine.broker(tmp_path) as broker:
+        broker.create_topic("orders", config={"cleanup.policy": "compact", "min.compaction.lag.ms": 10 * DAY_MS})
+        machine.error_ms = YEAR_MS
+        records = [NewRecord(value, b"key", timestamp_ms=machine.now_ms()) for value in (b"old", b"new")]
+        with_client(broker, lambda client: client.produce("orders", records, partition=0))
+        machine.error_ms = 0
+        wait_until(lambda: machine.run_for(6 * HOUR_MS) or stored(broker) == [b"new"])
+    assert 10 * DAY_MS <= machine.world.skipped_ms < YEAR_MS
+
+
 def test_jump_ahead_postpones_compaction(machine, tmp_path):
     with machine.broker(tmp_path) as broker:
         lags = {"min.compaction.lag.ms": DAY_MS, "max.compaction.lag.ms": DAY_MS}

@@ -15,10 +15,10 @@ from exactlog.broker.shares.maintenance import ShareMaintenance
 from exactlog.broker.topics.topic_registry import NotOpenYet, Topic
 from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
-from exactlog.core.deltalog.wrong_times import CLOCK_TOLERANCE_MS, is_ahead
+from exactlog.core.deltalog.wrong_times import is_ahead
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
-from exactlog.storage.guarded_clock import deletion_time_ms, is_in_doubt, is_test_clock
+from exactlog.storage.guarded_clock import deletion_time_ms
 from exactlog.storage.maintenance.future_segments import date_future_segments
 from exactlog.storage.maintenance.vacuum import VacuumReport, expire_obsolete
 from exactlog.storage.member_advice import correct_advice
@@ -118,12 +118,7 @@ class TopicMaintenance:
             return False
         now_ms = deletion_time_ms(self._clock)
         before = partition.pending_metadata
-        written_ms = None
-        if retention.ms is not None and not is_test_clock(self._clock) and not is_in_doubt(self._clock):
-            valid_until_ms = now_ms + CLOCK_TOLERANCE_MS
-            if not self._is_ahead(partition):  # Its markers are right, and producers may write ahead on purpose.
-                valid_until_ms += topic.config.message_timestamp_after_max_ms
-            written_ms = date_future_segments(partition, now_ms=now_ms, valid_until_ms=valid_until_ms)
+        written_ms = None if retention.ms is None else date_future_segments(partition, topic.config, self._clock)
         has_removed = partition.apply_retention(retention, now_ms=now_ms, written_ms=written_ms)
         return has_removed or partition.pending_metadata is not before
 

@@ -12,7 +12,7 @@ really ends at its recorded end offset.
 """
 
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, Self
 
 from msgspec import Struct
@@ -54,6 +54,7 @@ class CompactionRules(Struct, frozen=True, kw_only=True):
 
     Attributes:
         now_ms: the current time.
+        written_ms: the times that replace wrong timestamps, by segment name.
         delete_retention_ms: `delete.retention.ms`.
         min_lag_ms: `min.compaction.lag.ms`.
         segment_bytes: the maximum size of a merged segment.
@@ -65,6 +66,7 @@ class CompactionRules(Struct, frozen=True, kw_only=True):
     min_lag_ms: int
     segment_bytes: int
     keys_max: int = COMPACTION_KEYS_MAX
+    written_ms: Mapping[str, int] = {}
 
     @classmethod
     def of(cls, config: TopicConfig, *, now_ms: int, keys_max: int) -> Self:
@@ -129,7 +131,8 @@ def compactable_segments(
     """
     found: list[Segment] = []
     for segment in sealed:
-        is_too_young = rules.min_lag_ms > 0 and segment.max_timestamp > rules.now_ms - rules.min_lag_ms
+        newest_ms = rules.written_ms.get(segment.name, segment.max_timestamp)
+        is_too_young = rules.min_lag_ms > 0 and newest_ms > rules.now_ms - rules.min_lag_ms
         if segment.next_offset > last_stable_offset or is_too_young:
             break
         found.append(segment)

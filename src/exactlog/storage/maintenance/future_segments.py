@@ -1,25 +1,34 @@
-"""Lets retention remove segments to which a wrong clock has given a timestamp in the future.
+"""Lets retention and compaction reach segments to which a wrong clock has given a timestamp in the future.
 
 Such a timestamp would keep its segment, and all later ones, until that time has passed. The segment's other timestamps
-cannot replace it, because it may be the present clock that is wrong. So the segment counts as written when retention
+cannot replace it, because it may be the present clock that is wrong. So the segment counts as written when the broker
 first saw it at its present size. The table's metadata keeps that time across restarts.
 """
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from exactlog.core.config.topic_configs import TopicConfig
+from exactlog.core.deltalog.timestamps import parse_timestamp
+from exactlog.core.deltalog.wrong_times import CLOCK_TOLERANCE_MS, is_ahead
+from exactlog.core.model.clock import Clock
+from exactlog.storage.guarded_clock import is_in_doubt, is_test_clock
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.pending_versions import TableChange
 
 
-def date_future_segments(partition: PartitionLog, *, now_ms: int, valid_until_ms: int) -> dict[str, int]:
-    """Return the time by which each segment with a timestamp after `valid_until_ms` was written, by its name.
+def date_future_segments(partition: PartitionLog, config: TopicConfig, clock: Clock) -> dict[str, int]:
+    """Return the time by which each segment with a wrong future timestamp was written, by its name.
 
     This queues a version if it has to store a new time.
     """
     metadata = partition.pending_metadata
-    if metadata is None or partition.storage_error is not None:
+    if metadata is None or partition.storage_error is not None or is_test_clock(clock) or is_in_doubt(clock):
         return {}
+    now_ms: int = clock.now_ms()
+    valid_until_ms = now_ms + CLOCK_TOLERANCE_MS
+    if not is_ahead(parse_timestamp(partition.table.timestamp), now_ms=now_ms):
+        valid_until_ms += config.message_timestamp_after_max_ms  # Producers may write ahead on purpose.
     stored = metadata.written_by or ()
     sightings = [*stored, (partition.high_watermark, now_ms)]
     needed: set[tuple[int, int]] = set()
