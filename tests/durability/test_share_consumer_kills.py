@@ -166,7 +166,7 @@ class Supervisor(ExitStack):
         self.wait_until(lambda: len(self.done()) >= count)
 
 
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(600, func_only=True)  # the first run also builds a worker
 def test_each_job_is_done_or_has_one_dead_letter_and_a_redrive_finishes_the_rest(job_command, server, tmp_path, capsys):
     bootstrap, address, kill_server = server
     fixed = tmp_path / "fixed"

@@ -179,8 +179,9 @@ def _compare_dead_letters(peer, copy):
 
     member = _ready_member(peer)
     enabled = CreatableTopicConfig(name=ENABLE, value="true")
-    wanted = CreatableTopic(name=f"dlq.{member.topic.name}", num_partitions=1, configs=(enabled,))
+    wanted = CreatableTopic(name=f"dlq.{member.topic.name}", num_partitions=1, replication_factor=1, configs=(enabled,))
     (topic,) = peer.quietly(CreateTopicsRequest(topics=(wanted,), timeout_ms=30_000)).topics
+    assert topic.error_code == 0, topic
     peer.wait_for_partitions(topic, 1)
     peer.ask(settings_request(member.group, {LETTER_TOPIC: topic.name, COPY: copy}))
     _configure(peer, member.group, "delivery_count_limit", "2")
