@@ -79,6 +79,14 @@ def test_redrive_remembers_its_progress_for_longer_than_offsets_are_retained(que
     assert counts(redrive()) == [0, 0, 0]
 
 
+def test_progress_group_explains_itself_and_can_be_reset(run, queue, redrive):
+    queue.fail(b"job")
+    redrive()
+    reset = run("group", "reset-offsets", f"{queue.group}.exactlog-redrive", queue.letter_topic.name, "--to", "start")
+    assert "dead letters" in reset.err
+    assert counts(redrive()) == [1, 0, 0]
+
+
 def test_redrive_reports_expired_jobs_and_expired_letters(queue, redrive):
     queue.configure({COPY: "false"})
     queue.fail(b"a", b"b", b"c")

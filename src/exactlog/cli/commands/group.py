@@ -24,7 +24,7 @@ from exactlog.cli.unread import Unread, count_unread
 from exactlog.client import offset_reset
 from exactlog.client.groups import CommittedOffset, GroupDescription, GroupListing
 from exactlog.client.ports import Client, IsolationLevel
-from exactlog.core.group.limits import SINK_RECORD_NOTE, is_sink_record
+from exactlog.core.group.limits import is_sink_record, purpose_note
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 
 _GROUP_COLUMNS: Final = ("group", "state", "protocol_type", "type")
@@ -79,7 +79,7 @@ def describe(settings: Settings, /, *, group_id: str) -> None:
     A share group also has the totals of its rejected, exhausted and expired jobs.
     """
     described = run_with_client(settings, lambda client: describe_group(client, group_id))
-    _explain_sink_record(settings, group_id)
+    _explain_purpose(settings, group_id)
     output = settings.output_of_list()
     if output != "table":
         write_object({**described.group, "members": described.members, "offsets": described.offsets}, output=output)
@@ -107,7 +107,7 @@ def reset_offsets(settings: Settings, /, *, group_id: str, targets: tuple[str, .
     position = parse_position(to, now_ms=TimestampMs(time.time_ns() // 1_000_000))
     wanted = [split_target(target) for target in targets]
     work = partial(reset_group, group_id=group_id, targets=wanted, position=position, is_applied=not dry_run)
-    _explain_sink_record(settings, group_id)
+    _explain_purpose(settings, group_id)
     rows = run_with_client(settings, work)
     write_rows(rows, columns=_RESET_COLUMNS, output=settings.output_of_list())
 
@@ -119,11 +119,12 @@ def reset_offsets(settings: Settings, /, *, group_id: str, targets: tuple[str, .
 def delete(settings: Settings, /, *, group_id: str, yes: bool) -> None:
     """Delete GROUP and its committed offsets. The group must have no members."""
     if not yes:
-        note = f"{SINK_RECORD_NOTE} " if is_sink_record(group_id) else ""
+        purpose = purpose_note(group_id)
+        note = f"{purpose} " if purpose else ""
         raise InvalidUsageError(
             f"deleting group {group_id} also deletes its committed offsets", hint=f"{note}Add --yes to confirm."
         )
-    _explain_sink_record(settings, group_id)
+    _explain_purpose(settings, group_id)
     run_with_client(settings, lambda client: client.delete_group(group_id))
     write_object({"group": group_id, "deleted": True}, output=settings.output_of_list())
 
@@ -152,9 +153,9 @@ def config(settings: Settings, /, *, group_id: str, assignments: tuple[str, ...]
     write_rows(rows, columns=("name", "value"), output=settings.output_of_list())
 
 
-def _explain_sink_record(settings: Settings, group_id: str) -> None:
-    if is_sink_record(group_id):
-        settings.say(SINK_RECORD_NOTE)
+def _explain_purpose(settings: Settings, group_id: str) -> None:
+    if note := purpose_note(group_id):
+        settings.say(note)
 
 
 def group_row(listing: GroupListing) -> Row:

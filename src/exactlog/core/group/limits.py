@@ -15,6 +15,13 @@ SINK_RECORD_NOTE: Final = (
 )
 
 
+def purpose_note(group_id: str) -> str | None:
+    """Return a warning for a group that looks unused, but whose offsets prevent duplicates."""
+    if group_id.endswith(REDRIVE_SUFFIX):
+        return "This group records which dead letters were redriven. Without it, the next redrive resends all of them."
+    return SINK_RECORD_NOTE if is_sink_record(group_id) else None
+
+
 def is_sink_record(group_id: str) -> bool:
     """Return whether a group's offsets are the record of a sink or a load, and so are not positions in a topic."""
     return group_id.startswith(SINK_PREFIX)

@@ -7,7 +7,7 @@ from typing import Final, Literal
 import msgspec
 from starlette.responses import Response
 
-from exactlog.core.group.limits import SINK_RECORD_NOTE, is_sink_record
+from exactlog.core.group.limits import is_sink_record, purpose_note
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.http.caller import Caller
 from exactlog.http.console import charts
@@ -110,7 +110,7 @@ async def _group(exchange: Exchange) -> Response:
         query=query,
         page=paginate(group.offsets, query.page),
         lag=charts.trend(series) if has_chart and not is_sink_record(query.id) else None,
-        sink_note=_sink_note(query.id),
+        purpose_note=purpose_note(query.id),
         queue=await queue_view(exchange, group),
         may_reset=caller.allows(Operation.READ, ResourceType.GROUP, query.id),
         may_delete=caller.allows(Operation.DELETE, ResourceType.GROUP, query.id),
@@ -160,11 +160,7 @@ async def _reset(exchange: Exchange) -> Response:
 
 async def _confirm_deletion(exchange: Exchange) -> Response:
     group = await groups.describe_group(exchange.caller, exchange.query(IdQuery).id, wait_s=0)
-    return render(exchange, "group_deletion", group=group, sink_note=_sink_note(group.group))
-
-
-def _sink_note(group_id: str) -> str | None:
-    return SINK_RECORD_NOTE if is_sink_record(group_id) else None
+    return render(exchange, "group_deletion", group=group, purpose_note=purpose_note(group.group))
 
 
 async def _delete(exchange: Exchange) -> Response:
