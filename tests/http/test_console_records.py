@@ -67,6 +67,18 @@ def test_form_asks_for_the_partition_if_the_log_does_not_tell_it(broker, http, w
     assert submit(http, wide, key=key, value="typed text", partition=4).status == 303
 
 
+def test_tombstone_for_an_unknown_key_needs_a_partition(broker, http, wide):
+    assert submit(http, wide, key="mistyped", tombstone="true").status == 400
+    assert broker.records(wide) == []
+
+
+def test_value_that_replaces_a_tombstone_gets_the_topics_schema(broker, http, topic):
+    Api(http.url).register(f"{topic}-value", PARCELS["AVRO"])
+    broker.produce(topic, None, key="a")
+    submit(http, f"{topic}/resend?partition=0&offset=0", key="a", value=json.dumps(PARCEL))
+    assert http.get(f"topics/{topic}/records").json["records"][0]["decoded_value"]["json"] == PARCEL
+
+
 def test_resend_and_tombstone_keep_the_bytes_that_a_form_cannot_hold(broker, http, wide):
     headers = (("null", None), ("binary", b"\xff"))
     broker.produce(wide, b"one\r\ntwo\nthree", key=b"\0\xfe", headers=headers, partition=3)
@@ -115,6 +127,8 @@ def test_change_events_line_shows_its_operation_and_row(broker, http, topic):
     for value in ({"schema": schema, "payload": event}, event | {"op": "d", "after": None}):
         broker.produce(topic, json.dumps(value), key=json.dumps({"schema": schema, "payload": {"id": 7}}))
     assert re.search('{"id": 7} delete {"id": 1} .* {"id": 7} update {"id": 2}', text_of(http.get(f"/topics/{topic}")))
+    for key, count in (('{"id": 7}', 2), ('{"id": 8}', 0)):
+        assert len(http.get(f"topics/{topic}/records?key={quote(key)}").json["records"]) == count
 
 
 @pytest.mark.parametrize(

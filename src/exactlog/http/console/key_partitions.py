@@ -10,6 +10,7 @@ from typing import Final
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.client.wire.partitioner import partition_of_key
 from exactlog.core.model.authorization import Operation, ResourceType
+from exactlog.core.record.batch_builder import NewRecord
 from exactlog.http.exchange import Exchange
 from exactlog.http.operations.browsing import browse
 from exactlog.http.operations.selection import Selection
@@ -25,8 +26,9 @@ class PartitionNeededError(Exception):
         super().__init__(f"{reason}. Enter the partition.")
 
 
-async def partition_for(exchange: Exchange, topic: Topic, key: bytes | None) -> int | None:
+async def partition_for(exchange: Exchange, topic: Topic, record: NewRecord) -> int | None:
     """Return the partition of a key's newest records, or None if any will do. Raises `PartitionNeededError`."""
+    key = record.key
     if key is None or topic.partition_count == 1:
         return None
     if not exchange.caller.allows(Operation.READ, ResourceType.TOPIC, topic.name):
@@ -39,6 +41,8 @@ async def partition_for(exchange: Exchange, topic: Topic, key: bytes | None) -> 
         return partitions[0]
     if page.remaining:
         raise PartitionNeededError("the topic is too large to search all of it for this key")
+    if record.value is None:
+        raise PartitionNeededError("no record has exactly this key, so a tombstone would delete nothing")
     return await _partition_for_new(exchange, topic, key)
 
 

@@ -47,7 +47,7 @@ async def _produce(exchange: Exchange) -> Response:
     typed = [TypedPart(0, part, subject) for part, subject in subjects.items() if getattr(record, part) is not None]
     try:
         (record,) = await encode_parts(exchange.caller, [record], typed, is_json=False)
-        partition = await partition_for(exchange, topic, record.key) if form.partition is None else form.partition
+        partition = await partition_for(exchange, topic, record) if form.partition is None else form.partition
     except (EncodeError, PartitionNeededError) as error:
         response = render(exchange, "produce", topic=topic, form=form, subjects=subjects, error=str(error))
         response.status_code = 400

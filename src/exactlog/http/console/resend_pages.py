@@ -19,7 +19,7 @@ from exactlog.core.record.record_format import Record
 from exactlog.core.schemas.framing import KEY_ID_HEADER
 from exactlog.http.console import formats
 from exactlog.http.console.key_partitions import PartitionNeededError, partition_for
-from exactlog.http.console.produce_pages import headers_of, write_and_show
+from exactlog.http.console.produce_pages import headers_of, subjects_of, write_and_show
 from exactlog.http.console.record_pages import RecordQuery, find_record
 from exactlog.http.console.rendering import render, topic_name
 from exactlog.http.exchange import Exchange, Handler
@@ -46,7 +46,7 @@ class _Original(Struct, frozen=True):
 
     Attributes:
         texts: the form's `key`, `value` and `headers`. A part that a form cannot hold is missing.
-        subjects: the subjects of the parts that were decoded.
+        subjects: the subjects of the parts that were decoded, and the topic's own for those that are null.
     """
 
     topic: Topic
@@ -69,7 +69,8 @@ async def _load(exchange: Exchange) -> _Original:
         "value": _text(formats.readable(found.record.value, decoded.value)),
         "headers": _header_lines(found.record),
     }
-    subjects = {}
+    own_subjects = await subjects_of(caller, name)
+    subjects = {part: subject for part, subject in own_subjects.items() if getattr(found.record, part) is None}
     for part, each in decoded._asdict().items():
         if (version := decoder.version_of(each, f"{name}-{part}")) is not None:
             subjects[part] = version.subject
@@ -111,7 +112,7 @@ async def _resend(exchange: Exchange) -> Response:
         if partition is None and record.key == original.record.key:
             partition = original.query.partition
         elif partition is None:
-            partition = await partition_for(exchange, original.topic, record.key)
+            partition = await partition_for(exchange, original.topic, record)
     except (EncodeError, PartitionNeededError) as error:
         response = render(exchange, "record_edit", original=original, form=form, error=str(error))
         response.status_code = 400

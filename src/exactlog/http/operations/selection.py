@@ -51,6 +51,8 @@ class RecordFilter:
     def __init__(self, selection: Selection, stored_key: bytes | None = None) -> None:
         self._since, self._until = selection.since, selection.until
         self._key = stored_key if selection.key is None else selection.key.encode()
+        # The console shows only the payload of a key that Kafka Connect has wrapped with its schema.
+        self._wrapped_ends = tuple(f'"payload":{gap}{selection.key}}}'.encode() for gap in ("", " ") if selection.key)
         self._decoded_keys = set() if selection.key is None else _json_spellings(selection.key)
         text = selection.contains or ""
         compact = text.replace('": ', '":')  # the console shows compact JSON with this space
@@ -87,7 +89,10 @@ class RecordFilter:
         return False
 
     def _has_key(self, record: Record) -> bool:
-        return self._key is None or record.key == self._key
+        if self._key is None or record.key == self._key:
+            return True
+        key = record.key or b""
+        return key.startswith(b'{"schema":') and key.endswith(self._wrapped_ends)
 
     def _has_text(self, record: Record) -> bool:
         return not self._texts or any(_contains(record, text) for text in self._texts)
