@@ -8,8 +8,7 @@ import uuid
 from contextlib import ExitStack
 
 import pytest
-from confluent_kafka import ConsumerGroupTopicPartitions
-from confluent_kafka.admin import AdminClient
+from confluent_kafka import Consumer, KafkaException, TopicPartition
 
 from tests.support.waiting import wait_until
 
@@ -39,19 +38,22 @@ def test_each_order_is_billed_once_through_kills_and_rebalances(bootstrap, judge
     orders = [b"%06d" % number for number in range(ORDER_COUNT)]
     judge.fill(group, orders, partitions=PARTITIONS)
 
-    admin = AdminClient({"bootstrap.servers": bootstrap})
+    observer = Consumer({"bootstrap.servers": bootstrap, "group.id": group, "isolation.level": "read_uncommitted"})
 
     def committed():
-        listed = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)])[group]
-        if listed.exception():  # Apache Kafka's coordinator is still starting
-            return 0
-        return sum(max(each.offset, 0) for each in listed.result().topic_partitions)
+        try:
+            offsets = observer.committed([TopicPartition(group, index) for index in range(PARTITIONS)], 60)
+        except KafkaException as error:
+            if "COORDINATOR" not in error.args[0].name():
+                raise
+            return 0  # Apache Kafka's coordinator is still starting
+        return sum(max(each.offset, 0) for each in offsets)
 
     def wait_for_progress():
         goal = committed() + 3_000
         wait_until(lambda: committed() >= goal, timeout_s=120)
 
-    with ExitStack() as stack:
+    with observer, ExitStack() as stack:
 
         def start(name, follow="yes"):
             process = stack.enter_context(
