@@ -15,6 +15,9 @@ from exactlog.eos.errors import TransactionError, code_of, error_of
 Call = Callable[..., Awaitable[Any]]
 """Runs a blocking function, either directly or in a thread."""
 
+MASKS_OF_FATAL_ERRORS: Final = (SystemError, AttributeError)
+"""`flush` can run a callback while the exception for a fatal error is already set. Python then raises one of these."""
+
 _ROOM_POLL_S: Final = 0.1
 _FLUSH_BEFORE_ABORT_S: Final = 2.0
 _WRONG_STATE: Final = ("_STATE", "_CONFLICT")  # the second follows a call that timed out, until that call is resumed
@@ -168,11 +171,9 @@ class ConfluentClient:
 
     def typed(self, error: Exception, *, doing: str) -> TransactionError | None:
         """Classify an error by librdkafka's own flags as fatal, retriable or abortable."""
-        reported = reported_error(error)
+        reported = reported_error(error, self._producer)
         if reported is None:
             return None
-        if reported.code() == self._kafka.KafkaError._FATAL:  # noqa: SLF001
-            reported = self._first_fatal_error() or reported
         return error_of(
             f"{doing}: {reported.str()}",
             kafka_error=self._code_of(reported.code()),
@@ -180,17 +181,9 @@ class ConfluentClient:
             is_retriable=reported.retriable(),
         )
 
-    def _first_fatal_error(self) -> Any:  # noqa: ANN401  KafkaError | None
-        """Return the producer's original fatal error, which any transactional call raises again."""
-        try:
-            self._producer.begin_transaction()
-        except self._kafka.KafkaException as error:
-            return error.args[0]
-        return None
-
     def _misuse(self) -> frozenset[int]:
         names = self._kafka.KafkaError
-        return frozenset({names._STATE, names._NOT_CONFIGURED, names._CONFLICT})  # noqa: SLF001
+        return frozenset({names._FATAL, names._STATE, names._NOT_CONFIGURED, names._CONFLICT})  # noqa: SLF001
 
     def _code_of(self, number: int) -> ErrorCode | None:
         names = self._kafka.KafkaError
@@ -202,16 +195,21 @@ class ConfluentClient:
         return local.get(number) or code_of(number)
 
 
-def reported_error(error: BaseException | None) -> Any:  # noqa: ANN401  KafkaError | None
-    """Return the `KafkaError` of an exception of confluent-kafka, or None for any other exception.
+def reported_error(error: Exception, producer: Any) -> Any:  # noqa: ANN401  KafkaError | None
+    """Return the `KafkaError` behind an exception of confluent-kafka, or None for any other exception."""
+    if isinstance(error, import_module("confluent_kafka").KafkaException):
+        reported = error.args[0]
+        return (_fatal_error(producer) or reported) if reported.name() == "_FATAL" else reported
+    return _fatal_error(producer) if isinstance(error, MASKS_OF_FATAL_ERRORS) else None
 
-    `flush` and `poll` can run a callback while a fatal error is pending, which Python turns into a `SystemError`.
-    """
-    while isinstance(error, SystemError):
-        error = error.__cause__
-    if error is None or not isinstance(error, import_module("confluent_kafka").KafkaException):
-        return None
-    return error.args[0]
+
+def _fatal_error(producer: Any) -> Any:  # noqa: ANN401  KafkaError | None
+    """Return the producer's original fatal error, which any transactional call raises again."""
+    try:
+        producer.begin_transaction()
+    except import_module("confluent_kafka").KafkaException as error:
+        return error.args[0] if error.args[0].fatal() else None
+    return None
 
 
 @lru_cache(_CONSUMER_STATES_MAX)

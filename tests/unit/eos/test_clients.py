@@ -244,7 +244,6 @@ def test_original_fatal_error_is_reported():
 
 
 def test_fatal_error_that_a_callback_masks_is_classified():
-    masked = SystemError("a callback returned a result with an exception set")
-    masked.__cause__ = confluent_error(KafkaError._FENCED, fatal=True)
+    masked = SystemError("flush returned NULL without setting an exception")
 
     assert type(ConfluentClient(FencedProducer(), None, called).typed(masked, doing="cannot send")) is FencedError

@@ -9,6 +9,7 @@ from typing import Any, Final
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 
 from exactlog.core.model.errors import ConfigError
+from exactlog.eos.confluent_client import MASKS_OF_FATAL_ERRORS, reported_error
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.errors import FatalError, FencedError, RetriableError, code_of
 from exactlog.eos.processing.batch import Handled
@@ -83,6 +84,11 @@ class Clients:
                     f"cannot start transactions on {servers} within {timeout_s:g} s: {reason.str()}",
                     hint="Check that the broker runs, and check bootstrap.servers and the security settings.",
                 )
+
+    def reported_error(self, error: Exception) -> KafkaError | None:
+        """Return the clients' error behind an exception, or None if it does not come from them."""
+        reported: KafkaError | None = reported_error(error, self._producer)
+        return reported
 
     def serve_callbacks(self) -> None:
         self._producer.poll(0)
@@ -184,9 +190,9 @@ class Clients:
 
     def close(self) -> None:
         """Leave the group. A static member leaves only if it unsubscribes first."""
-        with suppress(KafkaException, SystemError):  # there is usually no transaction; otherwise its timeout ends it
+        with suppress(KafkaException, *MASKS_OF_FATAL_ERRORS):  # usually none is open; otherwise it times out
             self._producer.abort_transaction(_LEAVE_TIMEOUT_S)
-        with suppress(KafkaException, SystemError):  # the fatal error once more; see `reported_error`
+        with suppress(KafkaException, *MASKS_OF_FATAL_ERRORS):  # a producer reports its fatal error once more
             self._producer.purge(blocking=False)
             self._producer.poll(0)
         self._producer = None

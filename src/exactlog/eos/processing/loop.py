@@ -21,7 +21,6 @@ from confluent_kafka import KafkaError, KafkaException, TopicPartition
 
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.blocks import retry_pause_s
-from exactlog.eos.confluent_client import reported_error
 from exactlog.eos.errors import RecordFailedError
 from exactlog.eos.processing.backlog import Backlog
 from exactlog.eos.processing.batch import ANY_PARTITION, CURRENT_TIME, Handled, Output, ProcessorTransaction
@@ -65,7 +64,7 @@ class Loop:
                 if not self._job.is_stopping:
                     self._process(clients)
             except Exception as error:
-                if (reported := reported_error(error)) is None:
+                if (reported := clients.reported_error(error)) is None:
                     raise
                 self._check_can_restart(clients, reported)
             else:
