@@ -282,6 +282,10 @@ class Node:
             self._parts.timers.fire_due()
             self._parts.server.sweep()
 
+    @property
+    def is_killed(self) -> bool:
+        return self._is_killed
+
     async def wait_for_maintenance(self) -> None:
         """Wait for the retention, compaction and file deletion that timers have started."""
         if self._parts is not None:

@@ -24,7 +24,7 @@ async def finish_due_work(node: Node) -> None:
             if work.done():
                 work.result()
                 return
-            if node.stop_reason is not None:
+            if node.is_killed or node.stop_reason is not None:
                 return
         _logger.warning("the work that the clock made due still runs after %d s", _TIMEOUT_S)
     finally:
