@@ -4,6 +4,7 @@ Both histories are generated, and then merged as a broker would. The load is spe
 record a second: each record has its own version, and every ten have a checkpoint, a pack and a backup cut.
 """
 
+import asyncio
 import statistics
 from functools import partial
 from pathlib import Path
@@ -11,17 +12,14 @@ from typing import Final
 
 from bench.rows import Figures, MeasurementError, Row, Run, Session, seconds_of
 from bench.systems import new_broker, new_folder, processor_ms
+from exactlog.client import NewRecord, connect
 from exactlog.core.deltalog.merge_planning import MERGED_BYTES_MAX
-from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from exactlog.core.protocol.messages.produce import ProduceConditions
 from exactlog.log import open_partition
 from exactlog.storage.deltalog.merging import PackMerger
 from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.storage.fs.filesystem import OsFilesystem
-from tests.backup.support import ONLY_ON_REQUEST, back_up_now
 from tests.peers.probe import resident_mb
 from tests.support.aged_tables import TOPIC, write_aged_directory
-from tests.support.raw_client import RawClient, batch_of
 
 OLD_VERSIONS: Final = 3_000_000
 YOUNG_VERSIONS: Final = 30_000
@@ -52,19 +50,22 @@ def _partition(session: Session, versions: int) -> Run:
 
 def _serve(session: Session, folder: Path, *, cuts: int) -> Figures:
     backup = folder / "backup"
-    settings = (f"backup.url={backup}", f"backup.interval.ms={ONLY_ON_REQUEST}", "delta.checkpoint.min.interval.ms=0")
+    settings = (f"backup.url={backup}", "backup.interval.ms=3600000", "delta.checkpoint.min.interval.ms=0")
     options = [f"--set={each}" for each in settings]
-    with new_broker(session, *options, data=folder / "data") as broker, RawClient(broker.port) as raw:
-        (topic,) = raw.ask(MetadataRequest(topics=(MetadataRequestTopic(name=TOPIC),)), 12).topics
-        pid = broker.ready["pid"]
-        back_up_now(broker.address)
+    with new_broker(session, *options, data=folder / "data") as broker:
+        return asyncio.run(_write(broker.address, broker.ready["pid"], backup, cuts=cuts))
+
+
+async def _write(address: str, pid: int, backup: Path, *, cuts: int) -> Figures:
+    async with connect(f"kafka://{address}") as client:
+        await client.alter_topic_configs(TOPIC, {"delta.publish.before.ack": "true"})
+        await client.back_up()
         bytes_before = _size_bytes(backup)
         ms_before = processor_ms(pid)
         for _ in range(cuts):
             for _ in range(RECORDS_PER_CUT):
-                if raw.produce(topic, batch_of(bytes(100)), conditions=ProduceConditions()).error_code:
-                    raise MeasurementError("the broker rejected a record")
-            back_up_now(broker.address)
+                await client.produce(TOPIC, [NewRecord(bytes(100))], partition=0)
+            await client.back_up()
         return {
             "processor": (processor_ms(pid) - ms_before) / (cuts * RECORDS_PER_CUT),
             "memory": resident_mb(pid),

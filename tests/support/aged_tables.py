@@ -2,6 +2,7 @@
 
 import time
 from pathlib import Path
+from typing import Any
 
 from crc32c import crc32c
 
@@ -10,6 +11,7 @@ from exactlog.core.deltalog.compressed_format import compress_lines
 from exactlog.core.deltalog.log_path import print_checkpoint_name, print_commit_name, print_compacted_name
 from exactlog.core.deltalog.table_state import TableState
 from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
+from exactlog.core.model.ids import DeltaVersion, LeaderEpoch, TimestampMs
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import assign_offset, decode_header
 from exactlog.storage.deltalog.table_reader import open_table
@@ -18,7 +20,7 @@ from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.partition.pending_versions import TableChange
 from exactlog.storage.partition.version_chain import VersionChain
 from exactlog.storage.partition.write_group import WriteGroup
-from exactlog.storage.segments.segment import SegmentFiles
+from exactlog.storage.segments.segment import Segment, SegmentFiles
 from exactlog.storage.settings import LogSettings
 from exactlog.testing import Broker
 
@@ -56,16 +58,16 @@ class _History:
         metadata = open_table(directory).metadata
         self._directory = directory
         self._delta_log = directory / "_delta_log"
-        for path in (self._delta_log / print_commit_name(0), *directory.glob("closed-at-*")):
+        for path in (self._delta_log / print_commit_name(DeltaVersion(0)), *directory.glob("closed-at-*")):
             path.unlink()
         self._disk = OsFilesystem()
         self._files = SegmentFiles(self._disk, OpenFiles(self._disk, files_max=4))
         self._table = TableState(table=PARTITION)
         self._chain = VersionChain(self._table, LogSettings())
         self._time_ms = first_ms
-        self._segments = []
-        self._batches = []
-        self._lines = []
+        self._segments: list[Segment] = []
+        self._batches: list[bytearray] = []
+        self._lines: list[bytes] = []
         self._commit([], data_crc=0, change=TableChange(metadata=metadata))
 
     def append(self) -> None:
@@ -74,8 +76,8 @@ class _History:
         if offset % RECORDS_PER_SEGMENT == 0:
             self._roll(offset)
         segment = self._segments[-1]
-        batch = bytearray(build_batch([NewRecord(b"%d" % offset, timestamp_ms=self._time_ms)]))
-        assign_offset(batch, decode_header(batch), base_offset=offset, leader_epoch=0)
+        batch = bytearray(build_batch([NewRecord(b"%d" % offset, timestamp_ms=TimestampMs(self._time_ms))]))
+        assign_offset(batch, decode_header(batch), base_offset=offset, leader_epoch=LeaderEpoch(0))
         group = WriteGroup(segment, position=segment.size, base_offset=offset)
         group.add(decode_header(batch), batch, None)
         segment.on_appended(group.headers, group.position)
@@ -84,7 +86,7 @@ class _History:
 
     def write_pack(self) -> None:
         last = self._table.version
-        name = print_compacted_name(first_version=last + 1 - len(self._lines), last_version=last)
+        name = print_compacted_name(first_version=DeltaVersion(last + 1 - len(self._lines)), last_version=last)
         (self._delta_log / name).write_bytes(b"".join(compress_lines(self._lines)))
         self._lines.clear()
 
@@ -96,18 +98,18 @@ class _History:
         checkpoint = self._table.freeze().to_checkpoint(segment_details=details)
         (self._delta_log / print_checkpoint_name(checkpoint.version)).write_bytes(encode_checkpoint(checkpoint))
 
-    def _commit(self, groups, **details):
+    def _commit(self, groups: list[WriteGroup], **details: Any) -> None:
         write, decoded = self._chain.close(groups, now_ms=self._time_ms, **details)
         self._table.replay(decoded)
         self._lines.append(write.content)
 
-    def _roll(self, offset):
+    def _roll(self, offset: int) -> None:
         if self._segments:
             self._write_batches()
             self._segments[-1].seal_now()
         self._segments.append(self._files.new(str(self._directory), base_offset=offset))
 
-    def _write_batches(self):
+    def _write_batches(self) -> None:
         with Path(self._segments[-1].path).open("ab") as file:
             file.writelines(self._batches)
         self._batches.clear()
