@@ -38,7 +38,7 @@ def _updates(session: Session, *, is_concurrent: bool) -> Run:
 
 
 def _commands(session: Session, *, events: int, has_keys: bool) -> Run:
-    """Update an entity that already has this many events. Each round reopens it, and so indexes the keys."""
+    """Update an entity that already has this many events."""
     url = f"kafka://{shared_broker(session).address}"
     store = f"sqlite:///{new_folder()}/store.db"
     topic = f"commands-{uuid4()}"
@@ -61,6 +61,7 @@ def _commands(session: Session, *, events: int, has_keys: bool) -> Run:
         nonlocal stored
         async with Journals.open(url, store=store, replicate=[topic]) as journals:
             journal = journals[topic, "entity"]
+            await journal.update(int, _count, lambda _: None, idempotency_key=new_key())  # indexes the stored keys
             before = stored
             began = time.monotonic()
             while stored == before or time.monotonic() - began < seconds:
@@ -97,7 +98,7 @@ ROWS: Final = (
     *(
         Row(
             name,
-            f"Updates with an idempotency key, entity of {events:,} events, served",
+            f"Updates with an idempotency key, entity of {events:,} events, after its first load",
             "updates/s",
             partial(_commands, events=events, has_keys=True),
             partial(_commands, events=events, has_keys=False),
