@@ -102,6 +102,7 @@ class WireClient:
 
     async def partition_count(self, topic: str, *, may_create: bool = True) -> int:
         """See `Client`."""
+        check_flags(may_create=may_create)
         pauses_ms = iter(_CREATION_PAUSES_MS)
         while True:
             try:

@@ -10,6 +10,7 @@ from exactlog.core.journal.events import NO_HEADERS
 from exactlog.core.journal.expectation import ANY, Expectation
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.validation import check_function, check_headers, check_text, check_topic
+from exactlog.core.model.flags import check_flags
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.journal.append.appender import AppendOptions
 from exactlog.journal.commit.transactor import PendingAppend
@@ -53,6 +54,7 @@ class ProjectionTransaction(JournalTransaction):
         revision: int | None = None,
     ) -> Any:  # noqa: ANN401  it depends on the kind of handler
         """See `JournalTransaction.for_writing`. The state includes the appends of the batch's earlier events."""
+        check_flags(allow_deleted=allow_deleted)
         journal = _unwrapped(journal)
         if _running_loop() is not None:
             return super().for_writing(journal, initial, evolve, allow_deleted=allow_deleted, revision=revision)
