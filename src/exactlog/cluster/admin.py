@@ -48,8 +48,7 @@ from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.offline.store import offline_store
 
 _ATTEMPTS_MAX: Final = 20
-_POLL_S: Final = 0.05
-_WAIT_S: Final = 0.25
+_POLL_S: Final = 0.2
 _PROBE_TIMEOUT_S: Final = 1.0
 _DETACH_EPOCHS: Final = 1_000
 """A detached directory skips this many leader epochs, which the cluster may have used without it."""
@@ -99,7 +98,7 @@ def wait_for_state(store: StateStore, *, must_exist: bool, timeout_s: float) -> 
         except (NotFoundError, EtcdUnavailableError):
             if time.monotonic() >= deadline:
                 raise
-            time.sleep(_WAIT_S)
+            time.sleep(_POLL_S)
         else:
             return None if stored is None else stored.cluster
 
@@ -387,7 +386,8 @@ def hand_over(store: StateStore, node_id: int, *, timeout_s: float, tls: Cluster
     cluster, deadline = update_state(store, request).cluster, time.monotonic() + timeout_s
     while cluster.successor == successor and time.monotonic() < deadline:
         time.sleep(_POLL_S)
-        cluster = read_state(store).cluster
+        with suppress(EtcdUnavailableError):  # The handover continues meanwhile. The withdrawal reports an outage.
+            cluster = read_state(store).cluster
     cluster = update_state(store, withdraw).cluster
     if cluster.leader != successor:
         other = cluster.member(cluster.leader) if cluster.epoch > before.epoch else None
