@@ -12,9 +12,9 @@ import trustme
 from exactlog.backup import (
     BackupConflictError,
     BackupUnavailableError,
+    bucket_store,
     create_backup,
     list_cuts,
-    s3_store,
     verify_backup,
 )
 from exactlog.backup.location import open_store
@@ -38,7 +38,7 @@ def bucket(monkeypatch):
 @pytest.fixture
 def pauses(monkeypatch):
     seconds = []
-    monkeypatch.setattr(s3_store, "sleep", seconds.append)
+    monkeypatch.setattr(bucket_store, "sleep", seconds.append)
     return seconds
 
 

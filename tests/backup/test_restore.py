@@ -277,7 +277,7 @@ def test_create_rejects_a_running_broker_and_a_directory_without_a_broker(tmp_pa
     "url",
     [
         "",
-        "gs://bucket/a",
+        "ftp://bucket/a",
         "dbfs:/a",
         "file://backups/a",
         "s3://",

@@ -16,5 +16,10 @@
       <artifactId>debezium-connector-postgres</artifactId>
       <version>3.3.1.Final</version>
     </dependency>
+    <dependency>
+      <groupId>io.debezium</groupId>
+      <artifactId>debezium-connector-mysql</artifactId>
+      <version>3.3.1.Final</version>
+    </dependency>
   </dependencies>
 </project>

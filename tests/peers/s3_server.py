@@ -24,12 +24,18 @@ from werkzeug.serving import make_server
 logging.getLogger("werkzeug").setLevel(logging.ERROR)
 store = DomainDispatcherApplication(create_backend_app)
 requests = []
+conditional_write = threading.Lock()  # moto checks the condition and writes in two steps.
 
 def application(request, respond):
     if request["PATH_INFO"] == "/_requests":
         respond("200 OK", [])
         return [b"%d" % len(requests)]
     requests.append(None)
+    if request["PATH_INFO"].startswith("/unconditional-"):
+        request.pop("HTTP_IF_NONE_MATCH", None)
+    if "HTTP_IF_NONE_MATCH" in request:
+        with conditional_write:
+            return store(request, respond)
     return store(request, respond)
 
 server = make_server("127.0.0.1", 0, application, threaded=True, ssl_context=tuple(sys.argv[1:]) or None)
@@ -72,7 +78,10 @@ class S3Server:
             return int(response.read())
 
     def create_bucket(self, name: str | None = None) -> str:
-        """Create a bucket and return its name, which is a new one by default."""
+        """Create a bucket and return its name, which is a new one by default.
+
+        A bucket whose name starts with `unconditional-` ignores conditional writes, as some stores do.
+        """
         name = name or f"bucket-{uuid4().hex[:12]}"
         request = urllib.request.Request(f"{self.endpoint}/{name}", method="PUT")
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60):

@@ -62,7 +62,7 @@ def test_changed_query_affects_only_new_records_and_keeps_the_inferred_types(spa
         run(transform="SELECT id, string(total) AS total FROM records")
 
 
-@pytest.mark.parametrize("name", ["delta", "iceberg"])
+@pytest.mark.parametrize("name", [pytest.param("delta", marks=pytest.mark.quick), "iceberg"])
 def test_function_joins_an_aggregated_lookup_into_a_table_that_had_no_transform(spark, log, tmp_path, name):
     kind = KINDS[name](tmp_path / "lake")
     run = partial(kind.run, spark, path=log, target=kind.address, schema=SCHEMA, flatten=True)

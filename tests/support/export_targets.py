@@ -13,13 +13,13 @@ from deltalake import DeltaTable
 from exactlog.pipeline import export_delta, export_iceberg, export_parquet
 from exactlog.pipeline.export.columns.export_columns import ExportColumns
 from exactlog.pipeline.export.delta.log import commit_file, storage_options
-from exactlog.pipeline.export.formats import new_target
 from exactlog.pipeline.export.iceberg.catalog import open_catalog, table_address
+from exactlog.pipeline.export.options import TableOptions
 from exactlog.pipeline.export.plan import ExportedUpTo
 from exactlog.pipeline.export.run.tasks import write_rows
 from exactlog.pipeline.export.state import ExportState, Key
 from exactlog.pipeline.export.table.files import WrittenFile
-from exactlog.pipeline.export.table.target import ExportTarget, TargetOptions
+from exactlog.pipeline.export.table.target import ExportTarget, new_target
 from exactlog.pipeline.locations import parse_location
 from tests.support.local_tasks import LocalTasks
 
@@ -37,7 +37,7 @@ class Kind:
 
     def target(self, attempts: int = 1, **options: Any) -> ExportTarget:
         tasks = LocalTasks(attempts=attempts)
-        return new_target(type(self).__name__.lower(), self.address, TargetOptions(tasks, **options))
+        return new_target(type(self).__name__.lower(), self.address, TableOptions(**options), tasks)
 
     def rows(self) -> pa.Table:
         raise NotImplementedError

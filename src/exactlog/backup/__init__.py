@@ -1,4 +1,4 @@
-"""Backups to a directory or an S3 bucket, and restores. See docs/backup.md.
+"""Backups to a directory or a bucket, and restores. See docs/backup.md.
 
 A running broker backs itself up if `backup.url` is set. These functions need no broker.
 """

@@ -8,13 +8,13 @@ from typing import TypeAlias
 from exactlog.backup.directory_store import DirectoryStore
 from exactlog.backup.errors import BackupUrlError
 from exactlog.backup.object_store import ObjectStore
+from exactlog.clouds.addresses import BucketAddress, is_bucket_url, parse_address
 from exactlog.core.backup.backup_format import LABEL_NAME
 from exactlog.core.model.errors import ConfigError
 from exactlog.extras import install_hint
-from exactlog.s3 import is_s3_url, parse_address
 
 Location: TypeAlias = str | os.PathLike[str]
-"""A directory, `file:///DIRECTORY` or `s3://BUCKET/PREFIX`."""
+"""A directory, `file:///DIRECTORY` or an `s3://`, `gs://`, `abfss://` or `az://` URL."""
 
 
 def open_store(location: Location, *, data_dir: Path | None = None) -> ObjectStore:
@@ -28,7 +28,7 @@ def open_store(location: Location, *, data_dir: Path | None = None) -> ObjectSto
     """
     try:
         root = parse_address(os.fspath(location))
-        if isinstance(root, str):
+        if isinstance(root, BucketAddress):
             return _open_bucket(root)
     except ConfigError as error:
         raise BackupUrlError(f"cannot use the backup's location: {error}", hint=error.hint) from error
@@ -48,14 +48,14 @@ def open_store(location: Location, *, data_dir: Path | None = None) -> ObjectSto
 
 def is_backup(location: str) -> bool:
     """Return whether a location is a bucket or a directory that holds a backup."""
-    return is_s3_url(location) or Path(location, LABEL_NAME).exists()
+    return is_bucket_url(location) or Path(location, LABEL_NAME).exists()
 
 
-def _open_bucket(path: str) -> ObjectStore:
-    if re.search(r"[?#\x00-\x1f]", path):
-        raise ConfigError("the prefix has a ?, a # or a control character", hint="Put settings in the AWS_* variables.")
+def _open_bucket(address: BucketAddress) -> ObjectStore:
+    if re.search(r"[?#\x00-\x1f]", address.path):
+        raise ConfigError("the prefix has a ?, a # or a control character", hint="Put settings in the environment.")
     try:
-        from exactlog.backup.s3_store import S3Store  # noqa: PLC0415  obstore is optional
+        from exactlog.backup.bucket_store import BucketStore  # noqa: PLC0415  obstore is optional
     except ModuleNotFoundError as error:
         raise ConfigError(f"a bucket needs the package {error.name}", hint=install_hint("backup")) from error
-    return S3Store(path)
+    return BucketStore(address)

@@ -145,7 +145,7 @@ class BackupWriter:
         if self._store.create(LABEL_NAME, LABEL) and self._store.create(LABEL_NAME, LABEL):
             raise BackupUrlError(
                 f"{self._store.url} ignores conditional writes, so two brokers could overwrite each other's backup",
-                hint="Use an S3 server that supports If-None-Match on PUT.",
+                hint="Use an S3 server that supports If-None-Match on PUT. For Google, write gs:// instead of s3://.",
             )
         self._uploader.number = numbers[-1] + 1 if numbers else 1
         self._is_open = True

@@ -1,7 +1,7 @@
-"""The addresses that jobs read from and write to: local paths, and prefixes of S3 buckets.
+"""The addresses that jobs read from and write to: local paths, and prefixes of buckets.
 
-The driver resolves an address and its `AWS_*` variables once, and sends the result to the tasks. Workers therefore need
-no S3 settings of their own.
+The driver resolves an address and its cloud's variables once, and sends the result to the tasks. Workers therefore need
+no settings of their own, except for a login to Google.
 """
 
 from collections.abc import Iterator
@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 from msgspec.structs import replace
 
+from exactlog.clouds.addresses import parse_address
+from exactlog.clouds.settings import StoreSettings
 from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.pipeline.errors import InvalidOptionError
-from exactlog.s3 import S3_HINT, S3Settings, parse_address, s3_settings
 
 if TYPE_CHECKING:
     from pyarrow.fs import FileInfo, FileSystem
@@ -31,27 +32,31 @@ class Location(Struct, frozen=True):
 
     Attributes:
         path: its name in `filesystem()`: an absolute path, or `bucket/key`.
-        s3: the bucket's settings, or None for a local path.
+        store: the bucket's settings, or None for a local path.
     """
 
     path: str
-    s3: S3Settings | None = None
+    store: StoreSettings | None = None
 
     def __str__(self) -> str:
         return self.url
 
     @property
     def is_local(self) -> bool:
-        return self.s3 is None
+        return self.store is None
 
     @property
     def url(self) -> str:
-        """Return the absolute path, or `s3://bucket/key`."""
-        return self.path if self.is_local else f"s3://{self.path}"
+        """Return the absolute path, or a URL such as `s3://bucket/key`."""
+        return self.path if self.store is None else self.store.url(self.path)
 
     @property
     def name(self) -> str:
         return self.path.rpartition("/")[2]
+
+    @property
+    def _hint(self) -> str:
+        return "" if self.store is None else self.store.hint
 
     def child(self, name: str) -> "Location":
         return replace(self, path=f"{self.path.rstrip('/')}/{name}")
@@ -59,7 +64,7 @@ class Location(Struct, frozen=True):
     def filesystem(self) -> "FileSystem":
         from pyarrow.fs import LocalFileSystem  # noqa: PLC0415  optional dependency
 
-        return LocalFileSystem() if self.s3 is None else self.s3.arrow_filesystem()
+        return LocalFileSystem() if self.store is None else self.store.arrow_filesystem()
 
     def info(self) -> "FileInfo":
         """Return the type, size and time of the file. A missing file has the type `NotFound`."""
@@ -74,7 +79,7 @@ class Location(Struct, frozen=True):
             self.filesystem().get_file_info(FileSelector(self.path))
         except OSError as error:
             if "NO_SUCH_BUCKET" in str(error):
-                raise StorageError(f"the bucket of {self} does not exist", hint=S3_HINT) from error
+                raise StorageError(f"the bucket of {self} does not exist", hint=self._hint) from error
 
     def list_files(self, *, recursive: bool = True) -> "list[FileInfo]":
         """List the files in the directory, sorted by path. A missing directory has none."""
@@ -97,6 +102,20 @@ class Location(Struct, frozen=True):
             except FileNotFoundError:
                 return None
 
+    def create_object(self, content: bytes) -> bool:
+        """Write an object with a conditional request, and return False if it exists. Raises `OSError`."""
+        from obstore.exceptions import AlreadyExistsError, BaseError  # noqa: PLC0415  Arrow has no conditional write
+
+        assert self.store is not None, "the location is in a bucket"
+        bucket, _, key = self.path.partition("/")
+        try:
+            self.store.object_store(bucket).put(key, content, mode="create")
+        except AlreadyExistsError:
+            return False
+        except BaseError as error:
+            raise OSError(str(error)) from error
+        return True
+
     def delete(self) -> None:
         """Delete the file, unless it is missing."""
         with self.errors("delete"):
@@ -112,11 +131,11 @@ class Location(Struct, frozen=True):
             yield
         except OSError as error:
             reason = str(error).partition("\n")[0]
-            raise StorageError(f"cannot {action} {self}: {reason}", hint="" if self.is_local else S3_HINT) from error
+            raise StorageError(f"cannot {action} {self}: {reason}", hint=self._hint) from error
 
 
 def parse_location(address: str | Path, *, what: str = "address") -> Location:
-    """Resolve a path, a `file:` URL, or an `s3://` or `s3a://` URL. This reads nothing.
+    """Resolve a path, a `file:` URL, or the URL of a bucket. This reads nothing.
 
     Args:
         address: the user's text.
@@ -129,6 +148,6 @@ def parse_location(address: str | Path, *, what: str = "address") -> Location:
         parsed = parse_address(str(address))
         if isinstance(parsed, Path):
             return Location(str(parsed))
-        return Location(parsed, s3_settings())
+        return Location(parsed.path, parsed.settings())
     except ConfigError as error:
         raise InvalidOptionError(f"cannot use the {what}: {error}", hint=error.hint) from error

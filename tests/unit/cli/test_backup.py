@@ -31,7 +31,7 @@ def test_backup_commands_list_verify_and_restore_what_now_has_stored(run, tmp_pa
         ("restore", url, "--data-dir", tmp_path / "x", "--time", "-1h"): (3, "not-found"),
         ("restore", url, "--data-dir", tmp_path / "x", "--time", "noon"): (2, "usage"),
         ("verify", url, "--time", "-1h", "--cut", "1"): (2, "usage"),
-        ("list", "gs://bucket"): (2, "invalid-url"),
+        ("list", "ftp://bucket"): (2, "invalid-url"),
         ("now",): (2, "invalid-config"),
     }
     for arguments, expected in failures.items():

@@ -32,7 +32,7 @@ def test_location_in_a_bucket_has_one_spelling(text, monkeypatch):
 
 @pytest.mark.parametrize(
     "address",
-    ["", "dbfs:/x", "hdfs:/x", "hdfs://host/x", "gs://b/x", "file://x/y", "s3://", "s3://b1//x", Path("s3://lake/x")],
+    ["", "dbfs:/x", "hdfs:/x", "hdfs://host/x", "ftp://b/x", "file://x/y", "s3://", "s3://b1//x", Path("s3://lake/x")],
 )
 def test_location_that_is_unsupported_or_malformed_is_rejected(address):
     with pytest.raises(InvalidOptionError):

@@ -56,7 +56,8 @@ _work_dir = click.option(
 def backup() -> None:
     """Create, list, verify and restore backups.
 
-    URL is a directory, file:///DIRECTORY or s3://BUCKET/PREFIX. A running broker backs itself up if backup.url is set.
+    URL is a directory, file:///DIRECTORY, or an s3://, gs://, abfss:// or az:// URL. A running broker backs itself up
+    if backup.url is set.
     """
 
 

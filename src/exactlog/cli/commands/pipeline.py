@@ -136,6 +136,11 @@ def job_options(command: Callable[..., object], *, reads_path: bool = True) -> C
     return described
 
 
+single_writer_option = click.option(
+    "--single-writer", is_flag=True, help="Nothing else writes to the table, so its store needs no conditional writes."
+)
+
+
 connector_option = click.option(
     "--connector",
     type=click.Choice(["exactlog", "kafka"]),

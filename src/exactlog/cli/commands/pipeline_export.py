@@ -13,13 +13,14 @@ from exactlog.cli.commands.pipeline import (
     connector_option,
     job_options,
     running,
+    single_writer_option,
     version_and_time,
     write_report,
 )
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.settings import Command, Settings
 from exactlog.pipeline.errors import InvalidOptionError
-from exactlog.pipeline.export.formats import FORMATS, table_format
+from exactlog.pipeline.export.formats import CODECS, FORMATS, table_format
 from exactlog.pipeline.export.losses import LOSSES, accepted_losses
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ _TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "offset_lag", "er
     "--target",
     metavar="DIR|URL",
     required=True,
-    help="Directory or s3://BUCKET/PREFIX of the table. With --catalog, also NAMESPACE.TABLE.",
+    help="Directory, or s3://, gs://, abfss:// or az:// URL of the table. With --catalog, also NAMESPACE.TABLE.",
 )
 @click.option("--format", "kind", type=click.Choice(list(FORMATS)), default="delta", show_default=True)
 @click.option(
@@ -59,15 +60,19 @@ _TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "offset_lag", "er
     "--partition-by",
     metavar="COLUMN",
     multiple=True,
-    help="Top-level column, day(COLUMN) or month(COLUMN) to partition by; repeatable. Default: date.",
+    help="Column, day(COLUMN) or month(COLUMN) to partition by; repeatable. Default: date, except with --upsert.",
 )
 @click.option("--no-date", is_flag=True, help="Do not partition the files by date.")
+@click.option(
+    "--compression", type=click.Choice(CODECS), help="Codec of new files. Default: an Iceberg table's own, or snappy."
+)
+@single_writer_option
 @click.option("-f", "--follow", is_flag=True, help="Keep exporting new records until SIGTERM or Ctrl-C.")
 @click.option(
     "--interval",
     metavar="SECONDS",
     type=click.FloatRange(min=0),
-    help="Pause between the passes of --follow. Default: 5, or 60 for Iceberg.",
+    help="Pause between the passes of --follow. Default: 5, or 60 for Iceberg, and up to 300 after a costly upsert.",
 )
 @click.option("--metrics-address", metavar="[HOST:]PORT", help="Serve /metrics here. Default host: 127.0.0.1.")
 @click.option(
@@ -114,6 +119,7 @@ def export(
     upsert: bool,
     order_by_timestamp: bool,
     accept_loss: tuple[str, ...],
+    **table_options: object,
 ) -> int:
     """Export new committed records to a Delta table, an Iceberg table or a directory of Parquet files.
 
@@ -151,10 +157,9 @@ def export(
         "accept_loss": accepted_losses(accept_loss=",".join(accept_loss) or False),
         "follow": follow,
         "metrics_address": metrics_address,
+        "interval_s": interval,
     }
-    if interval is not None:
-        arguments["interval_s"] = interval
-    given: dict[str, Any] = {**arguments, **value_format}
+    given: dict[str, Any] = {**arguments, **value_format, **table_options}
     given.update(kind=kind, catalog=catalog, upsert=upsert, order_by_timestamp=order_by_timestamp)
     run: Callable[..., Any] = partial(run_export, settings=export_settings(topics=job.topics, **given))
     if topic_pattern is not None:

@@ -93,7 +93,7 @@ def load(
 ) -> None:
     """Write each row of CSV, JSON or Parquet files to TOPIC as a JSON or Avro value, exactly once.
 
-    A SOURCE is a file, a directory or a pattern such as 'logs/**/*.csv.gz', on this machine or at s3://BUCKET/KEY. Each
+    A SOURCE is a file, a directory or a pattern such as 'logs/**/*.csv.gz', on this machine or in a cloud bucket. Each
     file is one transaction. Repeat the command after a failure or a kill: it skips the files that are already loaded.
     Only --master or spark-submit starts Spark, and then records keep their order only within a file.
     """

@@ -10,7 +10,7 @@ import msgspec
 
 from exactlog.cli.commands.journal import store_option
 from exactlog.cli.commands.log_audit import write_audit
-from exactlog.cli.commands.pipeline import Job, connection_of, job_options, running, write_report
+from exactlog.cli.commands.pipeline import Job, connection_of, job_options, running, single_writer_option, write_report
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.formats.output import write_object
@@ -220,6 +220,7 @@ def _compact_store(settings: Settings, job: Job, store: str, *, share_count: int
 @click.option("--target", metavar="DIR", required=True, help="Directory of the Delta table or Parquet files.")
 @click.option("--format", "kind", type=click.Choice(["delta", "parquet"]), default="delta", show_default=True)
 @click.option("--no-date", is_flag=True, help="Do not partition the files by date.")
+@single_writer_option
 @click.pass_obj
 @partial(job_options, reads_path=False)
 def export_journals(
@@ -232,6 +233,7 @@ def export_journals(
     target: str,
     kind: "TargetKind",
     no_date: bool,
+    single_writer: bool,
 ) -> None:
     """Export new events from an event journal store to a Delta table or a directory of Parquet files.
 
@@ -248,6 +250,7 @@ def export_journals(
             kind=kind,
             topics=job.topics,
             partition_by_date=not no_date,
+            single_writer=single_writer,
             share_count=share_count,
             progress=settings.say,
             is_stopping=stop.is_requested,

@@ -376,7 +376,7 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
 
     # --- backup ---
     backup_url: str = setting(
-        "", "The backup location: file:///DIRECTORY or s3://BUCKET/PREFIX. If empty, there is no backup."
+        "", "The backup location: a file://, s3://, gs://, abfss:// or az:// URL. If empty, there is no backup."
     )
     backup_interval_ms: Long = setting(
         10_000,

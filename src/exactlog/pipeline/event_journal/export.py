@@ -35,11 +35,11 @@ from exactlog.pipeline.event_journal.store_scan import (
 )
 from exactlog.pipeline.export.columns.export_columns import ExportColumns
 from exactlog.pipeline.export.columns.names import DATE
-from exactlog.pipeline.export.formats import new_target
+from exactlog.pipeline.export.options import TableOptions
 from exactlog.pipeline.export.plan import ExportedUpTo, LogReplacedError
 from exactlog.pipeline.export.state import ExportState
 from exactlog.pipeline.export.table.files import FileLayout, WrittenFile, discard_files, write_files
-from exactlog.pipeline.export.table.target import ExportTarget, TargetOptions
+from exactlog.pipeline.export.table.target import ExportTarget, new_target
 from exactlog.pipeline.jobs.runner import Progress, run_in_waves, wait_for
 from exactlog.pipeline.schema import arrow_schema
 from exactlog.pipeline.tasks import SparkTasks
@@ -127,6 +127,7 @@ def export_journals(
     topics: Sequence[str] = (),
     partition_by_date: bool = True,
     share_count: int | None = None,
+    single_writer: bool = False,
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> JournalExportReport:
@@ -140,6 +141,7 @@ def export_journals(
         topics: the topics to export. The default is all replicated topics.
         partition_by_date: whether to partition the files by `date`, the UTC day of the timestamp.
         share_count: the number of key ranges to read the store in. The default is four for each core.
+        single_writer: as for `export_delta`.
         progress: called with one line after each wave of tasks.
         is_stopping: polled between waves. Committed topics remain, and nothing of the current topic becomes visible.
 
@@ -158,7 +160,7 @@ def export_journals(
     if kind not in {"delta", "parquet"}:
         raise InvalidOptionError(f"kind must be delta or parquet, not {kind!r}")
     url = reachable_url(store, master=spark.sparkContext.master)
-    destination = new_target(kind, target, TargetOptions(SparkTasks(spark)))
+    destination = new_target(kind, target, TableOptions(single_writer=single_writer), SparkTasks(spark))
     key_ranges = key_ranges_for(spark, share_count)
     pointers = wait_for(_pointers(url, topics))
     columns = _columns(is_by_date=partition_by_date)

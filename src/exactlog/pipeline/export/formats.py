@@ -1,7 +1,5 @@
 """The table of an export's formats. A new format needs a folder with its `ExportTarget`, and one row here."""
 
-from importlib import import_module
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
@@ -12,8 +10,9 @@ from exactlog.pipeline.spark.spark_requirements import require_arrow, require_ic
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from exactlog.pipeline.export.table.target import ExportTarget, TargetOptions
 
+CODECS: Final = ("snappy", "zstd", "gzip", "lz4", "brotli", "none")
+"""The compression codecs of Parquet files."""
 INTERVAL_S_DEFAULT: Final = 5.0
 """The pause of a following export. Each pass that finds records makes a commit with at least one new file."""
 
@@ -55,17 +54,3 @@ def table_format(kind: str, *, upsert: bool = False, catalog: str | None = None)
         able = " or ".join(name for name, each in FORMATS.items() if each.has_catalog)
         raise InvalidOptionError(f"a catalog needs the format {able}, not {kind}")
     return found
-
-
-def new_target(kind: str, address: str | Path, options: "TargetOptions") -> "ExportTarget":
-    """Return a target without opening it.
-
-    Raises:
-        SparkMissingError: the format's library is not installed.
-        InvalidOptionError, TargetError: the options or the address do not suit the format.
-    """
-    found = table_format(kind, upsert=options.upsert, catalog=options.catalog)
-    found.require_library()
-    module, _, name = found.target.rpartition(".")
-    target: ExportTarget = getattr(import_module(f".{module}", __package__), name)(address, options)
-    return target

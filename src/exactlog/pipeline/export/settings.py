@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.formats import INTERVAL_S_DEFAULT
+from exactlog.pipeline.export.options import TableOptions
 from exactlog.pipeline.export.plan import (
     BYTES_PER_WAVE_DEFAULT,
 )
@@ -32,36 +33,34 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
 
     Attributes:
         kind: the name of the format.
-        catalog, partition_by, transform: as for `export_delta` and `export_iceberg`.
+        table: how the table is written.
+        transform: as for `export_delta`.
         options: the read options.
         connector: the source that reads the log.
         schema: the type of the values, as Spark DDL, `infer` or `registry`. None keeps values as bytes.
         is_flat: whether the fields of the values are top-level columns.
-        is_upsert: whether the target keeps only the latest row of each key.
         is_ordered_by_timestamp: whether timestamps order the records of a key that is in several partitions.
-        is_by_date: whether files are partitioned by the day of the timestamp.
+        is_by_date: whether the table has a column with the day of the timestamp.
         bytes_per_wave_max: the amount of the log in one commit.
-        accepted_losses: the codes of the errors after which the export continues.
         follow: whether to keep exporting new records until a stop request.
         interval_s: the pause between the passes of a following export.
+        is_paced: whether a following upsert waits longer after a commit that rewrote much of its table.
         metrics_address: the host and the port at which to serve metrics.
     """
 
     kind: str
-    catalog: str | None
-    partition_by: tuple[str, ...]
+    table: TableOptions
     transform: Transform | None
     options: ReadOptions
     connector: Connector = "exactlog"
     schema: str | None = None
     is_flat: bool = False
-    is_upsert: bool = False
     is_ordered_by_timestamp: bool = False
     is_by_date: bool = True
     bytes_per_wave_max: int = BYTES_PER_WAVE_DEFAULT
-    accepted_losses: frozenset[str] = frozenset()
     follow: bool = False
     interval_s: float = INTERVAL_S_DEFAULT
+    is_paced: bool = False
     metrics_address: tuple[str, int] | None = None
 
     def __post_init__(self) -> None:
@@ -70,9 +69,9 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
             raise InvalidOptionError(
                 f"the bytes per commit must be a positive integer, not {self.bytes_per_wave_max!r}"
             )
-        if self.is_ordered_by_timestamp and not self.is_upsert:
+        if self.is_ordered_by_timestamp and not self.table.upsert:
             raise InvalidOptionError("order_by_timestamp applies only to an upsert", hint="Add upsert=True.")
-        if self.transform is not None and self.is_upsert:
+        if self.transform is not None and self.table.upsert:
             raise InvalidOptionError(
                 "an upsert cannot have a transform, because a record that it drops would leave a stale row",
                 hint=STREAMING_HINT,

@@ -80,7 +80,7 @@ def export_topics(
 
     Args:
         pattern: a regular expression that must match the whole name of a topic.
-        target: the directory or `s3://` prefix under which each table is named like its topic. With a catalog, it can
+        target: the directory or bucket URL under which each table is named like its topic. With a catalog, it can
             also be a namespace.
         kind: `delta`, `iceberg` or `parquet`.
 
@@ -161,7 +161,7 @@ class _TopicJobs:
             job.tally.error = job.tally.error or error
 
     def _new_job(self, topic: str) -> TableJob:
-        address = _address_of(topic, self._root, self._settings.catalog)
+        address = _address_of(topic, self._root, self._settings.table.catalog)
         settings = replace(self._settings, options=replace(self._settings.options, topics=(topic,)))
         return TableJob(self._spark, address, settings, lambda line: self._progress(f"{topic}: {line}"), is_alone=False)
 

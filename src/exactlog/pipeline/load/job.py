@@ -65,7 +65,7 @@ def load_files(
 
     Args:
         spark: a session, such as that of `exactlog.pipeline.session()`.
-        sources: files, directories or patterns, at `s3://BUCKET/KEY` or on a file system that all machines mount.
+        sources: files, directories or patterns, at a bucket's URL or on a file system that all machines mount.
         bootstrap: the `host:port` of a Kafka-compatible broker.
         topic: the target topic.
         file_format: `csv`, `json`, `jsonl` or `parquet`. None uses the extension of each file.

@@ -15,6 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.backup.location import is_backup
+from exactlog.clouds.addresses import is_bucket_url
 from exactlog.core.config.definition import nearest_name
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
@@ -502,12 +503,12 @@ def _parse_path(name: str, text: str) -> str:
     parts = urlsplit(text)
     if parts.scheme == "file" and parts.netloc in {"", "localhost"}:
         return unquote(parts.path)
-    if parts.scheme in {"s3", "s3a"}:
+    if is_bucket_url(text):
         return text
     if "://" in text or parts.scheme == "file":
         raise InvalidOptionError(
             f"{name} {text} is not a directory that this machine can open as a file",
-            hint="give a local path, or one on a file system that all machines have mounted, or a backup's s3:// URL",
+            hint="give a local path, or one on a file system that all machines have mounted, or a backup's URL",
         )
     return text
 

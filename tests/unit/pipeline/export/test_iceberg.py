@@ -28,6 +28,8 @@ from exactlog.errors import (
     TargetRestoredError,
 )
 from exactlog.pipeline.export.columns.export_columns import export_columns
+from exactlog.pipeline.export.iceberg.cleanup import delete_unused
+from exactlog.pipeline.export.iceberg.manifests import Manifests
 from exactlog.storage.fs.sync import sync_descriptor
 from tests.peers.gate import skip_without_peer
 from tests.peers.iceberg_reader import rows_read_by_java
@@ -384,3 +386,20 @@ def test_upsert_applies_the_delete_file_of_a_java_writer_and_java_reads_the_resu
         Exporter(target, wider).commit(Record(b"2", b'{"n": 9}'))
 
     assert sorted(int(row["value"]["n"]) for row in rows_read_by_java(str(table.address))) == [1, 3, 9]
+
+
+@pytest.mark.parametrize("is_enabled", [True, False])
+def test_cleanup_deletes_only_unused_files_inside_the_table(tmp_path, is_enabled):
+    kind = Iceberg(tmp_path / "orders")
+    with closing(kind.target()) as target:
+        Exporter(target, export_columns(None, is_by_date=False)).commit(Record(b"k", b"v"))
+    with kind.editing() as other, other.transaction() as change:
+        change.set_properties({"gc.enabled": str(is_enabled)})
+    unused = tmp_path / "orders/data/unused.parquet"
+    outside = tmp_path / "orders-imported.parquet"
+    for path in (unused, outside):
+        path.touch()
+
+    delete_unused(kind.location, kind.table(), {*kind.data_files(), str(outside)}, Manifests())
+
+    assert (unused.exists(), outside.exists(), kind.rows().num_rows) == (not is_enabled, True, 1)

@@ -86,7 +86,7 @@ def test_update_that_cannot_be_applied_marks_its_row_until_a_good_one_follows(ki
 
     for start in range(0, len(records), commit_size):
         export.commit(*records[start : start + commit_size])
-        incomplete += export.target.incomplete_rows()
+        incomplete += export.target.last_merge().incomplete_rows
 
     assert cells(kind) == [
         (None, "long", misfit.value),

@@ -25,11 +25,12 @@ from exactlog.errors import DeltaError
 from exactlog.pipeline.export.columns.export_columns import ExportColumns
 from exactlog.pipeline.export.delta.progress import DeltaProgress
 from exactlog.pipeline.export.driver import ExportConflictError, SchemaDiffersError, TargetError
-from exactlog.pipeline.export.formats import FORMATS, new_target
+from exactlog.pipeline.export.formats import FORMATS
+from exactlog.pipeline.export.options import TableOptions
 from exactlog.pipeline.export.parquet import target as parquet_export
 from exactlog.pipeline.export.plan import ExportedUpTo
 from exactlog.pipeline.export.table.files import write_files
-from exactlog.pipeline.export.table.target import TargetOptions, TargetRestoredError, target_location
+from exactlog.pipeline.export.table.target import TargetRestoredError, new_target, target_location
 from exactlog.pipeline.locations import parse_location
 from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.storage.fs.sync import sync_descriptor
@@ -438,12 +439,12 @@ def test_target_inside_a_log_is_rejected(tmp_path):
 def test_unsupported_address_is_rejected(address):
     for name in FORMATS:
         with pytest.raises(InvalidOptionError):
-            new_target(name, address, TargetOptions(None))
+            new_target(name, address, TableOptions(), None)
 
 
 def test_parquet_target_must_be_local():
     with pytest.raises(InvalidOptionError):
-        new_target("parquet", "s3://bucket/x", TargetOptions(None))
+        new_target("parquet", "s3://bucket/x", TableOptions(), None)
 
 
 def test_foreign_delta_log_is_rejected(path):

@@ -268,3 +268,16 @@ def test_marks_are_merged_and_vacuumed_without_forgetting_a_key(tmp_path):
 
     assert table_of(tmp_path) == {}
     assert len(list((tmp_path / "_exactlog").rglob("*.*"))) <= 10
+
+
+def test_update_in_a_file_of_several_batches_removes_only_its_own_row(tmp_path):
+    count = 9000
+    export = exporter(tmp_path, FLAT)
+    export.commit(*(good(b"%05d" % n, n) for n in range(count)))
+    Delta(tmp_path).table().optimize.compact()
+    assert len(Delta(tmp_path).table().file_uris()) == 1
+    updated = range(7, count, 1000)
+
+    export.commit(*(good(b"%05d" % n, -n) for n in updated))
+
+    assert sorted(Delta(tmp_path).rows()["n"].to_pylist()) == sorted(-n if n in updated else n for n in range(count))

@@ -108,7 +108,7 @@ def test_path_may_be_the_address_of_a_backup_in_a_bucket():
     assert parse_read_options({"path": "s3://bucket/data"}).path == "s3://bucket/data"
 
 
-@pytest.mark.parametrize("text", ["gs://bucket/data", "hdfs://host/data", "file://elsewhere/data"])
+@pytest.mark.parametrize("text", ["ftp://bucket/data", "hdfs://host/data", "file://elsewhere/data"])
 def test_path_on_another_file_system_is_rejected(text):
     assert "local" in assert_rejected({"path": text}, "path", text)
 

@@ -14,7 +14,6 @@ from urllib.parse import quote, unquote
 
 from exactlog.pipeline.export.table.files import sync_path
 from exactlog.pipeline.locations import Location
-from exactlog.s3 import S3Settings
 
 
 def is_respelled(logged_path: str) -> bool:
@@ -25,8 +24,9 @@ def is_respelled(logged_path: str) -> bool:
 def create_commit_file(file: Location, actions: Iterable[Mapping[str, Any]]) -> None:
     """Create the file atomically, with a line for each action. Raise `OSError` if it exists or cannot be written."""
     content = "".join(f"{json.dumps(action)}\n" for action in actions).encode()
-    if file.s3 is not None:
-        _put_if_absent(file, content, file.s3)
+    if not file.is_local:
+        if not file.create_object(content):
+            raise FileExistsError(f"another writer is creating or has created {file}")
         return
     path = Path(file.path)
     temporary = path.with_name(f".{uuid.uuid4().hex}.tmp")
@@ -36,13 +36,3 @@ def create_commit_file(file: Location, actions: Iterable[Mapping[str, Any]]) -> 
         path.hardlink_to(temporary)
     finally:
         temporary.unlink(missing_ok=True)
-
-
-def _put_if_absent(file: Location, content: bytes, s3: S3Settings) -> None:
-    from obstore.exceptions import BaseError  # noqa: PLC0415  Arrow has no conditional write
-
-    bucket, _, key = file.path.partition("/")
-    try:
-        s3.object_store(bucket).put(key, content, mode="create")
-    except BaseError as error:
-        raise OSError(str(error)) from error

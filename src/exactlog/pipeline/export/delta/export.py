@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Unpack
 
 from exactlog.pipeline.connection import Connection
-from exactlog.pipeline.export.formats import INTERVAL_S_DEFAULT
+from exactlog.pipeline.export.options import TableArguments
 from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT
 from exactlog.pipeline.export.run.arguments import export_settings
 from exactlog.pipeline.export.run.driver import Progress
@@ -13,7 +13,6 @@ from exactlog.pipeline.export.run.following import run_export
 from exactlog.pipeline.export.run.report import ExportReport
 from exactlog.pipeline.export.settings import Transform
 from exactlog.pipeline.read.kafka_connector import Connector
-from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -39,13 +38,13 @@ def export_delta(
     bytes_per_task: int | None = None,
     bytes_per_commit: int = BYTES_PER_WAVE_DEFAULT,
     follow: bool = False,
-    interval_s: float = INTERVAL_S_DEFAULT,
+    interval_s: float | None = None,
     metrics_address: str | int | None = None,
     upsert: bool = False,
     order_by_timestamp: bool = False,
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
-    **value_format: Unpack[ValueFormatArguments],
+    **options: Unpack[TableArguments],
 ) -> ExportReport:
     """Append the committed records that a Delta table lacks. Create the table if it does not exist.
 
@@ -54,7 +53,7 @@ def export_delta(
 
     Args:
         spark: a session, such as that of `exactlog.pipeline.session()`.
-        target: `s3://BUCKET/PREFIX`, or a directory on a file system that all machines have mounted.
+        target: an `s3://`, `gs://`, `abfss://` or `az://` URL, or a directory that all machines have mounted.
         path: the data directory or partition directory to read. Give this or `bootstrap`.
         bootstrap: the `host:port` of a Kafka-compatible broker to read.
         topics: the topics to export. The default is all except internal topics.
@@ -67,7 +66,8 @@ def export_delta(
             columns. The table is partitioned by date only if the result keeps that column.
         partition_by: the top-level columns that partition the table, instead of the date. `day(COLUMN)` and
             `month(COLUMN)` take a time column. By default, an existing table keeps its partitioning.
-        partition_by_date: whether to partition the table by `date`, the UTC day of the timestamp.
+        partition_by_date: whether to partition the table by `date`, the UTC day of the timestamp. A new upsert
+            table gets that column, but is not partitioned by it.
         version_as_of: export up to this version of each partition. Requires `path`.
         timestamp_as_of: export up to this time, in ISO 8601 or epoch milliseconds. Requires `path`.
         fail_on_data_loss: False is the same as `accept_loss=True`.
@@ -75,15 +75,19 @@ def export_delta(
         bytes_per_task: the amount of the log that one task reads. The default is 64 MiB.
         bytes_per_commit: the amount of the log in one commit. The default is 4 GiB.
         follow: whether to keep exporting new records until `is_stopping` returns True, and to maintain the table.
-        interval_s: the pause between the passes of a following export.
+        interval_s: the pause between the passes of a following export. By default it is 5 seconds, and up to 5 minutes
+            after an upsert has rewritten much of the table.
         metrics_address: the `PORT` on loopback, or the `HOST:PORT`, at which the run serves `/metrics`.
         upsert: whether to keep only the latest row of each topic and key. A record without a value deletes its key.
         order_by_timestamp: whether the records' timestamps decide which record is the latest if a key is in several
             partitions. Otherwise the broker's order decides.
         progress: called with one line for each commit.
         is_stopping: polled between commits. Earlier commits remain.
-        value_format: `date_format`, `timestamp_format`, `time_zone`, `decimal_comma`, `thousands_comma`, `nulls` and
-            `unwrap`, which say how the values are written. With any of them, `schema` defaults to `infer`.
+        options: `compression` is the codec of new files: `snappy` (the default), `zstd`, `gzip`, `lz4`, `brotli` or
+            `none`. `single_writer=True` states that nothing else writes to the table, which allows a store without
+            conditional writes.
+            `date_format`, `timestamp_format`, `time_zone`, `decimal_comma`, `thousands_comma`, `nulls` and
+            `unwrap` say how the values are written. With any of them, `schema` defaults to `infer`.
             `registry` is the URL of a schema registry, and `key_schema="registry"` also decodes the keys. With either,
             `schema` defaults to `registry`.
 
@@ -122,6 +126,6 @@ def export_delta(
         bytes_per_commit=bytes_per_commit,
         upsert=upsert,
         order_by_timestamp=order_by_timestamp,
-        **value_format,
+        **options,
     )
     return run_export(spark, target, settings, progress=progress, is_stopping=is_stopping)

@@ -260,7 +260,7 @@ def open_table(location: Location, version: int | None = None) -> "DeltaTable":
 
 def storage_options(location: Location) -> dict[str, str] | None:
     """Return the settings with which delta-rs reaches a location."""
-    return None if location.s3 is None else location.s3.delta_options()
+    return None if location.store is None else location.store.delta_options()
 
 
 def commit_info(location: Location, version: int) -> dict[str, Any] | None:

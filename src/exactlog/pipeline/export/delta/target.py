@@ -33,6 +33,8 @@ from exactlog.pipeline.export.delta.progress import (
     DeltaProgress,
     progress_transactions,
 )
+from exactlog.pipeline.export.delta.store_check import check_conditional_writes
+from exactlog.pipeline.export.options import TableOptions
 from exactlog.pipeline.export.plan import ExportedUpTo
 from exactlog.pipeline.export.state import ExportState, Key, is_unchanged, read_state
 from exactlog.pipeline.export.table.checksum import MODULUS, hash_of_files
@@ -45,7 +47,7 @@ from exactlog.pipeline.export.table.files import (
     sync_path,
 )
 from exactlog.pipeline.export.table.fitting import merged, require_fitting, whole_table
-from exactlog.pipeline.export.table.partitioning import table_layout
+from exactlog.pipeline.export.table.partitioning import initial_partitioning, table_layout
 from exactlog.pipeline.export.table.rewrite import (
     CHANGE_FOLDER,
     Rewrites,
@@ -56,7 +58,7 @@ from exactlog.pipeline.export.table.rewrite import (
 )
 from exactlog.pipeline.export.table.target import (
     REJECTIONS,
-    TargetOptions,
+    MergeOutcome,
     commit_attempts,
     conflict_at,
     make_directory,
@@ -67,6 +69,7 @@ from exactlog.pipeline.export.table.target import (
 )
 from exactlog.pipeline.export.upsert.merges import Upserts
 from exactlog.pipeline.locations import StorageError
+from exactlog.pipeline.tasks import Tasks
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
 
 _log = logging.getLogger("exactlog.pipeline")
@@ -82,7 +85,7 @@ class DeltaTarget:
 
     can_widen = True
 
-    def __init__(self, target: str | Path, options: TargetOptions) -> None:
+    def __init__(self, target: str | Path, options: TableOptions, tasks: Tasks) -> None:
         location = target_location(target)
         if _MISREAD.search(location.path):
             raise InvalidOptionError(
@@ -91,6 +94,7 @@ class DeltaTarget:
             )
         self._location = location
         self._options = options
+        self._tasks = tasks
         self._is_upsert = options.upsert
         self._log = DeltaLog(location)
         self._progress = DeltaProgress(location, accepts_loss="target-restored" in options.accepted_losses)
@@ -105,8 +109,8 @@ class DeltaTarget:
     def order_by_commit(self, spans: SpanLookup) -> None:
         self._spans = spans
 
-    def incomplete_rows(self) -> int:
-        return 0 if self._upserts is None else self._upserts.incomplete
+    def last_merge(self) -> MergeOutcome:
+        return MergeOutcome() if self._upserts is None else self._upserts.outcome
 
     def stored_type(self) -> StructType | None:
         if not self._log.exists():
@@ -115,12 +119,16 @@ class DeltaTarget:
         return StructType([field for field in self._log.columns().toNullable() if _PERIOD not in field.metadata])
 
     def open(self, columns: ExportColumns) -> None:
-        layout_of = partial(table_layout, self._location, "delta", columns, is_upsert=self._is_upsert)
-        layout = layout_of(self._options.partition_by or columns.partition_by)
+        layout_of = partial(table_layout, self._location, "delta", columns, options=self._options)
+        layout = layout_of(initial_partitioning(columns, self._options))
         periods = [StructField(each.name, DateType(), metadata={_PERIOD: str(each)}) for each in layout.periods]
         schema = _delta_schema(StructType([*columns.written_type, *periods]))
-        if not self._log.exists():
+        is_new = not self._log.exists()
+        if is_new:
             require_empty(self._location, kind="a Delta table")
+        if self._columns is None and not (self._location.is_local or self._options.single_writer):
+            check_conditional_writes(self._location, is_new=is_new)
+        if is_new:
             self._log.create(schema, layout.partition_by)
         self._load()
         self._require_fitting(columns)
@@ -133,7 +141,7 @@ class DeltaTarget:
         # A rejected change leaves the target usable.
         self._columns = columns
         if self._is_upsert and self._upserts is None:
-            self._upserts = Upserts(self._location, self._layout, self._options)
+            self._upserts = Upserts(self._location, self._layout)
             self._vacuum_upsert_state()
 
     def state(self, keys: Collection[Key], topics: Collection[str] = ()) -> ExportState:
@@ -221,7 +229,7 @@ class DeltaTarget:
         for _ in commit_attempts(self._location):
             features = self._load()
             whole = whole_table(self._log.columns(), columns)
-            rewrites = Rewrites(self._options, self._layout, whole, has_feed=features.has_feed)
+            rewrites = Rewrites(self._tasks, self._layout, whole, has_feed=features.has_feed)
             try:
                 is_accepted = self._check_expired_commits()
                 change = prepare(rewrites) or (Change() if is_accepted else None)  # A commit records the acceptance.
@@ -271,7 +279,7 @@ class DeltaTarget:
         files = self._log.files()
         if not self._is_upsert:
             return count_rows(files)
-        tasks = self._options.tasks
+        tasks = self._tasks
         groups = [files[number :: tasks.cores] for number in range(min(tasks.cores, len(files)))]
         return sum(tasks.run(partial(hash_of_files, layout=self._layout), groups)) % MODULUS
 

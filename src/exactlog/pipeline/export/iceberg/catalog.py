@@ -54,11 +54,13 @@ class TableAddress(Struct, frozen=True):
         if self.location.is_local:
             return Path(self.location.path, CATALOG_FILE)
         home = Path(os.environ.get("XDG_DATA_HOME") or Path.home() / ".local" / "share")
-        return home.joinpath("exactlog", "iceberg", *self.location.path.split("/"), CATALOG_FILE)
+        scheme, _, path = self.location.url.partition("://")
+        folder = "iceberg" if scheme == "s3" else f"iceberg-{scheme}"  # Two clouds may have buckets of one name.
+        return home.joinpath("exactlog", folder, *path.split("/"), CATALOG_FILE)
 
 
 def table_address(target: str | Path, catalog: str | None) -> TableAddress:
-    """Parse a target: a directory or an S3 prefix, or `NAMESPACE.TABLE` if there is a catalog. This reads nothing.
+    """Parse a target: a directory or a bucket URL, or `NAMESPACE.TABLE` if there is a catalog. This reads nothing.
 
     Raises:
         InvalidOptionError, TargetError: the target is invalid.

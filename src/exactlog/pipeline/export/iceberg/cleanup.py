@@ -43,7 +43,7 @@ def delete_unused(root: Location, table: Table, paths: set[str], manifests: Mani
     names = set(map(basename, needed))  # Another writer may spell a directory differently.
     for path in paths:
         if basename(path) not in names and path.startswith(f"{root.path}/"):
-            Location(path, root.s3).delete()
+            Location(path, root.store).delete()
 
 
 def old_files(root: Location) -> set[str]:

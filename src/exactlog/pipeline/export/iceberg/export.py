@@ -27,10 +27,11 @@ def export_iceberg(
 ) -> ExportReport:
     """Append the committed records that an Iceberg table lacks. Create the table if it does not exist.
 
-    The other arguments and the errors are those of `export_delta`. `interval_s` defaults to a minute.
+    The other arguments and the errors are those of `export_delta`. `interval_s` defaults to a minute, and
+    `compression` to the table's property `write.parquet.compression-codec`.
 
     Args:
-        target: the table's directory or `s3://` prefix. With a catalog, it can also be `NAMESPACE.TABLE`.
+        target: the table's directory or its URL in a bucket. With a catalog, it can also be `NAMESPACE.TABLE`.
         catalog: the name of a catalog in pyiceberg's configuration, the URL of a REST catalog, or `sqlite:///FILE`.
             None gives the table a SQLite catalog of its own.
 

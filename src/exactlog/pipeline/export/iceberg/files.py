@@ -19,6 +19,7 @@ from pyiceberg.transforms import IdentityTransform, MonthTransform
 from pyiceberg.typedef import Record
 from pyiceberg.types import DateType
 
+from exactlog.clouds.settings import StoreSettings
 from exactlog.pipeline.export.iceberg.io import ExportFileIO, path_of, url_of
 from exactlog.pipeline.export.iceberg.manifests import Manifests
 from exactlog.pipeline.export.table.files import (
@@ -28,7 +29,6 @@ from exactlog.pipeline.export.table.files import (
 )
 from exactlog.pipeline.export.table.key_search import open_parquet
 from exactlog.pipeline.locations import Location
-from exactlog.s3 import S3Settings
 
 _THREADS: Final = 8
 
@@ -45,7 +45,7 @@ def stored_files(
     else:
         tasks = [FileScanTask(entry.data_file) for entry in entries]
     metadata = table.metadata.model_copy(update={"snapshots": [], "snapshot_log": [], "metadata_log": []})
-    scan = partial(_scan, metadata=metadata, properties=table.io.properties, s3=layout.root.s3)
+    scan = partial(_scan, metadata=metadata, properties=table.io.properties, store=layout.root.store)
     return [
         StoredFile(
             path=posixpath.relpath(path_of(task.file.file_path), layout.root.path),
@@ -88,11 +88,11 @@ def data_files(files: Sequence[WrittenFile], metadata: TableMetadata, layout: Fi
 
 
 def _scan(
-    task: FileScanTask, *, metadata: TableMetadata, properties: Mapping[str, str], s3: S3Settings | None
+    task: FileScanTask, *, metadata: TableMetadata, properties: Mapping[str, str], store: StoreSettings | None
 ) -> Iterator[pa.RecordBatch]:
     """Read a file by its field ids, without the rows that delete files remove."""
-    scan = arrow_io.ArrowScan(metadata, ExportFileIO(properties, s3), metadata.schema(), AlwaysTrue())
-    with Location(path_of(task.file.file_path), s3).errors("read"):
+    scan = arrow_io.ArrowScan(metadata, ExportFileIO(properties, store), metadata.schema(), AlwaysTrue())
+    with Location(path_of(task.file.file_path), store).errors("read"):
         yield from scan.to_record_batches([task])
 
 

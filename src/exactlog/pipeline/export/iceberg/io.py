@@ -1,8 +1,7 @@
-"""The file access of pyiceberg in an export. It uses the `AWS_*` variables, and syncs local metadata files."""
+"""The file access of pyiceberg in an export. It uses each cloud's variables, and syncs local metadata files."""
 
 import re
-from collections.abc import Mapping
-from functools import cached_property
+from collections.abc import Mapping, Sequence
 from io import BufferedWriter, FileIO
 from pathlib import Path
 from typing import Any
@@ -10,13 +9,19 @@ from typing import Any
 from msgspec.structs import replace
 from pyarrow.fs import FileSystem
 from pyiceberg.io.pyarrow import PyArrowFile, PyArrowFileIO
+from pyiceberg.typedef import EMPTY_DICT, Properties
 
+from exactlog.clouds.addresses import is_bucket_url
+from exactlog.clouds.azure import AzureSettings
+from exactlog.clouds.gcs import GcsSettings
+from exactlog.clouds.s3 import S3Settings
+from exactlog.clouds.settings import StoreSettings
 from exactlog.pipeline.export.table.files import sync_path
 from exactlog.pipeline.locations import Location, parse_location
-from exactlog.s3 import S3Settings, s3_settings
 
 _SCHEME = re.compile(r"^[a-z0-9]+:(//)?")
-_PROPERTIES = {
+_ACCOUNT = re.compile(r"^([^/@]+)@[^/]+")
+_S3_PROPERTIES = {
     "endpoint": ("s3.endpoint",),
     "region": ("s3.region", "client.region"),
     "access_key": ("s3.access-key-id", "client.access-key-id"),
@@ -24,30 +29,44 @@ _PROPERTIES = {
     "session_token": ("s3.session-token", "client.session-token"),
 }
 """pyiceberg's names for the attributes of `S3Settings`."""
+_AZURE_PROPERTIES = {
+    "account_key": ("adls.account-key",),
+    "sas_token": ("adls.sas-token",),
+    "tenant_id": ("adls.tenant-id",),
+    "client_id": ("adls.client-id",),
+    "client_secret": ("adls.client-secret",),
+}
+_GCS_PROPERTIES = {"token": ("gcs.oauth2.token",)}
 
 
 class ExportFileIO(PyArrowFileIO):
     """A `py-io-impl`. A catalog must never point to a metadata file that a power failure can lose."""
 
-    def __init__(self, properties: Mapping[str, Any], s3: S3Settings | None = None) -> None:
-        """A task passes the driver's `s3`, because a worker may have no settings of its own."""
+    def __init__(self, properties: Mapping[str, Any], store: StoreSettings | None = None) -> None:
+        """A task passes the driver's `store`, because a worker may have no settings of its own."""
         super().__init__(dict(properties))
-        self._given_s3 = s3
+        self._store = store
+        self._other_filesystem = self.fs_by_scheme
         self.fs_by_scheme = self._filesystem
 
-    @cached_property
-    def _s3(self) -> S3Settings:
-        return self._given_s3 or _with_properties(s3_settings(), self.properties)
+    @staticmethod
+    def parse_location(location: str, properties: Properties = EMPTY_DICT) -> tuple[str, str, str]:
+        """Leave the account of an Azure URL out of the path, because Arrow would take it for part of the container."""
+        scheme, netloc, path = PyArrowFileIO.parse_location(location, properties)
+        return scheme, netloc, _ACCOUNT.sub(r"\1", path)
 
     def _filesystem(self, scheme: str, netloc: str | None = None) -> FileSystem:
-        if not scheme.startswith("s3"):
-            return self._initialize_fs(scheme, netloc)
+        bucket = f"{scheme.replace('s3n', 's3')}://{netloc}"
+        if not is_bucket_url(bucket):
+            return self._other_filesystem(scheme, netloc)
+        self._store = self._store or location_of(bucket, self.properties).store
+        assert self._store is not None, "a bucket has settings"
         own = {name for name in self.properties if name.startswith(("s3.", "client."))}
-        if not own.difference(*_PROPERTIES.values()):
-            return self._s3.arrow_filesystem()
+        if not isinstance(self._store, S3Settings) or not own.difference(*_S3_PROPERTIES.values()):
+            return self._store.arrow_filesystem()
         # Only pyiceberg knows the catalog's other settings, such as a proxy.
-        current = self._s3.with_current_keys()
-        named = {names[0]: getattr(current, attribute) for attribute, names in _PROPERTIES.items()}
+        current = self._store.with_current_keys()
+        named = {names[0]: getattr(current, attribute) for attribute, names in _S3_PROPERTIES.items()}
         return PyArrowFileIO(self.properties | named).fs_by_scheme(scheme, netloc)
 
     def new_output(self, location: str) -> PyArrowFile:
@@ -58,9 +77,11 @@ class ExportFileIO(PyArrowFileIO):
 
 
 def location_of(url: str, properties: Mapping[str, Any]) -> Location:
-    """Resolve a table's location with its catalog's S3 settings. Iceberg does not escape the paths in its URLs."""
+    """Resolve a table's location with its catalog's settings. Iceberg does not escape the paths in its URLs."""
     location = parse_location(url.removeprefix("file://").removeprefix("file:"), what="table's location")
-    return location if location.s3 is None else replace(location, s3=_with_properties(location.s3, properties))
+    if location.store is None:
+        return location
+    return replace(location, store=_with_properties(location.store, properties))
 
 
 def url_of(location: Location) -> str:
@@ -69,15 +90,27 @@ def url_of(location: Location) -> str:
 
 def path_of(url: str) -> str:
     """Return the `Location.path` of a file in a table's metadata, however its writer spelled the scheme."""
-    return _SCHEME.sub("", url)
+    return _ACCOUNT.sub(r"\1", _SCHEME.sub("", url))
 
 
-def _with_properties(settings: S3Settings, properties: Mapping[str, Any]) -> S3Settings:
+def _with_properties(settings: StoreSettings, properties: Mapping[str, Any]) -> StoreSettings:
     """Override the settings with a catalog's own. Keys and their token are replaced together."""
-    given = {key: properties[name] for key, names in _PROPERTIES.items() for name in names[::-1] if name in properties}
+    if isinstance(settings, GcsSettings):
+        return replace(settings, **_given(_GCS_PROPERTIES, properties))
+    if isinstance(settings, AzureSettings):
+        issued = [name for name in properties if f"{name}.".startswith(f"adls.sas-token.{settings.account}.")]
+        given = _given(_AZURE_PROPERTIES, properties) | _given({"sas_token": issued}, properties)
+        return replace(settings, **dict.fromkeys(_AZURE_PROPERTIES) | given) if given else settings
+    assert isinstance(settings, S3Settings), "there are three clouds"
+    given = _given(_S3_PROPERTIES, properties)
     if "access_key" in given:
         settings = replace(settings, session_token=None, profile_credentials=None)
     return replace(settings, **given)
+
+
+def _given(known: Mapping[str, Sequence[str]], properties: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the value of each attribute under the first of its names that the properties have."""
+    return {key: properties[name] for key, names in known.items() for name in names[::-1] if name in properties}
 
 
 class _LocalFile(PyArrowFile):

@@ -35,6 +35,7 @@ from exactlog.pipeline.export.iceberg.catalog import (
     library_errors,
     table_address,
 )
+from exactlog.pipeline.export.iceberg.compression import codec_property, with_table_codec
 from exactlog.pipeline.export.iceberg.files import data_files, stored_files
 from exactlog.pipeline.export.iceberg.manifests import Manifests, NewSnapshot
 from exactlog.pipeline.export.iceberg.progress import IcebergProgress, read_progress, recorded_progress
@@ -46,6 +47,7 @@ from exactlog.pipeline.export.iceberg.schema import (
     spark_columns,
 )
 from exactlog.pipeline.export.iceberg.table import IcebergTable
+from exactlog.pipeline.export.options import TableOptions
 from exactlog.pipeline.export.state import ExportState, Key, is_unchanged, read_state
 from exactlog.pipeline.export.table.files import (
     FileLayout,
@@ -56,13 +58,13 @@ from exactlog.pipeline.export.table.files import (
     sync_path,
 )
 from exactlog.pipeline.export.table.fitting import merged, require_fitting, whole_table
-from exactlog.pipeline.export.table.partitioning import table_layout
+from exactlog.pipeline.export.table.partitioning import initial_partitioning, table_layout
 from exactlog.pipeline.export.table.rewrite import Rewrites, compact, copy_files, files_to_merge
 from exactlog.pipeline.export.table.target import (
     REJECTIONS,
+    MergeOutcome,
     SchemaDiffersError,
     TargetError,
-    TargetOptions,
     commit_attempts,
     conflict_at,
     make_directory,
@@ -71,6 +73,7 @@ from exactlog.pipeline.export.table.target import (
 )
 from exactlog.pipeline.export.upsert.merges import Upserts
 from exactlog.pipeline.locations import Location
+from exactlog.pipeline.tasks import Tasks
 
 _log = logging.getLogger("exactlog.pipeline")
 
@@ -95,9 +98,10 @@ class IcebergTarget:
 
     can_widen = True
 
-    def __init__(self, target: str | Path, options: TargetOptions) -> None:
+    def __init__(self, target: str | Path, options: TableOptions, tasks: Tasks) -> None:
         self._address = table_address(target, options.catalog)
         self._options = options
+        self._tasks = tasks
         self._store = IcebergTable(self._address)
         self._manifests = Manifests()
         self._layout = FileLayout(Location(""))
@@ -106,26 +110,27 @@ class IcebergTarget:
         self._progress = IcebergProgress()
         self._upserts_at: tuple[Location, Upserts] | None = None
         self._spans: SpanLookup | None = None
-        self._incomplete_rows = 0
+        self._last_merge = MergeOutcome()
         self._compacted_version: int | None = None
         self._vacuumed_at: float | None = None
 
     def order_by_commit(self, spans: SpanLookup) -> None:
         self._spans = spans
 
-    def incomplete_rows(self) -> int:
-        return self._incomplete_rows
+    def last_merge(self) -> MergeOutcome:
+        return self._last_merge
 
     def stored_type(self) -> StructType | None:
         return self._stored_type() if self._store.load() else None
 
     def open(self, columns: ExportColumns) -> None:
-        layout_of = partial(table_layout, self._layout.root, "iceberg", columns, is_upsert=self._options.upsert)
-        layout = layout_of(self._options.partition_by or columns.partition_by)
+        layout_of = partial(table_layout, self._layout.root, "iceberg", columns, options=self._options)
+        layout = layout_of(initial_partitioning(columns, self._options))
         schema = iceberg_schema(columns.written_type)
         spec = partition_spec(schema, layout)
         if not self._store.load():
-            self._store.create(schema, spec, {**_PROPERTIES, _COLUMNS: columns.written_type.json()})
+            properties = _PROPERTIES | codec_property(self._options) | {_COLUMNS: columns.written_type.json()}
+            self._store.create(schema, spec, properties)
         self._require_fitting(columns)
         partitioning = describe_spec(self._table.spec(), self._table.schema())
         if self._options.partition_by:
@@ -209,12 +214,13 @@ class IcebergTarget:
     def _upserts(self) -> Upserts:
         root = self._store.location()
         if self._upserts_at is None or self._upserts_at[0] != root:  # A catalog may renew its keys.
-            self._upserts_at = (root, Upserts(root, self._data_layout(self._table.schema()), self._options))
+            self._upserts_at = (root, Upserts(root, self._data_layout(self._table.schema())))
         return self._upserts_at[1]
 
     def _data_layout(self, schema: Schema) -> FileLayout:
         root = self._store.location().child("data")
-        return replace(self._layout, root=root, schema=arrow_io.schema_to_pyarrow(schema))
+        options = with_table_codec(self._options, self._table.properties)
+        return replace(self._layout, root=root, schema=arrow_io.schema_to_pyarrow(schema), options=options)
 
     def _files(self, *, with_deletes: bool = False) -> list[StoredFile]:
         layout = self._data_layout(self._table.schema())
@@ -268,7 +274,7 @@ class IcebergTarget:
                 self._load()
                 transaction = self._store.begin()
                 whole = whole_table(self._stored_type(), columns)
-                rewrites = Rewrites(self._options, self._data_layout(self._table.schema()), whole)
+                rewrites = Rewrites(self._tasks, self._data_layout(self._table.schema()), whole)
                 try:
                     prepare(transaction, rewrites)
                 except BaseException:
@@ -303,7 +309,7 @@ class IcebergTarget:
             raise conflict_at(self._address)
         upserts = self._upserts
         removed, marks_id = upserts.merge(staged, self._files(), progress.marks, rewrites, self._spans)
-        self._incomplete_rows = upserts.incomplete
+        self._last_merge = upserts.outcome
         operation = Operation.OVERWRITE if removed else Operation.APPEND
         progress = progress.merged(marks_id, rewrites.hash_change)
         self._add_snapshot(transaction, operation, progress, added=rewrites.added, removed=removed)

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Unpack
 
 from exactlog.pipeline.connection import Connection
-from exactlog.pipeline.export.formats import INTERVAL_S_DEFAULT
+from exactlog.pipeline.export.options import TableArguments
 from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT
 from exactlog.pipeline.export.run.arguments import export_settings
 from exactlog.pipeline.export.run.driver import Progress
@@ -13,7 +13,6 @@ from exactlog.pipeline.export.run.following import run_export
 from exactlog.pipeline.export.run.report import ExportReport
 from exactlog.pipeline.export.settings import Transform
 from exactlog.pipeline.read.kafka_connector import Connector
-from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -39,11 +38,11 @@ def export_parquet(
     bytes_per_task: int | None = None,
     bytes_per_batch: int = BYTES_PER_WAVE_DEFAULT,
     follow: bool = False,
-    interval_s: float = INTERVAL_S_DEFAULT,
+    interval_s: float | None = None,
     metrics_address: str | int | None = None,
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
-    **value_format: Unpack[ValueFormatArguments],
+    **options: Unpack[TableArguments],
 ) -> ExportReport:
     """Append the committed records that a directory of Parquet files lacks.
 
@@ -75,6 +74,6 @@ def export_parquet(
         interval_s=interval_s,
         metrics_address=metrics_address,
         bytes_per_commit=bytes_per_batch,
-        **value_format,
+        **options,
     )
     return run_export(spark, target, settings, progress=progress, is_stopping=is_stopping)

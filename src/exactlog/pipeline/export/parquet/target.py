@@ -36,14 +36,14 @@ from exactlog.core.model.errors import DamageError
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.columns.export_columns import ExportColumns
 from exactlog.pipeline.export.columns.names import DATE
+from exactlog.pipeline.export.options import TableOptions
 from exactlog.pipeline.export.plan import ExportedUpTo
 from exactlog.pipeline.export.state import ExportState, Key, is_unchanged, read_state
 from exactlog.pipeline.export.table.files import FileLayout, WrittenFile, require_visible, sync_files, sync_path
-from exactlog.pipeline.export.table.partitioning import table_layout
+from exactlog.pipeline.export.table.partitioning import initial_partitioning, table_layout
 from exactlog.pipeline.export.table.periods import parse_period
 from exactlog.pipeline.export.table.target import (
     TargetError,
-    TargetOptions,
     conflict_at,
     make_directory,
     require_only_new_fields,
@@ -51,6 +51,7 @@ from exactlog.pipeline.export.table.target import (
     target_location,
 )
 from exactlog.pipeline.locations import Location
+from exactlog.pipeline.tasks import Tasks
 from exactlog.storage.fs.directory_lock import DirectoryLock
 
 if TYPE_CHECKING:
@@ -114,10 +115,10 @@ class ParquetTarget:
 
     can_widen = False
 
-    def __init__(self, address: str | Path, options: TargetOptions) -> None:
+    def __init__(self, address: str | Path, options: TableOptions, _tasks: Tasks) -> None:
         path = _checked_path(address, options.partition_by)
         self._path = path
-        self._partition_by = options.partition_by
+        self._options = options
         self._layout = FileLayout(Location(str(path)))
         self._state = path / STATE
         self._lock: DirectoryLock | None = None
@@ -139,7 +140,8 @@ class ParquetTarget:
                 f"number in the directory name {BATCH}=N",
                 hint="Export without flatten, or export a Delta or Iceberg table.",
             )
-        self._layout = table_layout(self._layout.root, "hive", columns, self._partition_by or columns.partition_by)
+        wanted = initial_partitioning(columns, self._options)
+        self._layout = table_layout(self._layout.root, "hive", columns, wanted, options=self._options)
         partition_by = self._layout.partition_by
         if not self._state.is_dir() and self._path.exists() and any(self._path.iterdir()):
             raise TargetError(
@@ -177,8 +179,8 @@ class ParquetTarget:
         require_visible(self.layout().root, files)
         state = self._reached | {key: upto.after(self._reached.get(key)) for key, upto in reached.entries().items()}
         manifest = _Manifest(
-            layout=_LAYOUT_PARTITIONED if self._partition_by else _LAYOUT,
-            partition_by=self._layout.partition_by if self._partition_by else (),
+            layout=_LAYOUT_PARTITIONED if self._options.partition_by else _LAYOUT,
+            partition_by=self._layout.partition_by if self._options.partition_by else (),
             batch=0 if self._last is None else self._last.batch + 1,
             ready=f"{_READY}{uuid.uuid4().hex}",
             rows=sum(file.row_count for file in files),

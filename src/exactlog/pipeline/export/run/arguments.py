@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Sequence
 from pathlib import Path
-from typing import Unpack
+from typing import Any, Unpack
 
 from msgspec.structs import replace
 
@@ -11,16 +11,17 @@ from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.export.columns.names import DATE, flat_name
 from exactlog.pipeline.export.formats import table_format
 from exactlog.pipeline.export.losses import accepted_losses
+from exactlog.pipeline.export.options import TableArguments, TableOptions
 from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT
 from exactlog.pipeline.export.settings import ExportSettings, Transform
 from exactlog.pipeline.export.table.partitioning import column_list
 from exactlog.pipeline.metrics_server import parse_metrics_address
 from exactlog.pipeline.read.kafka_connector import Connector
 from exactlog.pipeline.read.read_options import options_of_log, parse_read_options
-from exactlog.pipeline.typed.value_conventions import ValueFormat, ValueFormatArguments
+from exactlog.pipeline.typed.value_conventions import ValueFormat
 
 
-class ExportArguments(ValueFormatArguments, total=False):
+class ExportArguments(TableArguments, total=False):
     """The arguments of `export_settings`, as far as all formats share them."""
 
     path: str | Path | None
@@ -38,7 +39,7 @@ class ExportArguments(ValueFormatArguments, total=False):
     bytes_per_task: int | None
     bytes_per_commit: int
     follow: bool
-    interval_s: float
+    interval_s: float | None
     metrics_address: str | int | None
 
 
@@ -66,7 +67,7 @@ def export_settings(
     metrics_address: str | int | None = None,
     upsert: bool = False,
     order_by_timestamp: bool = False,
-    **value_format: Unpack[ValueFormatArguments],
+    **others: Unpack[TableArguments],
 ) -> ExportSettings:
     """Validate the arguments as far as possible without Spark. Raises `InvalidOptionError`."""
     check_flags(
@@ -82,24 +83,33 @@ def export_settings(
     given = {name: str(value) for name, value in named.items() if value is not None}
     columns = column_list(partition_by)
     chosen = table_format(kind, upsert=upsert, catalog=catalog)
+    value_format: dict[str, Any] = dict(others)
+    passed_on = {name: value_format.pop(name) for name in others if name in TableOptions.__struct_fields__}
     stated = ValueFormat(**value_format)
     if schema is None and (flatten or not stated.is_default):
         schema = stated.implied_schema
+    options = replace(parse_read_options(log | given | stated.options()), value_schema=schema)
+    table = TableOptions(
+        partition_by=columns,
+        upsert=upsert,
+        catalog=catalog,
+        accepted_losses=accepted_losses(accept_loss=accept_loss, fail_on_data_loss=fail_on_data_loss),
+        bytes_per_task=options.bytes_per_partition_max,
+        **passed_on,
+    )
     return ExportSettings(
         kind=kind,
-        catalog=catalog,
-        partition_by=columns,
+        table=table,
         transform=transform,
-        options=replace(parse_read_options(log | given | stated.options()), value_schema=schema),
+        options=options,
         connector=connector,
         schema=schema,
         is_flat=flatten,
-        is_upsert=upsert,
         is_ordered_by_timestamp=order_by_timestamp,
         is_by_date=(flat_name(DATE) if flatten else DATE) in columns if columns else partition_by_date,
         bytes_per_wave_max=bytes_per_commit,
-        accepted_losses=accepted_losses(accept_loss=accept_loss, fail_on_data_loss=fail_on_data_loss),
         follow=follow,
         metrics_address=parse_metrics_address(metrics_address),
         interval_s=chosen.interval_s if interval_s is None else interval_s,
+        is_paced=follow and upsert and interval_s is None,
     )

@@ -18,7 +18,6 @@ from exactlog.core.model.errors import ExactlogError, OffsetOutOfRangeError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.capabilities import parallelism
 from exactlog.pipeline.errors import explain
-from exactlog.pipeline.export.formats import new_target
 from exactlog.pipeline.export.plan import (
     ExportedUpTo,
     LogPart,
@@ -35,7 +34,7 @@ from exactlog.pipeline.export.settings import ExportSettings
 from exactlog.pipeline.export.state import ExportState
 from exactlog.pipeline.export.table.events import rejection_of
 from exactlog.pipeline.export.table.files import FilesMissingError, WrittenFile, discard_files
-from exactlog.pipeline.export.table.target import ExportTarget, TargetOptions, UpsertTarget
+from exactlog.pipeline.export.table.target import ExportTarget, MergeOutcome, UpsertTarget, new_target
 from exactlog.pipeline.export.upsert.commit_order import CommitOrder
 from exactlog.pipeline.locations import StorageError
 from exactlog.pipeline.read.kafka_connector import KAFKA, rows_between
@@ -80,19 +79,15 @@ def open_export(
 
 def target_of(spark: "SparkSession", address: str | Path, settings: ExportSettings) -> ExportTarget:
     """Return the target of a run without opening it. It raises as `new_target` does."""
-    options = TargetOptions(
-        SparkTasks(spark),
-        partition_by=settings.partition_by,
-        upsert=settings.is_upsert,
-        catalog=settings.catalog,
-        accepted_losses=settings.accepted_losses,
-        bytes_per_task=settings.options.bytes_per_partition_max,
-    )
-    return new_target(settings.kind, address, options)
+    return new_target(settings.kind, address, settings.table, SparkTasks(spark))
 
 
 class Export:
-    """One run. A pass exports everything up to the current end of the log, and a following run repeats it."""
+    """One run. A pass exports everything up to the current end of the log, and a following run repeats it.
+
+    Attributes:
+        last_merge: the last commit of an upsert in the latest pass.
+    """
 
     def __init__(
         self,
@@ -105,6 +100,7 @@ class Export:
         progress: Progress,
         tally: Tally,
     ) -> None:
+        self.last_merge = MergeOutcome()
         self._spark = spark
         self._source = source
         self._target = target
@@ -117,7 +113,7 @@ class Export:
         self._positions = ExportPositions(
             lambda keys, topics: target.state(keys, topics) if schema.is_open else ExportState(),
             is_newest=settings.is_newest,
-            accepted_losses=settings.accepted_losses,
+            accepted_losses=settings.table.accepted_losses,
             option_bits=None if settings.schema is None else bits,
         )
         self._positions.lost = tally.lost
@@ -127,6 +123,7 @@ class Export:
 
     def run_pass(self, is_stopping: Callable[[], bool]) -> bool:
         """Export everything up to the current end of the log. Return False if a stop request interrupted that."""
+        self.last_merge = MergeOutcome()
         is_first, self._has_started = not self._has_started, True
         if is_first:
             self._check_value_options()
@@ -137,8 +134,11 @@ class Export:
         if self._schema.is_open:
             self._tally.version = self._target.version()
         if self._settings.is_newest and not self._settings.follow:
-            self._tally.saw(self._source.extents())
+            self.measure_lag()
         return is_complete
+
+    def measure_lag(self) -> None:
+        self._tally.saw(self._source.extents())
 
     def _check_value_options(self) -> None:
         """Reject other options than those of earlier runs, before opening the table adds this run's columns to it."""
@@ -166,7 +166,9 @@ class Export:
             except Exception as error:
                 cause = explain(error)
                 replans += 1
-                may_skip = isinstance(cause, OffsetOutOfRangeError) and "records-lost" in self._settings.accepted_losses
+                may_skip = (
+                    isinstance(cause, OffsetOutOfRangeError) and "records-lost" in self._settings.table.accepted_losses
+                )
                 is_vacuumed = isinstance(cause, FilesMissingError) and cause.retryable
                 if not (may_skip or is_vacuumed) or replans > _REPLANS_MAX:
                     raise
@@ -179,7 +181,7 @@ class Export:
             for part in parts
         }
         bytes_max = self._settings.bytes_per_wave_max
-        if self._settings.is_upsert:
+        if self._settings.table.upsert:
             bytes_max = min(bytes_max, _UPSERT_BYTES_PER_CORE * self._cores)
         waves = list(cut_into_waves(parts, slices, bytes_max=bytes_max))
         if is_first:
@@ -210,7 +212,7 @@ class Export:
             extents = {name: replace(extent, end_offset=extent.stable_offset) for name, extent in extents.items()}
         histories = self._source.histories(extents)
         self._partition_counts = Counter(name.topic for name in extents)
-        if "records-lost" in self._settings.accepted_losses:  # A past version can start at deleted records.
+        if "records-lost" in self._settings.table.accepted_losses:  # A past version can start at deleted records.
             for name, extent in extents.items():
                 oldest = max(extent.start_offset, histories[name].start_offset)
                 extents[name] = replace(extent, start_offset=min(oldest, extent.end_offset))
@@ -226,7 +228,7 @@ class Export:
         return CommitOrder(self._settings.options, counts)
 
     def _commit(self, files: Sequence[WrittenFile], reached: Mapping[TopicPartition, ExportedUpTo]) -> None:
-        if self._settings.is_upsert and not self._settings.is_ordered_by_timestamp:
+        if self._settings.table.upsert and not self._settings.is_ordered_by_timestamp:
             assert isinstance(self._target, UpsertTarget), "other formats reject upsert"
             self._target.order_by_commit(self._commit_order())
         state = self._positions.after(reached)
@@ -241,14 +243,15 @@ class Export:
         self._positions.check_tombstones(work.reached, self._source.histories)
         self._commit(files, work.reached)
         self._tally.add_wave(files, counts, work.reached)
-        self._count_incomplete_rows()
+        if isinstance(self._target, UpsertTarget):
+            self.last_merge = self._target.last_merge()
+            self._count_incomplete_rows(self.last_merge.incomplete_rows)
         for example in (each.corrupt_example or "" for each in counts if each.corrupt_count):
             if self._tally.is_new_warning(corruption_cause(example)):
                 self._warn_of_corrupt(sum(each.corrupt_count for each in counts), example)
                 break
 
-    def _count_incomplete_rows(self) -> None:
-        count = self._target.incomplete_rows() if isinstance(self._target, UpsertTarget) else 0
+    def _count_incomplete_rows(self, count: int) -> None:
         self._tally.corrupt += count
         if count and self._tally.is_new_warning("incomplete rows"):
             _log.warning(
@@ -258,7 +261,7 @@ class Export:
             )
 
     def _warn_of_corrupt(self, count: int, example: str) -> None:
-        if self._settings.is_upsert and self._settings.options.value_format.unwrap is None:
+        if self._settings.table.upsert and self._settings.options.value_format.unwrap is None:
             _log.warning("%d value(s) do not fit the schema and replace no good row, such as %s", count, example)
         elif self._settings.transform is not None:
             _log.warning(
@@ -273,7 +276,7 @@ class Export:
         for event, error in errors.items():
             if error is None:
                 continue
-            if error.code not in self._settings.accepted_losses:
+            if error.code not in self._settings.table.accepted_losses:
                 discard_files(self._target.layout().root, files)
                 raise error
             lost = LostRange(event.topic, event.partition, event.offset, event.offset + 1, error.code)

@@ -15,6 +15,7 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.errors import SparkFailedError, SparkGoneError, WorkerFailedError, causes, explain
 from exactlog.pipeline.export.run.driver import Export, Progress, open_export
 from exactlog.pipeline.export.run.metrics import serving_metrics
+from exactlog.pipeline.export.run.pacing import pause_after
 from exactlog.pipeline.export.run.report import ExportReport, Tally
 from exactlog.pipeline.export.settings import ExportSettings
 
@@ -102,6 +103,7 @@ class TableJob:
         self._export: Export | None = None
         self._retry_s = _RETRY_S_MIN
         self._retry_at = 0.0
+        self._merge_at = 0.0
 
     def run_pass(self, is_stopping: Callable[[], bool]) -> bool:
         """Export the new records, unless a retry is not due yet. Return False if a stop request interrupted that."""
@@ -111,7 +113,7 @@ class TableJob:
             if self._export is None:
                 opening = open_export(self._spark, self.address, self._settings, self._progress, self.tally)
                 self._export = self._resources.enter_context(opening)
-            is_complete = self._export.run_pass(is_stopping)
+            is_complete = self._paced_pass(self._export, is_stopping)
         except Exception as raised:  # noqa: BLE001  `_fail` raises or reports it
             self._fail(raised)
             return True
@@ -131,6 +133,19 @@ class TableJob:
     def close(self) -> None:
         self._export = None
         self._resources.close()
+
+    def _paced_pass(self, export: Export, is_stopping: Callable[[], bool]) -> bool:
+        """Run a pass, or only update the metrics if the last merge has earned a pause. Other tables do not wait."""
+        if time.monotonic() < self._merge_at:
+            export.measure_lag()
+            return True
+        is_complete = export.run_pass(is_stopping)
+        pause_s = pause_after(export.last_merge)
+        if self._settings.is_paced and pause_s > self._settings.interval_s:
+            self._merge_at = time.monotonic() + pause_s
+            megabytes = export.last_merge.replaced_bytes / 1e6
+            self._progress(f"rewrote {megabytes:.1f} MB, so the next commit waits {pause_s:.0f} s; see --interval")
+        return is_complete
 
     def _fail(self, raised: Exception) -> None:
         """Close the export and schedule the next attempt. Raise an `ExactlogError` instead if the run must end."""

@@ -90,7 +90,7 @@ class TableSchema:
         from exactlog.pipeline.export.columns.evolution import in_stored_order  # noqa: PLC0415  needs Spark
 
         stored, kept = self._stored_types()
-        if stored is not None and self.transformation is None and not self._settings.partition_by:
+        if stored is not None and self.transformation is None and not self._settings.table.partition_by:
             date = flat_name(DATE) if self._settings.is_flat else DATE
             if date not in stored.names:  # The table keeps its partitioning, so it needs no column for the default one.
                 self._settings = replace(self._settings, is_by_date=False)
@@ -270,7 +270,7 @@ def _columns_of(
         is_flat=settings.is_flat,
         is_inferred=is_derived(settings.schema),
         key_type=key_type,
-        keeps_events=not settings.is_upsert,
+        keeps_events=not settings.table.upsert,
     )
     if not settings.options.registry_parts:
         return columns

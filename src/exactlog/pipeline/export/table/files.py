@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
+from exactlog.pipeline.export.options import TableOptions
 from exactlog.pipeline.export.table.events import TableEvent
 from exactlog.pipeline.export.table.key_identity import Bounds, KeyIdentity
 from exactlog.pipeline.export.table.periods import Period, with_periods
@@ -82,6 +83,7 @@ class FileLayout(Struct, frozen=True):
         schema: the exact schema of the files, if it matters. Iceberg's has the field ids.
         periods: those partition columns that are computed from a time.
         keys: how an upsert compares keys.
+        options: those of the run.
     """
 
     root: Location
@@ -91,6 +93,8 @@ class FileLayout(Struct, frozen=True):
     schema: "pa.Schema | None" = None
     periods: tuple[Period, ...] = ()
     keys: KeyIdentity = KeyIdentity()
+
+    options: TableOptions = TableOptions()
 
 
 class StoredFile(Struct, frozen=True):
@@ -189,7 +193,7 @@ def require_visible(root: Location, files: Sequence[WrittenFile]) -> None:
 def unshared_error(problem: str) -> FilesMissingError:
     return FilesMissingError(
         f"{problem}; nothing was committed",
-        hint="Export to s3://BUCKET/PREFIX, or mount the target at the same path on the driver and on all workers.",
+        hint="Export to a bucket, or mount the target at the same path on the driver and on all workers.",
     )
 
 
@@ -359,8 +363,9 @@ class _OpenFile:
         if schema is not None:
             rows = _in_schema(rows, schema)
         if self._writer is None:
+            codec = self._layout.options.compression or "snappy"
             self._writer = pq.ParquetWriter(
-                self._stream, schema or rows.schema, compression="snappy", store_decimal_as_integer=style == "iceberg"
+                self._stream, schema or rows.schema, compression=codec, store_decimal_as_integer=style == "iceberg"
             )
         self._writer.write_table(rows, row_group_size=group_rows)
 

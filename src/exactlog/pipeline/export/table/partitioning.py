@@ -7,6 +7,7 @@ from exactlog.core.config.definition import nearest_name
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.columns.export_columns import ExportColumns
 from exactlog.pipeline.export.columns.names import DATE
+from exactlog.pipeline.export.options import TableOptions
 from exactlog.pipeline.export.table.files import FOLDER_BYTES_MAX, NULL_FOLDER, FileLayout, LogNames, Style, hive_folder
 from exactlog.pipeline.export.table.key_identity import KeyIdentity
 from exactlog.pipeline.export.table.periods import parse_period
@@ -40,8 +41,16 @@ def column_list(partition_by: Sequence[str]) -> tuple[str, ...]:
     return tuple(partition_by)
 
 
+def initial_partitioning(columns: ExportColumns, options: TableOptions) -> Sequence[str]:
+    """Return the partition columns of a new table.
+
+    An upsert table has none by default. The files of each day would span all keys, so a merge would search every day.
+    """
+    return options.partition_by or (() if options.upsert else columns.partition_by)
+
+
 def table_layout(
-    root: Location, style: Style, columns: ExportColumns, wanted: Sequence[str], *, is_upsert: bool = False
+    root: Location, style: Style, columns: ExportColumns, wanted: Sequence[str], *, options: TableOptions
 ) -> FileLayout:
     """Return the layout of a table that is partitioned by the wanted columns and periods.
 
@@ -66,9 +75,9 @@ def table_layout(
     if set(names) >= set(columns.written_type.names):
         raise InvalidOptionError("cannot partition a table by all its columns", hint="Select another column too.")
     keys = KeyIdentity()
-    if is_upsert and columns.value_format.unwrap is not None:
+    if options.upsert and columns.value_format.unwrap is not None:
         keys = KeyIdentity(is_by_value=True, open_lookup=columns.open_lookup)
-    return FileLayout(root, style, tuple(names), log_names(columns), periods=tuple(periods), keys=keys)
+    return FileLayout(root, style, tuple(names), log_names(columns), periods=tuple(periods), keys=keys, options=options)
 
 
 def _require_type(name: str, types: Sequence[str], columns: ExportColumns, *, hint: str) -> None:

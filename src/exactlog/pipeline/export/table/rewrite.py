@@ -25,7 +25,7 @@ from exactlog.pipeline.export.table.files import (
 )
 from exactlog.pipeline.export.table.key_search import open_parquet
 from exactlog.pipeline.export.table.periods import with_periods
-from exactlog.pipeline.export.table.target import TargetOptions
+from exactlog.pipeline.tasks import Tasks
 
 _TASKS_PER_CORE: Final = 2
 _SMALL_BYTES: Final = 10_000_000
@@ -50,13 +50,10 @@ class Rewrites:
         changes: those files. Their paths are relative to the table too.
     """
 
-    def __init__(
-        self, options: TargetOptions, layout: FileLayout, columns: ExportColumns, *, has_feed: bool = False
-    ) -> None:
+    def __init__(self, tasks: Tasks, layout: FileLayout, columns: ExportColumns, *, has_feed: bool = False) -> None:
         self.has_feed = has_feed
         self.changes: list[WrittenFile] = []
-        self.tasks = options.tasks
-        self.bytes_per_task = options.bytes_per_task
+        self.tasks = tasks
         self.layout = layout
         self.columns = columns
         self.added: list[WrittenFile] = []

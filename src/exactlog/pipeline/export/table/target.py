@@ -3,6 +3,7 @@
 import random
 import time
 from collections.abc import Collection, Iterator, Sequence
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
@@ -12,11 +13,12 @@ from exactlog.core.deltalog.log_path import parse_partition_directory_name
 from exactlog.core.log.commit_spans import SpanLookup
 from exactlog.core.model.errors import ExactlogError, OutcomeUnknownError
 from exactlog.pipeline.export.columns.export_columns import ExportColumns
+from exactlog.pipeline.export.formats import table_format
+from exactlog.pipeline.export.options import TableOptions
 from exactlog.pipeline.export.state import ExportState, Key
 from exactlog.pipeline.export.table.files import FileLayout, FilesMissingError, WrittenFile
 from exactlog.pipeline.export.table.rules import TableRuleError
 from exactlog.pipeline.locations import Location, parse_location
-from exactlog.pipeline.read.read_options import BYTES_PER_PARTITION_DEFAULT
 from exactlog.pipeline.tasks import Tasks
 from exactlog.storage.catalog.catalog import CATALOG_NAME
 
@@ -69,19 +71,18 @@ REJECTIONS: Final = (
 """The errors after which a commit has certainly not happened, so that its files may be deleted."""
 
 
-class TargetOptions(Struct, frozen=True):
-    """What a target needs apart from its address. `export_delta` and `export_iceberg` document the options.
+class MergeOutcome(Struct, frozen=True):
+    """What one commit of an upsert did.
 
     Attributes:
-        tasks: runs all work that reads or writes rows.
+        incomplete_rows: how many rows it marked, because the table lacks a cell that Debezium did not send.
+        replaced_bytes: the size of the files that it replaced.
+        table_bytes: the size of all files before it.
     """
 
-    tasks: Tasks
-    partition_by: Sequence[str] = ()
-    upsert: bool = False
-    catalog: str | None = None
-    accepted_losses: Collection[str] = ()
-    bytes_per_task: int = BYTES_PER_PARTITION_DEFAULT
+    incomplete_rows: int = 0
+    replaced_bytes: int = 0
+    table_bytes: int = 0
 
 
 @runtime_checkable
@@ -94,8 +95,8 @@ class UpsertTarget(Protocol):
         `commit` then raises `KeyOrderUnknownError` if the result depends on an order that is not known.
         """
 
-    def incomplete_rows(self) -> int:
-        """Return how many rows the last commit marked, because the table lacks a cell that Debezium did not send."""
+    def last_merge(self) -> MergeOutcome:
+        """Describe the last commit."""
 
 
 class ExportTarget(Protocol):
@@ -243,3 +244,17 @@ def make_directory(path: Path) -> None:
         raise TargetError(
             f"cannot create target {path}: {error.strerror}", hint="Export into a directory that can be written to."
         ) from error
+
+
+def new_target(kind: str, address: str | Path, options: TableOptions, tasks: Tasks) -> ExportTarget:
+    """Return a target without opening it.
+
+    Raises:
+        SparkMissingError: the format's library is not installed.
+        InvalidOptionError, TargetError: the options or the address do not suit the format.
+    """
+    found = table_format(kind, upsert=options.upsert, catalog=options.catalog)
+    found.require_library()
+    module, _, name = found.target.rpartition(".")
+    target: ExportTarget = getattr(import_module(f"exactlog.pipeline.export.{module}"), name)(address, options, tasks)
+    return target

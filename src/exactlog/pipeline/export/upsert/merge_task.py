@@ -89,7 +89,11 @@ class Merge(Struct, frozen=True):
     has_feed: bool
 
     def apply(self, part: MergePart, rewrite: Rewrite) -> Merged:
-        """Write the latest records of a key range, and remove the rows that they replace from its own files."""
+        """Write the latest records of a key range, and remove the rows that they replace from its own files.
+
+        Only keys and ranks are read from the table at first, so a file without a changed row is never read whole.
+        Nothing here is visible before the driver's commit, so the task may fail or run twice.
+        """
         result = Merged()
         staged = (self._new_records(rows, rewrite) for rows in part.staged.read(part.keys))
         new = pa.concat_tables([rewrite.columns.arrow_schema.empty_table(), *staged], promote_options="default")
@@ -100,12 +104,15 @@ class Merge(Struct, frozen=True):
         ranks = _ranks(new, rewrite, is_deleted=_is_deleted(new, rewrite))
         if rewrite.layout.keys.is_by_value:
             result.key_columns = columns_by_topic(new, ranks["key"], rewrite)
+        # A new record competes with its key's stored row and with its mark. The mark stands for a row that the table
+        # cannot show: without it, an older record from another partition would bring a deleted key back.
         keys = pc.unique(ranks["key"]).sort()
         stored = _without_topics(_stored_ranks(part, keys, rewrite), "topic", self.truncated)
         marks = map(as_ranks, part.marks.find(keys, RANKS.names).values())
         known = pa.concat_tables([stored.select(RANKS.names), *(_by_identity(each, rewrite) for each in marks)])
         latest = latest_records(ranks, known, self.spans)
         winners = new.take(latest.rows)
+        # An unsent cell may come from a record that has just lost, so this needs all new records, not only the winners.
         if UNSENT in new.column_names:
             read_stored = partial(_stored_rows, stored=stored, part=part, rewrite=rewrite)
             completed = with_unsent_cells(new, ranks, latest.rows, read_stored, rewrite.columns)
@@ -115,12 +122,13 @@ class Merge(Struct, frozen=True):
         if self.has_feed:
             rewrite.write_changes(self._changes(winners, latest.ranks, stored, part, rewrite))
         is_deleted = _is_deleted(winners, rewrite)
-        is_pending = ~is_deleted
-
+        is_pending = ~is_deleted  # The winners that no file has taken yet. Each must be written exactly once.
         contents = []
         for number, stale, successors in _replaced_rows(stored, latest.ranks):
             file = part.files[number]
             if not part.stored.is_inside(file.path, part.keys):
+                # Another task may change this file too, and two rewrites would each keep the other's stale rows.
+                # The driver joins their row sets for `remove_rows`. The successors stay pending.
                 result.stale[file.path] = stale
                 continue
             # A row stays in its file unless its partition changes, because that keeps the files' key ranges narrow.
@@ -129,11 +137,13 @@ class Merge(Struct, frozen=True):
             contents.append(chain(self._remaining(file, stale, rewrite), [winners.take(staying)]))
             result.replaced.append(file.path)
 
+        # The file size depends on the size of the table after the merge. The other ranges add about as many rows.
         expected_rows = self.table_rows + int(is_pending.sum()) * self.part_count
         write = partial(rewrite.write_clustered, rows_per_file=rows_per_file(expected_rows))
         with ThreadPoolExecutor(_THREADS) as pool:
             list(pool.map(write, contents))
         write(chain([winners.filter(is_pending)], self._keyless_rows(part, rewrite)))
+        # Later merges cannot read these ranks from a row: a delete has none, and an inherited timestamp is not in it.
         hidden = latest.ranks.filter(pc.or_(latest.is_outranked, pa.array(is_deleted)))
         if hidden.num_rows:
             result.marks.append(self.marks.write(hidden))

@@ -25,7 +25,7 @@ from exactlog.pipeline.export.table.events import truncated_offsets
 from exactlog.pipeline.export.table.files import FileLayout, StoredFile, WrittenFile
 from exactlog.pipeline.export.table.key_search import KeyRange, KeySearch
 from exactlog.pipeline.export.table.rewrite import Rewrites, count_rows, rows_per_file
-from exactlog.pipeline.export.table.target import TargetOptions, make_directory
+from exactlog.pipeline.export.table.target import MergeOutcome, make_directory
 from exactlog.pipeline.export.upsert.key_columns import KeyColumns
 from exactlog.pipeline.export.upsert.marks import Marks
 from exactlog.pipeline.export.upsert.merge_task import Merge, Merged, MergePart, RowSet
@@ -46,19 +46,19 @@ class Upserts:
 
     Attributes:
         staging: where the export's tasks write the new records.
-        incomplete: the sum of `Merged.incomplete` in the last merge.
+        outcome: that of the last merge.
     """
 
-    def __init__(self, table: Location, layout: FileLayout, options: TargetOptions) -> None:
+    def __init__(self, table: Location, layout: FileLayout) -> None:
         checked = () if layout.style == "iceberg" else layout.partition_by  # Iceberg takes any partition value.
         self.staging = FileLayout(table.child(_STAGING), "staging", checked, layout.names, keys=layout.keys)
         if table.is_local:
             make_directory(Path(self.staging.root.path))
-        self.incomplete = 0
+        self.outcome = MergeOutcome()
         self._marks = Marks(table)
         self._stored_search = KeySearch(layout.root, layout.names.key, layout.keys)
         self._marks_search = KeySearch(self._marks.folder, "key", layout.keys)
-        self._accepts_mixed_keys = "schema-differs" in options.accepted_losses
+        self._accepts_mixed_keys = "schema-differs" in layout.options.accepted_losses
         self._key_versions: KeyVersions | None = None
         self._key_columns = KeyColumns(accepts_loss=self._accepts_mixed_keys)
 
@@ -79,7 +79,7 @@ class Upserts:
             rewrites: runs the tasks, and receives the new files.
             spans: see `latest_records`.
         """
-        self.incomplete = 0
+        self.outcome = MergeOutcome()
         if not staged:
             return [], marks_id
         truncated = truncated_offsets([event for file in staged for event in file.events])
@@ -89,7 +89,6 @@ class Upserts:
         results = rewrites.run(merge.apply, parts)
         self._check_key_versions(results, files, rewrites)
         self._key_columns.check((result.key_columns for result in results), truncated, files, rewrites)
-        self.incomplete = sum(result.incomplete for result in results)
         if truncated and rewrites.has_feed:
             rewrites.run(merge.record_truncate, files)
 
@@ -100,6 +99,11 @@ class Upserts:
         replaced = {path for result in results for path in result.replaced}
         removed = [file for file in files if truncated or file.path in stale or file.path in replaced]
         rewrites.run(merge.remove_rows, [(file, stale[file.path]) for file in removed if file.path not in replaced])
+        self.outcome = MergeOutcome(
+            incomplete_rows=sum(result.incomplete for result in results),
+            replaced_bytes=sum(file.size_bytes for file in removed),
+            table_bytes=sum(file.size_bytes for file in files),
+        )
         marks = [file for result in results for file in result.marks]
         return removed, self._marks.add(marks_id, marks, rewrites.tasks)
 
@@ -150,7 +154,7 @@ def _key_ranges(staged: Sequence[WrittenFile], files: Sequence[StoredFile], rewr
     table_rows = count_rows(files)
     written_rows = new_rows + min(table_rows, new_rows * rows_per_file(table_rows))
     for_speed = min(rewrites.tasks.cores, written_rows // _ROWS_PER_RANGE_MIN)
-    for_memory = math.ceil(ends[-1] / rewrites.bytes_per_task)
+    for_memory = math.ceil(ends[-1] / rewrites.layout.options.bytes_per_task)
     count = min(max(for_speed, for_memory), len(sample))
     cuts = sorted({sample[bisect_right(ends, ends[-1] * number // count)][0] for number in range(1, count)})
     return [KeyRange(start, end) for start, end in zip([b"", *cuts], [*cuts, None], strict=True)]

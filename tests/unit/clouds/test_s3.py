@@ -8,8 +8,8 @@ import pytest
 
 from exactlog.backup import BackupUrlError
 from exactlog.backup.location import open_store
+from exactlog.clouds.s3 import S3Settings, s3_settings
 from exactlog.errors import ConfigError
-from exactlog.s3 import S3Settings, s3_settings
 
 KEYS = {"ACCESS_KEY_ID": "user", "SECRET_ACCESS_KEY": "hidden"}
 CONFIG = """

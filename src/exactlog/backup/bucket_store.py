@@ -1,19 +1,19 @@
-"""Keeps a backup's objects in an S3 bucket, through obstore."""
+"""Keeps a backup's objects in a bucket of any cloud, through obstore."""
 
 import logging
 import random
 import re
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from time import sleep
 from typing import Final, TypeVar
 
-from msgspec.structs import replace
 from obstore.exceptions import AlreadyExistsError, BaseError
 
 from exactlog.backup.errors import BackupUnavailableError, MissingBucketError
 from exactlog.backup.object_store import PAGE
+from exactlog.clouds.addresses import BucketAddress
 from exactlog.core.model.errors import ConfigError
-from exactlog.s3 import S3_HINT, s3_settings
 
 _logger = logging.getLogger(__name__)
 
@@ -26,34 +26,31 @@ _ATTEMPTS_BEFORE_CONTACT: Final = 6
 """A server that has never accepted a connection is probably the wrong one, so that error comes sooner."""
 
 # obstore has no attributes for these facts, so they are read from its messages.
-_S3_ERROR: Final = re.compile(r"<Code>(.*?)</Code>\s*<Message>(.*?)</Message>", re.DOTALL)
+_SERVER_ERROR: Final = re.compile(r"<Code>(.*?)</Code>\s*<Message>(.*?)</Message>", re.DOTALL)
 _TRANSIENT: Final = re.compile(
     r"status code: (408|409|429|5(?!01)\d\d)|HTTP error|RequestTimeout|SlowDown|InternalError"
 )
+_PAST_THE_END: Final = re.compile(r"InvalidRange|status code: 416")
 _CERTIFICATE_ERROR: Final = re.compile(r"InvalidCertificate\(\s*(\w+)")
 _SYSTEM_ERROR: Final = re.compile(r'(?:message|error): "(.+)"|(TimedOut)')
 _REASON_LENGTH_MAX: Final = 400
 
 
-class S3Store:
-    """An `ObjectStore` at `bucket/prefix`. Creating it raises `ConfigError` if the S3 settings are unusable."""
+class BucketStore:
+    """An `ObjectStore` at `bucket/prefix`. Creating it raises `ConfigError` if its settings are unusable."""
 
-    def __init__(self, path: str) -> None:
-        self.url = f"s3://{path}"
-        bucket, _, self._prefix = f"{path}/".partition("/")
-        settings = s3_settings()
-        if not (settings.has_keys or settings.has_role):  # The client would search for a metadata service for minutes.
-            raise ConfigError(
-                "the environment has no S3 credentials",
-                hint="Set AWS_PROFILE, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. To use the role of an EC2 "
-                "instance, set AWS_EC2_METADATA_DISABLED=false.",
-            )
+    def __init__(self, address: BucketAddress) -> None:
+        settings = address.settings()
+        settings.require_credentials()
+        self.url = settings.url(address.path)
+        bucket, _, self._prefix = f"{address.path}/".partition("/")
+        self._hint = settings.hint
         self._attempts_max = settings.attempts_max
         self._has_contact = False
         try:
-            self._store = replace(settings, attempts_max=1).object_store(bucket)
+            self._store = settings.object_store(bucket, attempts_max=1)
         except (BaseError, OSError, ValueError) as error:
-            raise ConfigError(_reason(error), hint=S3_HINT) from error
+            raise ConfigError(_reason(error), hint=self._hint) from error
 
     def create(self, name: str, content: bytes) -> bool:
         def put() -> bool:
@@ -77,7 +74,7 @@ class S3Store:
             except FileNotFoundError:
                 return None
             except BaseError as error:
-                if "InvalidRange" not in str(error):
+                if not _PAST_THE_END.search(str(error)):
                     raise
                 return b""
 
@@ -96,7 +93,15 @@ class S3Store:
 
     def delete(self, names: Sequence[str]) -> None:
         if names:
-            self._retry("delete from", "", lambda: self._store.delete([self._prefix + name for name in names]))
+            self._retry("delete from", "", lambda: self._delete([self._prefix + name for name in names]))
+
+    def _delete(self, keys: Sequence[str]) -> None:
+        try:
+            self._store.delete(keys)
+        except FileNotFoundError:  # Unlike S3, Azure and Google report a missing object, which ends the whole call.
+            for key in keys:
+                with suppress(FileNotFoundError):
+                    self._store.delete(key)
 
     def _list(self, prefix: str, after: str, limit: int | None) -> dict[str, int]:
         found: list[tuple[str, int]] = []
@@ -116,10 +121,10 @@ class S3Store:
                 result = request()
             except (BaseError, OSError, ValueError) as error:
                 problem = f"cannot {action} {self.url}/{name}: {_reason(error)}"
-                if _reason(error).startswith("NoSuchBucket:"):
-                    raise MissingBucketError(problem, hint=S3_HINT) from error
+                if _reason(error).startswith(("NoSuchBucket:", "ContainerNotFound:")):
+                    raise MissingBucketError(problem, hint=self._hint) from error
                 if attempts >= self._attempts_for(str(error)):
-                    raise BackupUnavailableError(problem, hint=S3_HINT) from error
+                    raise BackupUnavailableError(problem, hint=self._hint) from error
                 if attempts == _ATTEMPTS_BEFORE_WARNING:
                     _logger.warning("%s; trying again", problem)
             else:
@@ -139,8 +144,8 @@ class S3Store:
 def _reason(error: Exception) -> str:
     """Return the server's error if there is one, and otherwise the client's with its innermost cause."""
     text, _, details = str(error).partition("\n\nDebug source")
-    if found := _S3_ERROR.search(text):
-        return f"{found[1]}: {found[2]}"
+    if found := _SERVER_ERROR.search(text):
+        return f"{found[1]}: {' '.join(found[2].split())}"
     if found := _CERTIFICATE_ERROR.search(details):
         return f"the server's certificate is not trusted ({found[1]}); AWS_CA_BUNDLE can name a private authority"
     reason = " ".join(text.split())[:_REASON_LENGTH_MAX]

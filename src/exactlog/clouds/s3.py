@@ -1,8 +1,4 @@
-"""S3 addresses, settings, credentials and retries, for backups, exports and `load`. See docs/reference/s3.md.
-
-Three libraries talk to S3: obstore, Arrow and delta-rs. Each reads other variables, so the settings are resolved here
-and passed to them. Only the role of a machine or container is left to the libraries, because it differs among workers.
-"""
+"""The settings of Amazon S3 and compatible stores, from the `AWS_*` variables and profiles."""
 
 import re
 from collections.abc import Iterator, Mapping
@@ -11,12 +7,18 @@ from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from os import environ
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
-from urllib.parse import unquote
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
+from exactlog.clouds.settings import (
+    ATTEMPTS_DEFAULT,
+    REQUEST_TIMEOUT_S,
+    delta_retries,
+    is_plain_http,
+    obstore_arguments,
+)
 from exactlog.core.model.errors import ConfigError
 from exactlog.extras import install_hint
 
@@ -24,20 +26,16 @@ if TYPE_CHECKING:
     from obstore.store import S3Credential, S3Store
     from pyarrow.fs import FileSystem
 
-S3_HINT: Final = "Check that the bucket exists, AWS_ENDPOINT_URL, AWS_REGION, and the keys or AWS_PROFILE."
-_ATTEMPTS_DEFAULT: Final = 10
-_REQUEST_TIMEOUT_S: Final = 60
-_URL: Final = re.compile(r"(?P<scheme>[A-Za-z][A-Za-z0-9+.-]*):(?P<rest>/.*)", re.DOTALL)
-_FORMS: Final = "Give a path, file:///ABSOLUTE/PATH or s3://BUCKET/PREFIX. Keys belong in the AWS_* variables."
-
 
 class S3Settings(Struct, frozen=True):
-    """How to reach a bucket.
+    """The `StoreSettings` of S3.
 
     Attributes:
         has_role: whether the variables name a role, which the libraries assume if there are no keys.
         profile_credentials: botocore's source of a profile's keys, which renews them before they expire.
     """
+
+    hint: ClassVar[str] = "Check that the bucket exists, AWS_ENDPOINT_URL, AWS_REGION, and the keys or AWS_PROFILE."
 
     endpoint: str | None = None
     region: str = "us-east-1"
@@ -45,7 +43,7 @@ class S3Settings(Struct, frozen=True):
     secret_key: str | None = None
     session_token: str | None = None
     ca_bundle: str | None = None
-    attempts_max: int = _ATTEMPTS_DEFAULT
+    attempts_max: int = ATTEMPTS_DEFAULT
     has_role: bool = False
     profile_credentials: Any = None
 
@@ -63,6 +61,17 @@ class S3Settings(Struct, frozen=True):
             key, secret, token, *_ = self.profile_credentials.get_frozen_credentials()
         return replace(self, access_key=key, secret_key=secret, session_token=token, profile_credentials=None)
 
+    def url(self, path: str) -> str:
+        return f"s3://{path}"
+
+    def require_credentials(self) -> None:
+        if not (self.has_keys or self.has_role):
+            raise ConfigError(
+                "the environment has no S3 credentials",
+                hint="Set AWS_PROFILE, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. To use the role of an EC2 "
+                "instance, set AWS_EC2_METADATA_DISABLED=false.",
+            )
+
     def arrow_filesystem(self) -> "FileSystem":
         return _arrow_filesystem(self.with_current_keys())
 
@@ -70,19 +79,17 @@ class S3Settings(Struct, frozen=True):
         current = self.with_current_keys()
         options = {
             "AWS_ENDPOINT_URL": self.endpoint,
-            "AWS_ALLOW_HTTP": str(self._is_plain_http).lower(),
+            "AWS_ALLOW_HTTP": str(is_plain_http(self.endpoint)).lower(),
             "AWS_REGION": self.region,
             "AWS_ACCESS_KEY_ID": current.access_key,
             "AWS_SECRET_ACCESS_KEY": current.secret_key,
             "AWS_SESSION_TOKEN": current.session_token,
             "certificate_path": self.ca_bundle,
-            "max_retries": str(self.attempts_max - 1),
-            "init_backoff": "1s",
+            **delta_retries(self.attempts_max),
         }
         return {name: value for name, value in options.items() if value is not None}
 
-    def object_store(self, bucket: str) -> "S3Store":
-        """Return obstore's client, which has the conditional writes that Arrow lacks."""
+    def object_store(self, bucket: str, *, attempts_max: int | None = None) -> "S3Store":
         from obstore.store import S3Store  # noqa: PLC0415  optional dependency
 
         config: Any = {"region": self.region}
@@ -92,24 +99,15 @@ class S3Settings(Struct, frozen=True):
             config["metadata_endpoint"] = metadata_endpoint.rstrip("/")
         if environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "").lower() != "when_required":
             config["checksum_algorithm"] = environ.get("AWS_CHECKSUM_ALGORITHM") or "SHA256"  # Object Lock needs one.
-        client: Any = {"allow_http": self._is_plain_http, "timeout": timedelta(seconds=_REQUEST_TIMEOUT_S)}
+        arguments = obstore_arguments(self.endpoint, attempts_max or self.attempts_max)
         if self.ca_bundle:
-            client["root_certificate"] = Path(self.ca_bundle).read_bytes()
-        return S3Store(
-            bucket,
-            config=config,
-            client_options=client,
-            retry_config={"max_retries": self.attempts_max - 1, "backoff": {"init_backoff": timedelta(seconds=1)}},
-            credential_provider=self._obstore_keys if self.has_keys else None,
-        )
+            arguments["client_options"]["root_certificate"] = Path(self.ca_bundle).read_bytes()
+        provider = self._obstore_keys if self.has_keys else None
+        return S3Store(bucket, config=config, credential_provider=provider, **arguments)
 
     @property
     def has_keys(self) -> bool:
         return bool(self.access_key or self.profile_credentials)
-
-    @property
-    def _is_plain_http(self) -> bool:
-        return (self.endpoint or "").startswith("http:")
 
     def _obstore_keys(self) -> "S3Credential":
         current = self.with_current_keys()
@@ -119,33 +117,6 @@ class S3Settings(Struct, frozen=True):
             "token": current.session_token,
             "expires_at": datetime.now(UTC) + timedelta(minutes=10),  # botocore renews keys that have less time left.
         }
-
-
-def parse_address(text: str) -> Path | str:
-    """Return the absolute path of a local address, or `bucket/key` for an S3 URL. Raises `ConfigError`.
-
-    An error does not repeat the address, which may contain a secret.
-    """
-    if not text.strip() or "\0" in text:
-        raise ConfigError("the address is empty or has a NUL character", hint=_FORMS)
-    url = _URL.fullmatch(text)
-    if url is None:
-        return Path(text).expanduser().absolute()
-    if url["scheme"].lower() == "file":
-        path = re.fullmatch(r"(?://(?:localhost)?(?=/)|(?!//))(.*)", url["rest"], re.DOTALL)
-        if path is None:
-            raise ConfigError("a file URL needs three slashes, and cannot name a host", hint=_FORMS)
-        return Path(unquote(path[1]))
-    if not is_s3_url(text):
-        raise ConfigError(f"the scheme {url['scheme']} is not supported", hint=_FORMS)
-    bucket, *names = url["rest"].removeprefix("//").rstrip("/").split("/")
-    if not re.fullmatch(r"[A-Za-z0-9._-]+", bucket) or {"", ".", ".."} & {bucket, *names}:
-        raise ConfigError("an S3 URL needs two slashes, a bucket's name, and no empty, . or .. segment", hint=_FORMS)
-    return "/".join((bucket, *names))
-
-
-def is_s3_url(text: str) -> bool:
-    return text.lower().startswith(("s3:/", "s3a:/"))
 
 
 def s3_settings() -> S3Settings:
@@ -160,7 +131,7 @@ def s3_settings() -> S3Settings:
     endpoint = _variable("ENDPOINT_URL_S3", "ENDPOINT_URL", "ENDPOINT") or profile.get("endpoint_url", "")
     if endpoint and not re.fullmatch(r"https?://[^\s/]+(/\S*)?", endpoint):
         raise ConfigError(f"AWS_ENDPOINT_URL must start with http:// or https://, unlike {endpoint!r}")
-    attempts = _variable("MAX_ATTEMPTS") or profile.get("max_attempts", str(_ATTEMPTS_DEFAULT))
+    attempts = _variable("MAX_ATTEMPTS") or profile.get("max_attempts", str(ATTEMPTS_DEFAULT))
     if not attempts.isdecimal() or int(attempts) < 1:
         raise ConfigError(f"AWS_MAX_ATTEMPTS must be a positive integer, not {attempts!r}")
     ca_bundle = _variable("CA_BUNDLE") or profile.get("ca_bundle")
@@ -222,7 +193,7 @@ def _arrow_filesystem(s3: S3Settings) -> "FileSystem":
         region=s3.region,
         endpoint_override=s3.endpoint,
         allow_delayed_open=True,  # A small file then takes one request, and a failed write leaves no partial upload.
-        request_timeout=_REQUEST_TIMEOUT_S,
+        request_timeout=REQUEST_TIMEOUT_S,
         retry_strategy=fs.AwsDefaultS3RetryStrategy(s3.attempts_max),
         **({"tls_ca_file_path": s3.ca_bundle} if has_bundle else {}),
     )

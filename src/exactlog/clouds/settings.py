@@ -1,0 +1,52 @@
+"""The interface that each cloud implements, and the timeouts and retries that they share."""
+
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol
+
+if TYPE_CHECKING:
+    from obstore.store import ObjectStore
+    from pyarrow.fs import FileSystem
+
+ATTEMPTS_DEFAULT: Final = 10
+REQUEST_TIMEOUT_S: Final = 60
+
+
+class StoreSettings(Protocol):
+    """How to reach an object store. A path is `bucket/key`, and an Azure container counts as a bucket.
+
+    The settings can be pickled for a Spark task, and their `repr` has no secret.
+    """
+
+    hint: ClassVar[str]
+    """Names the settings to check after a failed request."""
+
+    @property
+    def attempts_max(self) -> int: ...
+
+    def url(self, path: str) -> str:
+        """Return the one spelling of a path that is shown and stored."""
+
+    def require_credentials(self) -> None:
+        """Raise `ConfigError` if nothing names a login, so that a client would search for a metadata service."""
+
+    def arrow_filesystem(self) -> "FileSystem": ...
+
+    def delta_options(self) -> dict[str, str]: ...
+
+    def object_store(self, bucket: str, *, attempts_max: int | None = None) -> "ObjectStore":
+        """Return obstore's client, which has the conditional writes that Arrow lacks."""
+
+
+def obstore_arguments(endpoint: str | None, attempts_max: int) -> dict[str, Any]:
+    return {
+        "client_options": {"allow_http": is_plain_http(endpoint), "timeout": timedelta(seconds=REQUEST_TIMEOUT_S)},
+        "retry_config": {"max_retries": attempts_max - 1, "backoff": {"init_backoff": timedelta(seconds=1)}},
+    }
+
+
+def delta_retries(attempts_max: int) -> dict[str, str]:
+    return {"max_retries": str(attempts_max - 1), "init_backoff": "1s"}
+
+
+def is_plain_http(endpoint: str | None) -> bool:
+    return (endpoint or "").startswith("http:")

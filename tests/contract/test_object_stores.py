@@ -1,0 +1,204 @@
+"""Backups, loads and exports behave alike on the emulators of S3, Azure and Google, also with racing writers."""
+
+import hmac
+import json
+from base64 import b64decode, b64encode
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from functools import partial
+from threading import Barrier
+from urllib.parse import urlencode
+
+import pytest
+
+from exactlog.backup import create_backup, list_cuts, restore_backup
+from exactlog.backup.location import open_store
+from exactlog.errors import ExactlogError, ExportConflictError
+from exactlog.pipeline import export_delta, load_files, read_arrow
+from exactlog.pipeline.export.columns.export_columns import export_columns
+from exactlog.pipeline.export.delta.log import Change, DeltaLog
+from exactlog.pipeline.export.plan import ExportedUpTo
+from exactlog.pipeline.locations import parse_location
+from exactlog.testing import Broker
+from tests.peers.cloud_emulators import ACCOUNT, ACCOUNT_KEY, running_azurite, running_fake_gcs, set_cloud_variables
+from tests.peers.gate import skip_without_peer
+from tests.peers.s3_server import running_s3_server
+from tests.support.export_targets import Delta, Exporter, Iceberg, Record, commit
+from tests.support.spark_in_process import SparkInProcess
+
+pytestmark = [pytest.mark.peer, pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.xdist_group("object-stores")]
+
+CLOUDS = {
+    "s3": (running_s3_server, "s3://{}"),
+    "azure": (running_azurite, f"abfss://{{}}@{ACCOUNT}.dfs.core.windows.net"),
+    "google": (running_fake_gcs, "gs://{}"),
+}
+BYTES = export_columns(None, is_by_date=True)
+
+
+@pytest.fixture(scope="module")
+def emulator():
+    """Return a function that starts each emulator once."""
+    started = {}
+
+    def start(name):
+        if name not in started:
+            with skip_without_peer():
+                started[name] = stack.enter_context(CLOUDS[name][0]())
+        return started[name]
+
+    with ExitStack() as stack:
+        yield start
+
+
+@pytest.fixture(params=CLOUDS)
+def bucket(request, emulator, monkeypatch, tmp_path):
+    server = emulator(request.param)
+    server.export(monkeypatch)
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
+    return CLOUDS[request.param][1].format(server.create_bucket())
+
+
+@pytest.fixture
+def broker():
+    with Broker() as running:
+        running.produce("orders", {"n": 1}, key="a")
+        yield running
+
+
+def race(*calls):
+    start = Barrier(len(calls))
+
+    def run(call):
+        start.wait()
+        return call()
+
+    with ThreadPoolExecutor(len(calls)) as pool:
+        return list(pool.map(run, calls))
+
+
+def test_objects_are_read_listed_and_deleted(bucket):
+    store = open_store(f"{bucket}/backup")
+    assert store.is_empty()
+    for name in "abc":
+        store.create(f"cuts/{name}", b"0123")
+
+    assert (store.read("cuts/a", range(1, 3)), store.read("cuts/a", range(9, 11))) == (b"12", b"")
+    assert (store.read("cuts/x"), store.exists("cuts/a"), store.is_empty()) == (None, True, False)
+    assert store.sizes("cuts", after="a", limit=1) == {"b": 4}
+    store.delete(["cuts/a", "cuts/missing", "cuts/c"])
+    parse_location(f"{bucket}/backup/cuts/a").delete()
+    assert store.sizes("cuts") == {"b": 4}
+
+
+def test_only_one_of_racing_writers_creates_an_object(bucket):
+    store = open_store(bucket)
+
+    created = race(*(partial(store.create, "label", b"%d" % number) for number in range(8)))
+
+    assert created.count(True) == 1
+    assert store.read("label") == b"%d" % created.index(True)
+
+
+def test_only_one_of_racing_writers_takes_a_delta_version(bucket):
+    kind = Delta(f"{bucket}/table")
+    kind.target().open(BYTES)
+    logs = [DeltaLog(kind.location) for _ in range(3)]
+    for log in logs:
+        log.load()
+
+    won = race(*(partial(log.commit, Change(transactions={"writer": n})) for n, log in enumerate(logs)))
+
+    assert won.count(True) == 1
+    assert kind.table().transaction_version("writer") == won.index(True)
+
+
+@pytest.mark.parametrize("table_class", [Delta, Iceberg])
+def test_racing_exports_add_each_record_once(bucket, table_class):
+    kind = table_class(f"{bucket}/table")
+
+    def attempt(export, files):
+        try:
+            commit(export.target, files, {("id", 0): ExportedUpTo(1)}, before={})
+        except ExportConflictError:
+            return False
+        return True
+
+    with closing(kind.target()) as one, closing(kind.target()) as other:
+        exports = [Exporter(target, BYTES) for target in (one, other)]
+        won = race(*(partial(attempt, each, each.write([Record(b"k", b"v")])) for each in exports))
+
+    assert sorted(won) == [False, True]
+    assert kind.rows()["value"].to_pylist() == [b"v"]
+
+
+@pytest.mark.parametrize("table_class", [Delta, Iceberg])
+def test_upsert_is_maintained_and_resumes_after_a_checkpoint(bucket, table_class):
+    kind = table_class(f"{bucket}/lake/table")
+    with closing(kind.target(upsert=True)) as target:
+        export = Exporter(target, BYTES)
+        if table_class is Delta:
+            settings = {"delta.checkpointInterval": "2", "delta.enableChangeDataFeed": "true"}
+            kind.table().alter.set_table_properties(
+                settings | {"delta.deletedFileRetentionDuration": "interval 0 days"}
+            )
+        else:
+            with kind.editing() as table, table.transaction() as change:
+                change.set_properties({"history.expire.max-snapshot-age-ms": "0"})
+        export.commit(Record(b"a", b"1"), Record(b"b", b"2"))
+        export.commit(Record(b"a", None))
+    with closing(kind.target(upsert=True)) as target:
+        Exporter(target, BYTES).commit(Record(b"b", b"3"))
+        target.maintain()
+
+    assert kind.rows().select(["value", "offset"]).to_pylist() == [{"value": b"3", "offset": 3}]
+    assert len([path for path in kind.data_files() if "/_" not in path]) == 1
+
+
+def test_backup_is_read_and_restored(bucket, tmp_path):
+    url = f"{bucket}/backup"
+    with Broker(data_dir=tmp_path / "data") as broker:
+        broker.produce("orders", b"one")
+
+    assert [create_backup(url, tmp_path / "data")] == list_cuts(url)
+    restore_backup(url, tmp_path / "restored")
+
+    for path in (url, tmp_path / "restored"):
+        assert [rows["value"].to_pylist() for rows in read_arrow(path=path, topics=["orders"])] == [[b"one"]]
+
+
+def test_files_of_a_pattern_are_loaded_once(bucket, broker):
+    for day in (1, 2):
+        parse_location(f"{bucket}/in/part {day}/sales.jsonl").create_object(b'{"n": %d}\n' % day)
+
+    for _ in range(2):
+        load_files(SparkInProcess(), f"{bucket}/in/*/*.jsonl", bootstrap=broker.bootstrap_servers, topic="sales")
+
+    assert sorted(json.loads(record.value)["n"] for record in broker.records("sales")) == [1, 2]
+
+
+@pytest.mark.parametrize("table_class", [Delta, Iceberg])
+def test_missing_bucket_is_named_in_the_error(bucket, broker, table_class):
+    target = f"{bucket.replace('bucket-', 'missing-')}/table"
+
+    with pytest.raises(ExactlogError, match="missing-") as raised:
+        table_class.run(SparkInProcess(), bootstrap=broker.bootstrap_servers, target=target)
+
+    assert raised.value.code == "storage-failed"
+
+
+def test_short_azure_address_works_with_a_shared_access_signature(emulator, broker, monkeypatch):
+    server = emulator("azure")
+    grant = {"sp": "rwdlac", "ss": "b", "srt": "sco", "st": "", "se": "2200-01-01", "sip": "", "spr": ""}
+    grant["sv"] = "2019-12-12"
+    signature = hmac.digest(b64decode(ACCOUNT_KEY), "\n".join([ACCOUNT, *grant.values(), ""]).encode(), "sha256")
+    token = urlencode({name: text for name, text in grant.items() if text} | {"sig": b64encode(signature)})
+    set_cloud_variables(monkeypatch, AZURE_STORAGE_ENDPOINT=server.endpoint, AZURE_STORAGE_SAS_TOKEN=token)
+    target = f"az://{server.create_bucket()}/table"
+
+    export_delta(SparkInProcess(), bootstrap=broker.bootstrap_servers, target=target, flatten=True, upsert=True)
+
+    assert Delta(target).rows()["n"].to_pylist() == [1]
+    with pytest.raises(ExactlogError) as raised:
+        export_delta(SparkInProcess(), bootstrap=broker.bootstrap_servers, target="az://missing/table")
+    assert token.rpartition("=")[2][:8] not in str(raised.value)
