@@ -29,6 +29,7 @@ from bench import (
     stalls,
     table_age,
     updates,
+    upsert_costs,
     wal,
 )
 from bench.rows import Section
@@ -59,6 +60,7 @@ SECTIONS: Final = (
     Section("Cluster", cluster.ROWS),
     Section("Spark", table_age.ROWS),
     Section("Spark", spark_growth.ROWS),
+    Section("Spark", upsert_costs.ROWS),
     Section("Spark", (*spark.ROWS, *spark_writes.ROWS)),  # last, because its JVM lives until this process ends
 )
 ROWS: Final = tuple(row for section in SECTIONS for row in section.rows)

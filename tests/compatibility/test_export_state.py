@@ -10,7 +10,9 @@ from pyspark.sql.types import StructType
 from exactlog.core.log.commit_spans import CommitSpan
 from exactlog.errors import KeyOrderUnknownError
 from exactlog.pipeline.export.run.transform import Transformation
+from exactlog.testing import Broker
 from tests.compatibility.write_export_fixture import COLUMNS, HERE, TARGETS
+from tests.support.change_events import TEXT, SourceTable, decimal, findings
 from tests.support.export_targets import KINDS, Exporter, Record
 from tests.unit.pipeline.export.test_mirror import UNSENT, cells, change, columns_of, key_of
 
@@ -68,3 +70,20 @@ def test_stored_mirror_finds_its_rows_and_deleted_keys(tmp_path, monkeypatch, na
         export.commit(change(key_of(1, "int64"), n=3, text=UNSENT), change(key_of(2, "int64"), n=4), partition=1)
 
     assert cells(kind) == [(3, "long", None)]
+
+
+@pytest.mark.parametrize(
+    ("writer", "wide", "remembered"),
+    [("1", "0.1", {("column-outdated", "new")}), ("1e03e828", 0.1, {("type-kept", "wide"), ("column-dropped", "old")})],
+)
+def test_stored_mirror_follows_its_next_migration(tmp_path, writer, wide, remembered):
+    shutil.unpack_archive(Path(__file__).with_name(f"migrated_mirror_{writer}.tar.gz"), tmp_path, filter="data")
+
+    with Broker(data_dir=tmp_path / "data") as broker:
+        source = SourceTable(broker, KINDS["delta"](tmp_path / "table"))
+        source.columns = {"code": TEXT, "wide": decimal(65, 1), "new": TEXT}
+        source.write(1, code="1Z", wide="AQ==")
+        report = source.mirror()
+
+    assert source.mirrored("code", "wide") == {0: ("7", wide), 1: ("1Z", wide)}
+    assert findings(report) == {("column-converted", "code"), *remembered}

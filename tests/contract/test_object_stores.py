@@ -138,10 +138,8 @@ def test_upsert_is_maintained_and_resumes_after_a_checkpoint(bucket, table_class
     with closing(kind.target(upsert=True)) as target:
         export = Exporter(target, BYTES)
         if table_class is Delta:
-            settings = {"delta.checkpointInterval": "2", "delta.enableChangeDataFeed": "true"}
-            kind.table().alter.set_table_properties(
-                settings | {"delta.deletedFileRetentionDuration": "interval 0 days"}
-            )
+            settings = {"delta.checkpointInterval": "3", "delta.enableChangeDataFeed": "true"}
+            kind.table().alter.set_table_properties(settings)
         else:
             with kind.editing() as table, table.transaction() as change:
                 change.set_properties({"history.expire.max-snapshot-age-ms": "0"})
@@ -149,6 +147,8 @@ def test_upsert_is_maintained_and_resumes_after_a_checkpoint(bucket, table_class
         export.commit(Record(b"a", None))
     with closing(kind.target(upsert=True)) as target:
         Exporter(target, BYTES).commit(Record(b"b", b"3"))
+        if table_class is Delta:
+            kind.table().alter.set_table_properties({"delta.deletedFileRetentionDuration": "interval 0 days"})
         target.maintain()
 
     assert kind.rows().select(["value", "offset"]).to_pylist() == [{"value": b"3", "offset": 3}]

@@ -1,28 +1,40 @@
-"""Debezium's PostgreSQL connector in a standalone Kafka Connect worker, which listens only on loopback."""
+"""A Debezium connector in a standalone Kafka Connect worker, which listens only on loopback."""
 
+import re
+from collections.abc import Mapping
 from pathlib import Path
 
 from demo.ports import reserve_ports
 from tests.peers.jars import jars_of_pom
 from tests.peers.java_options import QUICK_START
 from tests.peers.java_server import JavaServer
-from tests.peers.postgresql import PASSWORD, USER, PostgreSQL
+from tests.peers.postgresql import PASSWORD, USER
+from tests.peers.toolchain import PROJECT
+
+
+def guide_settings(connector: str, *, port: int, bootstrap: str) -> dict[str, str]:
+    """Return the settings of docs/mirror.md for `postgresql` or `mysql`, with the addresses and login of a test."""
+    page = (PROJECT / "docs/mirror.md").read_text().replace("127.0.0.1:9092", bootstrap)
+    common, *others = re.findall(r"```properties\n(.*?)```", page, re.DOTALL)
+    (own,) = (block for block in others if f"connector.{connector}." in block)
+    settings = dict(line.split("=", 1) for line in (common + own).splitlines())
+    return settings | {"database.port": str(port), "database.user": USER, "database.password": PASSWORD}
 
 
 class Debezium(JavaServer):
-    """Copies the changes of the database `postgres` to the topics `db.SCHEMA.TABLE`, with the default formats."""
+    """Copies the changes of a database to the topics `db.SCHEMA.TABLE`."""
 
     name = "Debezium"
     logs = ("connect.log",)
     stop_seconds = 10
 
-    def __init__(self, database: PostgreSQL, bootstrap: str) -> None:
+    def __init__(self, connector: Mapping[str, str], bootstrap: str) -> None:
         super().__init__()
-        self._database = database
+        self._connector = connector
         self._bootstrap = bootstrap
 
     def jars(self) -> Path:
-        return jars_of_pom("debezium-connect", Path(__file__).with_name("debezium_pom.xml"))
+        return jars_of_pom("debezium-connectors", Path(__file__).with_name("debezium_pom.xml"))
 
     def start(self, jars: Path, folder: Path) -> None:
         worker = {
@@ -34,18 +46,10 @@ class Debezium(JavaServer):
             "offset.flush.interval.ms": 1000,
             "plugin.discovery": "service_load",
         }
-        connector = {
-            "name": "mirror",
-            "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
-            "plugin.name": "pgoutput",
-            "topic.prefix": "db",
-            "database.hostname": "127.0.0.1",
-            "database.port": self._database.port,
-            "database.user": USER,
-            "database.password": PASSWORD,
-            "database.dbname": "postgres",
+        files: dict[Path, Mapping[str, object]] = {
+            folder / "worker.properties": worker,
+            folder / "connector.properties": self._connector,
         }
-        files = {folder / "worker.properties": worker, folder / "connector.properties": connector}
         for path, settings in files.items():
             path.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
         main = "org.apache.kafka.connect.cli.ConnectStandalone"

@@ -12,7 +12,7 @@ import pytest
 
 from exactlog.pipeline import export_delta, export_iceberg
 from exactlog.testing import Broker
-from tests.peers.debezium import Debezium
+from tests.peers.debezium import Debezium, guide_settings
 from tests.peers.gate import skip_without_peer
 from tests.peers.postgresql import PostgreSQL
 from tests.peers.toolchain import PROJECT
@@ -112,7 +112,8 @@ def test_mirrors_equal_the_database_after_migrations_and_kills(spark, tmp_path):
         write_randomly(connection, chance)
         broker = stack.enter_context(Broker())
         broker.create_topic(TOPIC)
-        debezium = stack.enter_context(Debezium(database, broker.bootstrap_servers))
+        settings = guide_settings("postgresql", port=database.port, bootstrap=broker.bootstrap_servers)
+        debezium = stack.enter_context(Debezium(settings | {"database.dbname": "postgres"}, broker.bootstrap_servers))
         options = {"bootstrap": broker.bootstrap_servers, "topics": [TOPIC], "partition_by": ["month(opened)"]}
         options |= {"flatten": True, "unwrap": "debezium", "upsert": True}
 

@@ -65,5 +65,5 @@ def test_upsert_killed_around_a_merge_resumes_without_lost_or_repeated_changes(t
 
     assert 0 < reached[0] < reached[1] < reached[2] < reached[3] == len(records)
     DeltaTable(target).vacuum(retention_hours=0, enforce_retention_duration=False, dry_run=False, full=True)
-    assert set(map(str, target.glob("date=*/*.parquet"))) == set(DeltaTable(target).file_uris())
+    assert set(map(str, target.glob("*.parquet"))) == set(DeltaTable(target).file_uris())
     assert rows_and_progress(target) == (latest_of(records), len(records))

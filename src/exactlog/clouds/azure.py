@@ -34,6 +34,7 @@ class AzureSettings(Struct, frozen=True, kw_only=True):
     """
 
     hint: ClassVar[str] = "Check that the container exists, the storage account, and the login in AZURE_* variables."
+    lists_directories: ClassVar[bool] = True
 
     account: str
     endpoint: str

@@ -19,6 +19,8 @@ class StoreSettings(Protocol):
 
     hint: ClassVar[str]
     """Names the settings to check after a failed request."""
+    lists_directories: ClassVar[bool]
+    """Whether Arrow lists a directory that exists only as the prefix of other objects."""
 
     @property
     def attempts_max(self) -> int: ...

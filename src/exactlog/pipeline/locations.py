@@ -78,8 +78,16 @@ class Location(Struct, frozen=True):
         try:
             self.filesystem().get_file_info(FileSelector(self.path))
         except OSError as error:
-            if "NO_SUCH_BUCKET" in str(error):
+            if "NO_SUCH_BUCKET" in str(error) or (isinstance(error, FileNotFoundError) and self._lacks_bucket()):
                 raise StorageError(f"the bucket of {self} does not exist", hint=self._hint) from error
+
+    def _lacks_bucket(self) -> bool:
+        from pyarrow.fs import FileType  # noqa: PLC0415  optional dependency
+
+        try:
+            return bool(self.filesystem().get_file_info(self.path.partition("/")[0]).type == FileType.NotFound)
+        except OSError:  # The login may have rights only to a prefix.
+            return False
 
     def list_files(self, *, recursive: bool = True) -> "list[FileInfo]":
         """List the files in the directory, sorted by path. A missing directory has none."""
@@ -89,9 +97,22 @@ class Location(Struct, frozen=True):
         """List the files and directories in the directory, sorted by path. A missing directory has none."""
         from pyarrow.fs import FileSelector  # noqa: PLC0415  optional dependency
 
+        if not recursive and self.store is not None and not self.store.lists_directories:
+            return self._top_level(self.list_entries(recursive=True))
         with self.errors("list"):
             found = self.filesystem().get_file_info(FileSelector(self.path, allow_not_found=True, recursive=recursive))
         return sorted(found, key=lambda each: each.path)
+
+    def _top_level(self, entries: "list[FileInfo]") -> "list[FileInfo]":
+        """Replace the entries in subdirectories by those directories."""
+        from pyarrow.fs import FileInfo, FileType  # noqa: PLC0415  optional dependency
+
+        found = {}
+        for entry in entries:
+            name, slash, _ = entry.path.removeprefix(f"{self.path}/").partition("/")
+            own = FileInfo(self.child(name).path, FileType.Directory) if slash else entry
+            found[name, own.is_file] = own
+        return [found[key] for key in sorted(found)]
 
     def read(self) -> bytes | None:
         """Return the contents of the file, or None if it is missing."""

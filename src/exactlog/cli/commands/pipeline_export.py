@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 
 _PARTITION_COLUMNS: Final = ("topic", "partition", "from_offset", "to_offset", "version", "rows", "offset_lag")
-_TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "offset_lag", "error")
+_TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "may_differ", "offset_lag", "error")
 
 
 @click.command(cls=Command)
@@ -82,6 +82,9 @@ _TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "offset_lag", "er
     "--order-by-timestamp",
     is_flag=True,
     help="With --upsert, let the records' timestamps order a key that is in several partitions.",
+)
+@click.option(
+    "--remove-stale-rows", is_flag=True, help="Delete the rows of a mirror that Debezium's last snapshot did not send."
 )
 @click.option(
     "--accept-loss",

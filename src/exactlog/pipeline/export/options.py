@@ -20,6 +20,7 @@ class TableArguments(ValueFormatArguments, total=False):
 
     compression: str | None
     single_writer: bool
+    remove_stale_rows: bool
 
 
 class TableOptions(Struct, frozen=True, kw_only=True):
@@ -32,8 +33,9 @@ class TableOptions(Struct, frozen=True, kw_only=True):
     bytes_per_task: int = BYTES_PER_PARTITION_DEFAULT
     compression: str | None = None
     single_writer: bool = False
+    remove_stale_rows: bool = False
 
     def __post_init__(self) -> None:
-        check_flags(single_writer=self.single_writer)
+        check_flags(single_writer=self.single_writer, remove_stale_rows=self.remove_stale_rows)
         if self.compression not in (None, *CODECS):
             raise InvalidOptionError(f"compression must be one of {', '.join(CODECS)}, not {self.compression!r}")

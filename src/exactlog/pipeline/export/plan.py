@@ -68,6 +68,13 @@ class ExportedUpTo(Struct, frozen=True):
         return self if previous is None or self.version is not None else replace(self, version=previous.version)
 
 
+class Gap(Struct, frozen=True):
+    """A partition's records before `end_offset` were lost without an export. `is_other_log` is as in `ChangeKind`."""
+
+    end_offset: int
+    is_other_log: bool = False
+
+
 class LogPart(Struct, frozen=True):
     """The range that remains to be exported from one partition.
 

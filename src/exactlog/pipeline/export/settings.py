@@ -76,10 +76,16 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
                 "an upsert cannot have a transform, because a record that it drops would leave a stale row",
                 hint=STREAMING_HINT,
             )
+        if self.table.remove_stale_rows and not self.is_mirror:
+            raise InvalidOptionError("only a mirror has stale rows to remove", hint="Add --upsert --unwrap debezium.")
         if self.follow and not self.is_newest:
             raise InvalidOptionError("an export up to a past version or time cannot follow the log", hint="Remove one.")
         if not 0 <= self.interval_s < math.inf:
             raise InvalidOptionError(f"the interval must be a number of seconds, not {self.interval_s!r}")
+
+    @property
+    def is_mirror(self) -> bool:
+        return self.table.upsert and self.options.value_format.unwrap is not None
 
     @property
     def is_newest(self) -> bool:

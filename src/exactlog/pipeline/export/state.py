@@ -19,6 +19,7 @@ EntryLookup: TypeAlias = Callable[[str, int], ExportedUpTo | None]
 _NO_PARTITION: Final = -1
 _ID_PREFIX: Final = "name:"
 _OPTIONS_PREFIX: Final = "options:"
+_MIRROR_PREFIX: Final = "mirror:"
 
 
 class ExportState(Struct, frozen=True):
@@ -28,21 +29,27 @@ class ExportState(Struct, frozen=True):
         positions: how far each partition has been exported.
         topic_ids: the low 63 bits of each topic's id, by name. They reveal a recreated topic.
         value_options: the options with which each topic was decoded, by name. See `value_options`.
+        mirrors: the id of each topic's `MirrorState`, by name.
     """
 
     positions: dict[Key, ExportedUpTo] = {}
     topic_ids: dict[str, int] = {}
     value_options: dict[str, int] = {}
+    mirrors: dict[str, int] = {}
 
     def __or__(self, newer: "ExportState") -> "ExportState":
         return ExportState(
-            self.positions | newer.positions, self.topic_ids | newer.topic_ids, self.value_options | newer.value_options
+            self.positions | newer.positions,
+            self.topic_ids | newer.topic_ids,
+            self.value_options | newer.value_options,
+            self.mirrors | newer.mirrors,
         )
 
     def entries(self) -> dict[Key, ExportedUpTo]:
         """Return the stored form."""
         entries = dict(self.positions)
-        for prefix, facts in ((_ID_PREFIX, self.topic_ids), (_OPTIONS_PREFIX, self.value_options)):
+        by_prefix = {_ID_PREFIX: self.topic_ids, _OPTIONS_PREFIX: self.value_options, _MIRROR_PREFIX: self.mirrors}
+        for prefix, facts in by_prefix.items():
             entries |= {(prefix + topic, _NO_PARTITION): ExportedUpTo(value) for topic, value in facts.items()}
         return entries
 
@@ -55,7 +62,7 @@ def read_state(lookup: EntryLookup, keys: Iterable[Key], topics: Collection[str]
         return {topic: entry.offset for topic, entry in found.items() if entry is not None}
 
     positions = {key: entry for key in keys if (entry := lookup(*key)) is not None}
-    return ExportState(positions, facts(_ID_PREFIX), facts(_OPTIONS_PREFIX))
+    return ExportState(positions, facts(_ID_PREFIX), facts(_OPTIONS_PREFIX), facts(_MIRROR_PREFIX))
 
 
 def is_unchanged(lookup: EntryLookup, before: ExportState, reached: ExportState) -> bool:

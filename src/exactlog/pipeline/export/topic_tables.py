@@ -17,6 +17,7 @@ from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.lag import HasOffsetLag
 from exactlog.pipeline.errors import InvalidOptionError, explain
 from exactlog.pipeline.export.iceberg.catalog import table_name
+from exactlog.pipeline.export.mirror.notices import MirrorNotice
 from exactlog.pipeline.export.run.arguments import ExportArguments, export_settings
 from exactlog.pipeline.export.run.driver import Progress, target_of
 from exactlog.pipeline.export.run.following import TableJob, is_outage, run_passes
@@ -35,7 +36,7 @@ class TopicTable(HasOffsetLag, Struct, frozen=True):
     """The result of a run for one topic.
 
     Attributes:
-        rows, corrupt, lag, lost: as in `ExportReport`.
+        rows, corrupt, lag, lost, notices, may_differ: as in `ExportReport`.
         error: the message of the error that its last attempt ended with, or None.
         code: the code of that error.
     """
@@ -48,6 +49,8 @@ class TopicTable(HasOffsetLag, Struct, frozen=True):
     error: str | None = None
     code: str | None = None
     lost: tuple[LostRange, ...] = ()
+    notices: tuple[MirrorNotice, ...] = ()
+    may_differ: bool = False
 
 
 class TopicTablesReport(Struct, frozen=True):
@@ -168,7 +171,16 @@ class _TopicJobs:
 
 def _outcome(topic: str, job: TableJob) -> TopicTable:
     done = job.tally.report(is_stopped=False)
-    table = TopicTable(topic, str(job.address), done.rows, done.corrupt, done.lag, lost=done.lost)
+    table = TopicTable(
+        topic,
+        str(job.address),
+        done.rows,
+        done.corrupt,
+        done.lag,
+        lost=done.lost,
+        notices=done.notices,
+        may_differ=done.may_differ,
+    )
     error = job.tally.error
     if error is None:
         return table

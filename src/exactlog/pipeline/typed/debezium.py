@@ -37,6 +37,7 @@ _PLACEHOLDERS: Final = (
 """What the PostgreSQL connector sends for a large value that an update did not change, in columns of each type."""
 _DELETE_MARK: Final = "__deleted"
 """The field with which Debezium's ExtractNewRecordState marks a delete."""
+_SNAPSHOT_MARK: Final = "__source_snapshot"
 _TIME_MS_MAX: Final = 253_402_300_799_999
 _DECIMAL: Final = "org.apache.kafka.connect.data.Decimal"
 _VARIABLE_DECIMAL: Final = "io.debezium.data.VariableScaleDecimal"
@@ -53,7 +54,7 @@ _PRIMITIVES: Final = {
     "bytes": "binary",
 }
 _NANOS: Final = 10**9
-_FAILURES: Final = (ValueError, TypeError, ArithmeticError, LookupError, AttributeError, RecursionError)
+MALFORMED: Final = (ValueError, TypeError, ArithmeticError, LookupError, AttributeError, RecursionError)
 
 
 class EventFacts(NamedTuple):
@@ -62,11 +63,15 @@ class EventFacts(NamedTuple):
     Attributes:
         time_ms: when the source database made the change.
         unsent: the fields that have a placeholder. None if the value has no new row.
+        snapshot: the `source.snapshot` of a row that a snapshot has read, such as `first`.
+        nulls: the fields of such a row that are NULL in the database.
     """
 
     op: str | None = None
     time_ms: int | None = None
     unsent: Sequence[str] | None = None
+    snapshot: str | None = None
+    nulls: Sequence[str] | None = None
 
     @property
     def unsent_reason(self) -> str | None:
@@ -75,7 +80,15 @@ class EventFacts(NamedTuple):
         return f"Debezium did not send field {self.unsent[0]}; set REPLICA IDENTITY FULL on the source table"
 
 
-EVENT_FACTS: Final = pa.struct({"op": pa.string(), "time": pa.timestamp("ms", "UTC"), "unsent": pa.list_(pa.string())})
+EVENT_FACTS: Final = pa.struct(
+    {
+        "op": pa.string(),
+        "time": pa.timestamp("ms", "UTC"),
+        "unsent": pa.list_(pa.string()),
+        "snapshot": pa.string(),
+        "nulls": pa.list_(pa.string()),
+    }
+)
 
 
 class ChosenRow(NamedTuple):
@@ -147,7 +160,7 @@ class ChangeReader:
             row_type = _row_type(bytes(envelope.schema)) or self._stated
             choose = _plain_row if row_type.is_plain else choose_row
             row, is_deleted, problem, facts = choose(payload, row_type.converters)
-        except _FAILURES:
+        except MALFORMED:
             return Change(None, problem="it is not a Debezium change event in JSON")
         if row is None:
             return Change(None, None, is_deleted, problem, facts)
@@ -157,11 +170,14 @@ class ChangeReader:
 def choose_row(event: dict[str, Any], converters: dict[str, _Convert]) -> ChosenRow:
     """Convert an event's new row, or the old row of a delete."""
     op = event.get("op")
-    facts = EventFacts(op if isinstance(op, str) else None, _source_time_ms(event))
+    facts = EventFacts(op if isinstance(op, str) else None, source_time_ms(event))
     if op == "t":
         return ChosenRow(None, problem="it truncates the source table, which only an upsert applies", facts=facts)
     row = event.get("before" if op == "d" else "after")
     if isinstance(row, dict) and op in ("c", "r", "u", "d"):
+        if op == "r":
+            source = event.get("source")
+            facts = _of_snapshot(facts, row, source.get("snapshot") if isinstance(source, dict) else None)
         return _converted(row, converters, facts, is_deleted=op == "d")
     if op == "d":
         return ChosenRow(None, is_deleted=True, facts=facts)
@@ -178,23 +194,31 @@ def read_key(key: bytes) -> object:
             return _decode(key)
         convert = _key_converter(schema)
         return envelope.payload if convert is None else convert(envelope.payload)
-    except _FAILURES:
+    except MALFORMED:
         return None
 
 
 @lru_cache(maxsize=64)
 def _key_converter(schema: bytes) -> _Convert | None:
-    return _field_type(msgspec.json.decode(schema))[1]
+    return field_type(msgspec.json.decode(schema))[1]
 
 
-def _source_time_ms(event: dict[str, Any]) -> int | None:
+def source_time_ms(event: dict[str, Any]) -> int | None:
     source = event.get("source")
     time_ms = source.get("ts_ms") if isinstance(source, dict) else None
     return time_ms if type(time_ms) is int and 0 <= time_ms <= _TIME_MS_MAX else None
 
 
 def _plain_row(row: dict[str, Any], converters: dict[str, _Convert]) -> ChosenRow:
-    return _converted(row, converters, EventFacts(), is_deleted=row.get(_DELETE_MARK) in ("true", True))
+    facts = EventFacts()
+    if row.get(_SNAPSHOT_MARK) not in (None, "false"):
+        facts = _of_snapshot(facts, row, row[_SNAPSHOT_MARK])
+    return _converted(row, converters, facts, is_deleted=row.get(_DELETE_MARK) in ("true", True))
+
+
+def _of_snapshot(facts: EventFacts, row: dict[str, Any], mark: object) -> EventFacts:
+    nulls = [name for name, value in row.items() if value is None]
+    return EventFacts(facts.op, facts.time_ms, None, mark if isinstance(mark, str) else None, nulls)
 
 
 def _converted(
@@ -210,12 +234,14 @@ def _converted(
         elif value is not None and name in converters:
             try:
                 row[name] = converters[name](value)
-            except _FAILURES:
+            except MALFORMED:
                 row[name] = None
                 problem = f"field {name} has a value that is out of range, or is ambiguous without the event's schema"
     if is_deleted:
         return ChosenRow(row, is_deleted=True, facts=facts)
-    return ChosenRow(row, problem=problem, facts=EventFacts(facts.op, facts.time_ms, unsent))
+    return ChosenRow(
+        row, problem=problem, facts=EventFacts(facts.op, facts.time_ms, unsent, facts.snapshot, facts.nulls)
+    )
 
 
 @lru_cache(maxsize=64)
@@ -223,17 +249,22 @@ def _row_type(schema: bytes) -> _RowType | None:
     envelope = msgspec.json.decode(schema)
     if envelope is None:
         return None
-    members = {member["field"]: member for member in envelope["fields"]}
-    structs = {name for name, member in members.items() if member["type"] == "struct"}
-    is_plain = "after" not in structs and not ("source" in structs and "op" in members)
-    row = envelope if is_plain else members["after"]
-    fields = {member["field"]: _field_type(member) for member in row["fields"]}
+    row = row_schema(envelope)
+    fields = {member["field"]: field_type(member) for member in row["fields"]}
     converters = {name: convert for name, (_, convert) in fields.items() if convert is not None}
     declaration = msgspec.json.encode({name: declared for name, (declared, _) in fields.items()})
-    return _RowType(converters, declaration, is_plain)
+    return _RowType(converters, declaration, is_plain=row is envelope)
 
 
-def _field_type(schema: dict[str, Any]) -> tuple[object, _Convert | None]:
+def row_schema(envelope: dict[str, Any]) -> dict[str, Any]:
+    """Return the Connect schema of an event's row. That of a plain envelope is its own."""
+    members: dict[str, dict[str, Any]] = {member["field"]: member for member in envelope["fields"]}
+    structs = {name for name, member in members.items() if member["type"] == "struct"}
+    is_plain = "after" not in structs and not ("source" in structs and "op" in members)
+    return envelope if is_plain else members["after"]
+
+
+def field_type(schema: dict[str, Any]) -> tuple[object, _Convert | None]:
     """Return a field's declared type, which is None if it must be inferred, and the converter that it needs."""
     name = schema.get("name") or ""
     if name == _DECIMAL:
@@ -248,10 +279,10 @@ def _field_type(schema: dict[str, Any]) -> tuple[object, _Convert | None]:
     ):
         return temporal
     if schema["type"] == "array":
-        declared, convert = _field_type(schema["items"])
+        declared, convert = field_type(schema["items"])
         return [declared], convert and (lambda items: [None if item is None else convert(item) for item in items])
     if schema["type"] == "struct":
-        members = {member["field"]: _field_type(member) for member in schema["fields"]}
+        members = {member["field"]: field_type(member) for member in schema["fields"]}
         return {key: declared for key, (declared, _) in members.items()}, partial(_struct, members=members)
     return _PRIMITIVES.get(schema["type"]), None
 

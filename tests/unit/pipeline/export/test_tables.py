@@ -2,6 +2,7 @@
 
 import json
 import os
+import time
 from collections import Counter
 from contextlib import closing
 from importlib.util import find_spec
@@ -332,3 +333,19 @@ def test_later_run_without_partition_by_keeps_the_partitioning(kind, tmp_path):
         type(kind).run(SparkInProcess(), path=log, target=kind.address, **options)
 
     assert sorted(path.split("day_month=")[1][:7] for path in kind.data_files()) == ["2020-01", "2021-01"]
+
+
+def test_short_retention_deletes_replaced_files_that_a_checkpoint_has_forgotten_after_a_day(tmp_path):
+    kind = Delta(tmp_path)
+    export = Exporter(kind.target(upsert=True), columns_of())
+    settings = {"delta.deletedFileRetentionDuration": "interval 0 seconds", "delta.checkpointInterval": "1"}
+    kind.table().alter.set_table_properties(settings)
+    for shop in ("old", "new"):
+        export.commit(record(0, shop=shop))
+    yesterday = time.time() - 25 * 3600
+    for path in kind.data_files():
+        os.utime(path, (yesterday, yesterday))
+
+    export.target.maintain()
+
+    assert (len(kind.data_files()), cells(kind, "shop")) == (1, [("new",)])

@@ -1,4 +1,7 @@
-"""Schema evolution of an export. The value may gain fields, a number's type may widen, and nothing else may change."""
+"""Schema evolution of an export. The value may gain fields, a number's type may widen, and nothing else may change.
+
+A mirror also follows other changes of type; see `mirror.column_types`.
+"""
 
 from functools import partial
 from typing import Final

@@ -43,6 +43,8 @@ class ExportColumns(Struct, frozen=True, dict=True):
         open_lookup: returns the registry, if the export uses one.
         has_binary_floats: see `convert_rows`.
         unchanged: the columns that a transform passes on as they are, or None without a transform.
+        decode_events: decodes a mirror's events by their own declarations.
+        retype_rows: converts the rows of a stored file. With it, `ExportTarget.open` allows any change of a type.
     """
 
     read_schema: "pa.Schema"
@@ -57,6 +59,8 @@ class ExportColumns(Struct, frozen=True, dict=True):
     open_lookup: "Callable[[], SchemaLookup] | None" = None
     has_binary_floats: bool = False
     unchanged: frozenset[str] | None = None
+    decode_events: "Callable[[pa.RecordBatch, ExportColumns], TypedRows] | None" = None
+    retype_rows: "Callable[[pa.Table, ExportColumns], pa.Table] | None" = None
 
     @property
     def is_transformed(self) -> bool:
@@ -82,6 +86,8 @@ class ExportColumns(Struct, frozen=True, dict=True):
 
     def decode(self, rows: "pa.RecordBatch") -> "TypedRows":
         """Decode the values in rows of `read_schema`."""
+        if self.decode_events is not None:
+            return self.decode_events(rows, self)
         return self._decoder.decode(rows.column("value"), rows.column("headers"))
 
     def build(self, rows: "pa.RecordBatch", typed: "TypedRows | None" = None) -> "pa.RecordBatch":
@@ -122,8 +128,18 @@ class ExportColumns(Struct, frozen=True, dict=True):
         """Return the fields of the values in written rows, whether the table is flat or not."""
         assert self.value_type is not None, "the values are decoded"
         if self.is_flat:
-            return {name: rows[name] for name in self.value_type.names}
+            return {name: rows[name] for name in self.value_type.names if name in rows.column_names}
         return dict(zip(rows["value"].type.names, rows["value"].flatten(), strict=True))
+
+    def with_value_fields(self, rows: "pa.Table", fields: "dict[str, pa.ChunkedArray]") -> "pa.Table":
+        """Replace some fields of the values in written rows."""
+        import pyarrow as pa  # noqa: PLC0415  optional dependency
+
+        if not self.is_flat:
+            members = {name: cells.combine_chunks() for name, cells in (self.value_fields(rows) | fields).items()}
+            is_null = rows["value"].is_null().combine_chunks()
+            fields = {"value": pa.StructArray.from_arrays(members.values(), list(members), mask=is_null)}
+        return pa.table({name: fields.get(name, rows[name]) for name in rows.column_names})
 
     def is_corrupt(self, rows: "pa.Table | pa.RecordBatch") -> "pa.Array | pa.ChunkedArray":
         """Mark the written rows whose value did not fit the schema."""
@@ -191,7 +207,7 @@ def export_columns(
     read_type = StructType([StructField(each.name, spark_type(each)) for each in COLUMNS if each.name not in LEFT_OUT])
     fields = [*read_type.fields, *([StructField(DATE, DateType())] if is_by_date else [])]
     if value_type is None:
-        return ExportColumns(arrow_schema(read_type), read_type, StructType(fields), None)
+        return ExportColumns(arrow_schema(read_type), read_type, StructType(fields), None, is_inferred=is_inferred)
     marks = [StructField(CORRUPT, BinaryType())]
     if is_flat or value_format.unwrap is not None:  # Otherwise a NULL in `value` marks a tombstone.
         marks.append(StructField(DELETED, BooleanType()))

@@ -11,6 +11,9 @@ from exactlog.pipeline.export.table.rewrite import CHANGE_FOLDER
 RETENTION_S_DEFAULT: Final = 7 * 24 * 3600
 """Delta's default for `delta.deletedFileRetentionDuration`."""
 
+_UNLISTED_HOURS_MIN: Final = 24
+"""The age at which a file that the log does not name cannot belong to a commit in progress. Most replaced files are
+deleted in this way, because a checkpoint forgets them as soon as their retention ends."""
 _INTERVAL: Final = re.compile(r"(?:interval\s+)?(\d+)\s+(second|minute|hour|day|week)s?")
 _SECONDS: Final = {"second": 1, "minute": 60, "hour": 3600, "day": 86_400, "week": 604_800}
 
@@ -35,7 +38,7 @@ def vacuum(log: DeltaLog) -> None:
     hours = None if kept_s < _SECONDS["hour"] else math.ceil(kept_s / _SECONDS["hour"])
     find = partial(log.table.vacuum, dry_run=True, enforce_retention_duration=False)
     with log.location.errors("list"):
-        unused = {*find(hours), *find(max(hours or 0, RETENTION_S_DEFAULT // _SECONDS["hour"]), full=True)}
+        unused = {*find(hours), *find(max(hours or 0, _UNLISTED_HOURS_MIN), full=True)}
     depth = len(log.table.metadata().partition_columns)
     data_file = re.compile(rf"(?:{CHANGE_FOLDER}/)?(?:[^/=]+=[^/]*/){{{depth}}}part-[^/]*\.parquet")
     for path in unused - {file.path for file in log.files()}:

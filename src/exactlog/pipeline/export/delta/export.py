@@ -85,7 +85,7 @@ def export_delta(
         is_stopping: polled between commits. Earlier commits remain.
         options: `compression` is the codec of new files: `snappy` (the default), `zstd`, `gzip`, `lz4`, `brotli` or
             `none`. `single_writer=True` states that nothing else writes to the table, which allows a store without
-            conditional writes.
+            conditional writes. `remove_stale_rows=True` deletes the rows of a mirror that its last snapshot lacked.
             `date_format`, `timestamp_format`, `time_zone`, `decimal_comma`, `thousands_comma`, `nulls` and
             `unwrap` say how the values are written. With any of them, `schema` defaults to `infer`.
             `registry` is the URL of a schema registry, and `key_schema="registry"` also decodes the keys. With either,

@@ -35,6 +35,8 @@ _KNOWN: Final = frozenset(
     }
 )
 """The features that a table's protocol may list. Some of them stop the export once they are in use."""
+_LEGACY: Final = {"appendOnly": 2, "invariants": 2, "checkConstraints": 3, "changeDataFeed": 4, "generatedColumns": 4}
+"""The writer versions that imply each feature, in a protocol without a list."""
 _COLUMN_FEATURES: Final = {"delta.generationExpression": "generatedColumns", "delta.identity.start": "identityColumns"}
 _EXPIRING_IDENTIFIERS: Final = "delta.setTransactionRetentionDuration"
 """With this property, a checkpoint drops transaction identifiers, which hold the export's progress."""
@@ -105,6 +107,27 @@ class DeltaFeatures:
 
     def _is_set(self, name: str) -> bool:
         return self._settings.get(name, "").lower() == "true"
+
+
+def enable_local_times(log: DeltaLog) -> Change | None:
+    """Prepare the commit that allows TIMESTAMP_NTZ columns, unless the table does.
+
+    delta-rs omits this in a rewrite, after which no reader could open the table. Its `add_feature` drops the features
+    that an older protocol implies, such as the change feed.
+    """
+    protocol = log.table.protocol()
+    features = protocol.writer_features
+    if features is None:
+        features = [name for name, version in _LEGACY.items() if version <= protocol.min_writer_version]
+    if "timestampNtz" in features:
+        return None
+    action = {
+        "minReaderVersion": 3,
+        "minWriterVersion": 7,
+        "readerFeatures": [*(protocol.reader_features or ()), "timestampNtz"],
+        "writerFeatures": [*features, "timestampNtz"],
+    }
+    return Change(new_protocol=action)
 
 
 def _nested_fields(columns: StructType, prefix: str) -> Iterator[tuple[str, StructField]]:

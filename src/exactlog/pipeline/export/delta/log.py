@@ -52,6 +52,7 @@ class Change(Struct, frozen=True, kw_only=True):
         is_data_change: False if the rows only move between files. Streaming readers then skip the commit.
         new_schema: if given, the commit replaces the schema, and `removed` lists all files.
         new_fields: if given, the commit only adds these columns, or their new nested fields.
+        new_protocol: if given, the commit holds this `protocol` action.
     """
 
     added: Sequence[WrittenFile] = ()
@@ -61,6 +62,7 @@ class Change(Struct, frozen=True, kw_only=True):
     is_data_change: bool = True
     new_schema: "Schema | None" = None
     new_fields: "Sequence[Field]" = ()
+    new_protocol: Mapping[str, object] | None = None
 
 
 class DeltaLog:
@@ -161,7 +163,9 @@ class DeltaLog:
                 table.alter.add_columns(
                     list(change.new_fields), commit_properties=properties, post_commithook_properties=hooks
                 )
-            elif change.changes or any(is_respelled(file.logged_path) for file in change.removed):
+            elif (
+                change.new_protocol or change.changes or any(is_respelled(file.logged_path) for file in change.removed)
+            ):
                 self._write_commit_file(change, version, commit_id)
             else:
                 table.create_write_transaction(
@@ -194,6 +198,8 @@ class DeltaLog:
             {"commitInfo": {"timestamp": now_ms, "operation": "WRITE", _COMMIT_ID: commit_id}},
             *({"txn": {"appId": name, "version": value}} for name, value in change.transactions.items()),
         ]
+        if change.new_protocol is not None:
+            actions.append({"protocol": change.new_protocol})
         if change.new_schema is not None:
             described = {"id": metadata.id, "name": metadata.name, "description": metadata.description}
             stored = {"format": {"provider": "parquet", "options": {}}, "schemaString": change.new_schema.to_json()}

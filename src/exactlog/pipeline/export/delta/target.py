@@ -23,7 +23,7 @@ from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.columns.evolution import covers, extended, needs_rewrite
 from exactlog.pipeline.export.columns.export_columns import ExportColumns
 from exactlog.pipeline.export.delta import cleanup
-from exactlog.pipeline.export.delta.features import DeltaFeatures
+from exactlog.pipeline.export.delta.features import DeltaFeatures, enable_local_times
 from exactlog.pipeline.export.delta.log import Change, DeltaError, DeltaLog, first_line
 from exactlog.pipeline.export.delta.progress import (
     CHECKSUM_ID,
@@ -50,6 +50,7 @@ from exactlog.pipeline.export.table.fitting import merged, require_fitting, whol
 from exactlog.pipeline.export.table.partitioning import initial_partitioning, table_layout
 from exactlog.pipeline.export.table.rewrite import (
     CHANGE_FOLDER,
+    FileRewrite,
     Rewrites,
     compact,
     copy_files,
@@ -68,7 +69,7 @@ from exactlog.pipeline.export.table.target import (
     target_location,
 )
 from exactlog.pipeline.export.upsert.merges import Upserts
-from exactlog.pipeline.locations import StorageError
+from exactlog.pipeline.locations import Location, StorageError
 from exactlog.pipeline.tasks import Tasks
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
 
@@ -112,6 +113,22 @@ class DeltaTarget:
     def last_merge(self) -> MergeOutcome:
         return MergeOutcome() if self._upserts is None else self._upserts.outcome
 
+    def table_root(self) -> Location:
+        return self._location
+
+    def fixed_columns(self) -> Collection[str]:
+        return self._layout.partition_sources
+
+    def rewrite_files(self, rewrite: FileRewrite) -> None:
+        def prepare(rewrites: Rewrites) -> Change | None:
+            if not self._has_planned_layout():
+                raise conflict_at(self._location)
+            self._create_change_folder(rewrites)
+            removed = rewrite(self._log.files(), rewrites)
+            return Change(added=rewrites.added, removed=removed, changes=rewrites.changes) if removed else None
+
+        self._transact(prepare, self._wanted)
+
     def stored_type(self) -> StructType | None:
         if not self._log.exists():
             return None
@@ -133,10 +150,9 @@ class DeltaTarget:
         self._load()
         self._require_fitting(columns)
         self._layout = layout if self._options.partition_by else layout_of(self._stored_partitioning())
+        self._require_same_partitions()
         if '"timestamp_ntz"' in columns.written_type.json():
-            # delta-rs enables this feature when it adds a column, but not in a rewrite, after which no reader could
-            # open the table.
-            self._transact(partial(self._change_of_schema, columns, widens=False), columns)
+            self._transact(lambda _: enable_local_times(self._log), columns)
         self._transact(partial(self._change_of_schema, columns), columns)
         # A rejected change leaves the target usable.
         self._columns = columns
@@ -299,25 +315,27 @@ class DeltaTarget:
         is_same = tuple(self._log.table.metadata().partition_columns) == self._layout.partition_by
         return is_same and covers(self._log.columns(), self._wanted.written_type)
 
+    def _require_same_partitions(self) -> None:
+        require_same_partitions(self._location, self._log.table.metadata().partition_columns, self._layout.partition_by)
+
     def _require_same_mode(self) -> None:
         was_upsert = self._progress.identifier(self._log.table, UPSERT_ID) is not None
         if was_upsert or (self._is_upsert and self._log.table.file_uris()):
             require_same_mode(self._location, was_upsert=was_upsert, is_upsert=self._is_upsert)
 
-    def _change_of_schema(self, columns: ExportColumns, rewrites: Rewrites, *, widens: bool = True) -> Change | None:
+    def _change_of_schema(self, columns: ExportColumns, rewrites: Rewrites) -> Change | None:
         """Prepare the commit that gives the table the wanted columns. Earlier rows have NULL in a new field."""
         self._require_fitting(columns)
-        require_same_partitions(self._location, self._log.table.metadata().partition_columns, self._layout.partition_by)
+        self._require_same_partitions()
         stored = self._log.columns()
         wanted = merged(stored, columns.written_type)
-        if widens and needs_rewrite(stored, wanted):
+        is_retyped = columns.retype_rows is not None and not covers(wanted, stored)
+        if is_retyped or needs_rewrite(stored, wanted):
             DeltaFeatures(self._log).require_supported(replaces_rows=True)
-            _log.warning("a column of %s gets a wider type, so the export rewrites the table", self._location)
+            _log.warning("a column of %s gets another type, so the export rewrites the table", self._location)
             files = self._log.files()
             rewrites.run(copy_files, [[file] for file in files])
             return Change(added=rewrites.added, removed=files, new_schema=_delta_schema(wanted))
-        if not widens and "timestampNtz" in (self._log.table.protocol().writer_features or ()):
-            return None
         grown = extended(stored, wanted, can_widen=False)
         assert isinstance(grown, StructType)
         new = StructType([field for field in merged(stored, grown) if not covers(stored, StructType([field]))])
@@ -326,14 +344,17 @@ class DeltaTarget:
     def _merge(self, staged: Sequence[WrittenFile], transactions: Mapping[str, int], rewrites: Rewrites) -> Change:
         marks_id = self._progress.marks_id(self._log.table)
         assert self._upserts is not None, "the target is open"
-        if rewrites.has_feed and self._location.is_local:
-            make_directory(Path(self._location.path, CHANGE_FOLDER))
-            sync_path(self._location.path)
+        self._create_change_folder(rewrites)
         removed, marks_id = self._upserts.merge(staged, self._log.files(), marks_id, rewrites, self._spans)
         own = {UPSERT_ID: self._log.table.version(), MARKS_ID: marks_id}
         return Change(
             added=rewrites.added, removed=removed, changes=rewrites.changes, transactions={**transactions, **own}
         )
+
+    def _create_change_folder(self, rewrites: Rewrites) -> None:
+        if rewrites.has_feed and self._location.is_local:
+            make_directory(Path(self._location.path, CHANGE_FOLDER))
+            sync_path(self._location.path)
 
     def _compaction(self, rewrites: Rewrites) -> Change | None:
         if DeltaFeatures(self._log).has_deletion_vectors or not self._has_planned_layout():

@@ -100,7 +100,7 @@ def is_promotion(stored: spark.DataType, wanted: spark.DataType, *, has_binary_f
         return stored.scale == wanted.scale
     if isinstance(stored, spark.FloatType) and isinstance(wanted, spark.DoubleType):
         return has_binary_floats
-    return stored == wanted or isinstance(wanted, spark.IntegralType)
+    return stored == wanted or (isinstance(stored, spark.IntegralType) and isinstance(wanted, spark.IntegralType))
 
 
 def partition_spec(schema: Schema, layout: FileLayout) -> PartitionSpec:

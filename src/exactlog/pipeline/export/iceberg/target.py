@@ -59,7 +59,7 @@ from exactlog.pipeline.export.table.files import (
 )
 from exactlog.pipeline.export.table.fitting import merged, require_fitting, whole_table
 from exactlog.pipeline.export.table.partitioning import initial_partitioning, table_layout
-from exactlog.pipeline.export.table.rewrite import Rewrites, compact, copy_files, files_to_merge
+from exactlog.pipeline.export.table.rewrite import FileRewrite, Rewrites, compact, copy_files, files_to_merge
 from exactlog.pipeline.export.table.target import (
     REJECTIONS,
     MergeOutcome,
@@ -119,6 +119,22 @@ class IcebergTarget:
 
     def last_merge(self) -> MergeOutcome:
         return self._last_merge
+
+    def table_root(self) -> Location:
+        return self._store.location()
+
+    def fixed_columns(self) -> Collection[str]:
+        return self._layout.partition_sources | self._table.schema().identifier_field_names()
+
+    def rewrite_files(self, rewrite: FileRewrite) -> None:
+        def prepare(transaction: Transaction, rewrites: Rewrites) -> None:
+            if not self._has_planned_layout():
+                raise conflict_at(self._address)
+            if removed := rewrite(self._files(), rewrites):
+                progress = self._progress.merged(self._progress.marks, rewrites.hash_change)
+                self._add_snapshot(transaction, Operation.OVERWRITE, progress, added=rewrites.added, removed=removed)
+
+        self._transact(prepare, self._wanted)
 
     def stored_type(self) -> StructType | None:
         return self._stored_type() if self._store.load() else None
@@ -354,7 +370,7 @@ class IcebergTarget:
         wanted = merged(stored, columns.written_type)
         can_promote = partial(is_promotion, has_binary_floats=columns.has_binary_floats)
         renewed = {field.name for field in stored if not can_promote(field.dataType, wanted[field.name].dataType)}
-        if renewed & {*self._layout.partition_by, *table.schema().identifier_field_names()}:
+        if renewed.intersection(self.fixed_columns()):
             raise SchemaDiffersError(f"the type of a partition or identifier column of {self._address} cannot change")
         fields = iceberg_schema(wanted, table.schema().fields, table.metadata.last_column_id, renewed).fields
         if fields == table.schema().fields:
@@ -365,7 +381,7 @@ class IcebergTarget:
         unchanged = AssertCurrentSchemaId.model_validate({"current-schema-id": table.schema().schema_id})
         transaction._stage(updates, (unchanged,))  # noqa: SLF001  no public call replaces a type
         if renewed:
-            _log.warning("a column of %s gets a wider type, so the export rewrites the table", self._address)
+            _log.warning("a column of %s gets another type, so the export rewrites the table", self._address)
             files = self._files()
             rewrites.layout = self._data_layout(schema)
             rewrites.run(copy_files, [[file] for file in files])

@@ -51,6 +51,7 @@ from exactlog.pipeline.typed.value_schema import (
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
+    from exactlog.pipeline.export.mirror.mirrors import Mirrors
     from exactlog.pipeline.read.broker_source import BrokerSource
 
 _log = logging.getLogger("exactlog.pipeline")
@@ -120,6 +121,7 @@ class Export:
         self._tally = tally
         self._partition_counts: Counter[str] = Counter()
         self._is_maintenance_failing = False
+        self._mirrors = _mirrors_of(target, schema, settings)
 
     def run_pass(self, is_stopping: Callable[[], bool]) -> bool:
         """Export everything up to the current end of the log. Return False if a stop request interrupted that."""
@@ -128,7 +130,12 @@ class Export:
         if is_first:
             self._check_value_options()
             self._schema.open()
+        commits = self._tally.commits
         is_complete = self._run_pass(is_stopping, is_first=is_first)
+        if self._mirrors is not None:
+            if is_complete and (is_first or self._tally.commits > commits):
+                self._mirrors.check_stale_rows()
+            self._tally.note(self._mirrors.take_notices())
         if is_complete and self._settings.follow and self._schema.is_open:
             self._maintain()
         if self._schema.is_open:
@@ -188,7 +195,7 @@ class Export:
             size = sum(part.size_bytes for part in parts)
             self._progress(f"to export: about {_shown_size(size)} of the log, in {len(parts)} partition(s)")
         if parts:
-            self._schema.extend(self._tasks(self._schema.not_scanned(parts, slices)))
+            self._extend_schema(parts, self._tasks(self._schema.not_scanned(parts, slices)))
         if parts and not self._schema.is_open:
             self._schema.wait_for_fields(parts)
             return True
@@ -196,15 +203,26 @@ class Export:
             if is_stopping():
                 self._progress(f"stopped before wave {number} of {len(waves)}; the next run resumes there")
                 return False
-            self._run_wave(work)
+            self._run_wave(work, is_last=number == len(waves))
             corrupt = f" ({self._tally.corrupt} corrupt)" if self._tally.corrupt else ""
             self._progress(
                 f"wave {number} of {len(waves)}: {self._tally.rows} rows{corrupt} in {self._tally.files} files so far, "
                 f"target at version {self._tally.version}"
             )
         if self._positions.pending != ExportState() and self._schema.is_open:
-            self._commit([], {})  # No wave has recorded a new topic or an accepted loss.
+            self._commit([], {}, is_last=True)  # No wave has recorded a new topic or an accepted loss.
         return True
+
+    def _extend_schema(self, parts: Sequence[LogPart], tasks: Sequence[Sequence[Slice]]) -> None:
+        undeclared = None
+        if self._mirrors is not None:
+            from exactlog.pipeline.export.mirror.scan import scan_runs  # noqa: PLC0415  needs Spark
+
+            exported_ids = {topic_id for topic_id, _ in self._positions.stored.positions}
+            exported = {part.topic for part in parts if part.topic_id in exported_ids}
+            runs = scan_runs(self._spark, self._settings.options, tasks)
+            undeclared = self._mirrors.follow(runs, exported_topics=exported)
+        self._schema.extend(tasks, undeclared)
 
     def _plan(self) -> list[LogPart]:
         extents = dict(self._source.extents())
@@ -218,6 +236,8 @@ class Export:
                 extents[name] = replace(extent, start_offset=min(oldest, extent.end_offset))
         parts = self._positions.plan(extents, histories, self._source.topic_ids)
         self._tally.planned(extents, parts)
+        if self._mirrors is not None:
+            self._mirrors.resume(self._partition_counts, self._positions.stored.mirrors, self._positions.gaps)
         return parts
 
     def _commit_order(self) -> CommitOrder:
@@ -227,21 +247,25 @@ class Export:
         counts = {topic: count for topic, count in self._partition_counts.items() if topic not in replaced}
         return CommitOrder(self._settings.options, counts)
 
-    def _commit(self, files: Sequence[WrittenFile], reached: Mapping[TopicPartition, ExportedUpTo]) -> None:
+    def _commit(
+        self, files: Sequence[WrittenFile], reached: Mapping[TopicPartition, ExportedUpTo], *, is_last: bool
+    ) -> None:
         if self._settings.table.upsert and not self._settings.is_ordered_by_timestamp:
             assert isinstance(self._target, UpsertTarget), "other formats reject upsert"
             self._target.order_by_commit(self._commit_order())
         state = self._positions.after(reached)
+        if self._mirrors is not None:
+            state |= ExportState(mirrors=self._mirrors.record(files, is_last=is_last))
         self._target.commit(files, state, before=self._positions.stored)
         self._positions.committed(state)
         self._tally.commits += 1
         self._tally.version = self._target.version()
 
-    def _run_wave(self, work: Wave) -> None:
+    def _run_wave(self, work: Wave, *, is_last: bool) -> None:
         files, counts = self._write(work.slices)
         files = self._with_applicable_events(files)
         self._positions.check_tombstones(work.reached, self._source.histories)
-        self._commit(files, work.reached)
+        self._commit(files, work.reached, is_last=is_last)
         self._tally.add_wave(files, counts, work.reached)
         if isinstance(self._target, UpsertTarget):
             self.last_merge = self._target.last_merge()
@@ -290,6 +314,8 @@ class Export:
         """Write the slices with Spark tasks. Return their files, and the counts of the records that they read."""
         options = self._settings.options
         columns = self._schema.columns
+        if self._mirrors is not None:
+            columns = replace(columns, decode_events=self._mirrors.decoder)
         layout = self._target.layout()
         read: Reader = iter
         if self._settings.connector == KAFKA:
@@ -303,6 +329,15 @@ class Export:
         results = collect_results(inputs, lambda rows: write_rows(read(rows), layout=layout, columns=columns))
         files = [file for written in results for file in written]
         return files, files
+
+
+def _mirrors_of(target: ExportTarget, schema: TableSchema, settings: ExportSettings) -> "Mirrors | None":
+    if not settings.is_mirror:
+        return None
+    from exactlog.pipeline.export.mirror.mirrors import Mirrors  # noqa: PLC0415  needs Spark
+
+    assert isinstance(target, UpsertTarget), "other formats reject upsert"
+    return Mirrors(target, schema, removes_stale_rows=settings.table.remove_stale_rows)
 
 
 def _shown_size(size_bytes: int) -> str:

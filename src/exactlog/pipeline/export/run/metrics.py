@@ -30,10 +30,17 @@ class _Collector:
         success = GaugeMetricFamily(
             "exactlog_export_last_success_timestamp_seconds", "The time of the last commit or pass.", labels=labels
         )
+        notices = GaugeMetricFamily(
+            "exactlog_export_mirror_notice",
+            "1 for each notice of a mirror, or its number of rows.",
+            labels=[*labels, "topic", "kind", "column", "may_differ"],
+        )
         for target, tally in self._tallies.copy().items():
             rows.add_metric([target], tally.rows)
             corrupt.add_metric([target], tally.corrupt)
             lag.add_metric([target], tally.offset_lag)
             failing.add_metric([target], int(tally.error is not None))
             success.add_metric([target], tally.succeeded_at or 0)
-        return [rows, corrupt, lag, failing, success]
+            for notice in tally.notices:
+                notices.add_metric([target, *notice.subject, str(notice.may_differ).lower()], notice.rows or 1)
+        return [rows, corrupt, lag, failing, success, notices]

@@ -20,7 +20,7 @@ from exactlog.core.log.positions import (
     check_tombstones,
 )
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.export.plan import ExportedUpTo, LogPart, find_change, rejection, remaining_part
+from exactlog.pipeline.export.plan import ExportedUpTo, Gap, LogPart, find_change, rejection, remaining_part
 from exactlog.pipeline.export.run.value_options import require_earlier_options
 from exactlog.pipeline.export.state import ExportState, Key
 from exactlog.pipeline.read.lost_records import LostRange
@@ -44,6 +44,7 @@ class ExportPositions:
         stored: the target's state, as this run last saw it.
         pending: the progress that the next commit must record even if it adds no rows of those partitions.
         lost: the accepted losses.
+        gaps: the records that the last plan skips, after an accepted loss or at the start of a new table.
     """
 
     def __init__(
@@ -57,6 +58,7 @@ class ExportPositions:
         self.stored = ExportState()
         self.pending = ExportState()
         self.lost: dict[tuple[str, int, int, str], LostRange] = {}
+        self.gaps: dict[TopicPartition, Gap] = {}
         self._read_state = read_state
         self._is_newest = is_newest
         self._accepted_losses = accepted_losses
@@ -77,6 +79,7 @@ class ExportPositions:
         self.stored = self._read_state(keys.values(), topics)
         self.pending = ExportState()
         self._planned = {}
+        self.gaps = {}
         self._topic_ids = {topic: UUID(topic_ids[topic]).int % 2**63 for topic in topics if topic in topic_ids}
         self.require_options_of(self.stored)
         known = set(filter(self._is_known, self._topic_ids))
@@ -156,6 +159,9 @@ class ExportPositions:
             done = self._began.setdefault(key, ExportedUpTo.of(first))
             if done.offset > 0:
                 self.pending.positions[key] = done
+            is_recreated = not is_known and topic_partition.topic in self.stored.topic_ids
+            if is_recreated or (done.offset > 0 and history.deleted_records_end != 0):
+                self.gaps[topic_partition] = Gap(done.offset, is_recreated)
         part = remaining_part(
             topic_partition,
             key[0],
@@ -181,6 +187,8 @@ class ExportPositions:
             end = history.removed_tombstones_end
         elif change.kind.is_other_log:
             start, end = end, done.position.end
+        gap_end = change.resume.offset if change.kind.is_other_log else end
+        self.gaps[topic_partition] = Gap(gap_end, change.kind.is_other_log)
         lost = LostRange(*topic_partition, start, end, change.kind.value)
         self.accept(lost, f"{_named(topic_partition)}: {change.reason}")
 

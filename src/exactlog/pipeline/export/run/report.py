@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.lag import HasOffsetLag
+from exactlog.pipeline.export.mirror.notices import MirrorNotice
 from exactlog.pipeline.export.plan import ExportedUpTo, LogPart
 from exactlog.pipeline.export.run.tasks import RecordCounts
 from exactlog.pipeline.export.table.files import WrittenFile
@@ -56,6 +57,8 @@ class ExportReport(HasOffsetLag, Struct, frozen=True):
         partitions: the partitions that had something to export.
         corrupt: the number of rows with a `_corrupt_record`.
         lost: the losses in the log that this run has accepted.
+        notices: the migrations that a mirror followed in this run, and the ways in which it may differ from its source.
+        may_differ: whether there is a notice of the second kind.
     """
 
     rows: int
@@ -68,6 +71,8 @@ class ExportReport(HasOffsetLag, Struct, frozen=True):
     partitions: tuple[ExportedPartition, ...]
     corrupt: int = 0
     lost: tuple[LostRange, ...] = ()
+    notices: tuple[MirrorNotice, ...] = ()
+    may_differ: bool = False
 
 
 class Tally:
@@ -90,6 +95,7 @@ class Tally:
         self.succeeded_at: float | None = None
         self.error: ExactlogError | None = None
         self.lost: dict[tuple[str, int, int, str], LostRange] = {}
+        self.notices: tuple[MirrorNotice, ...] = ()
         self._target = target
         self._bytes = 0
         self._parts: dict[TopicPartition, LogPart] = {}
@@ -138,6 +144,16 @@ class Tally:
         self.error = None
         self.succeeded_at = time.time()
 
+    def note(self, notices: Sequence[MirrorNotice]) -> None:
+        """Log the new notices of a mirror. A difference that they no longer include has been remedied."""
+        reported = {each.subject for each in self.notices if each.may_differ}
+        current = {each.subject: each for each in notices}
+        for subject, notice in current.items():
+            if subject not in reported and notice not in self.notices:
+                _log.warning("the mirror of topic %s: %s. %s", notice.topic, notice.message, notice.remedy)
+        followed = {each.subject: each for each in self.notices if not each.may_differ}
+        self.notices = tuple((followed | current).values())
+
     def is_new_warning(self, subject: str) -> bool:
         """Return True the first time that the run has reason to warn about a subject."""
         if subject in self._warned or len(self._warned) >= _WARNINGS_MAX:
@@ -157,6 +173,8 @@ class Tally:
             partitions=tuple(self._report_part(part) for _, part in sorted(self._parts.items())),
             corrupt=self.corrupt,
             lost=tuple(self.lost.values()),
+            notices=self.notices,
+            may_differ=any(each.may_differ for each in self.notices),
         )
 
     def _report_part(self, part: LogPart) -> ExportedPartition:

@@ -1,7 +1,7 @@
 """Finds the columns of an export from its settings, its target and the records, and keeps the target in step."""
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -25,13 +25,14 @@ from exactlog.pipeline.typed.value_schema import (
 )
 
 if TYPE_CHECKING:
+    import pyarrow as pa
     from pyspark.sql import SparkSession
     from pyspark.sql.types import DataType, StructType
 
     from exactlog.pipeline.export.run.transform import Transformation
     from exactlog.pipeline.read.registry_schemas import UsedSchema
     from exactlog.pipeline.typed.registry.plan import RegistryPlan
-    from exactlog.pipeline.typed.shapes import Fields
+    from exactlog.pipeline.typed.shapes import Fields, Shape
 
 _log = logging.getLogger("exactlog.pipeline")
 
@@ -42,12 +43,14 @@ class TableSchema:
     Attributes:
         is_open: whether the target is open, which needs the types of the value and the key.
         transformation: the run's transform, if it has one.
+        declared_names: the fields of the current pass to which a mirror has given columns.
     """
 
     def __init__(
         self, spark: "SparkSession", target: ExportTarget, settings: ExportSettings, progress: Callable[[str], None]
     ) -> None:
         self.is_open = False
+        self.declared_names: Collection[str] = ()
         self.transformation: Transformation | None = None
         if settings.transform is not None:
             from exactlog.pipeline.export.run import transform  # noqa: PLC0415  needs Spark
@@ -78,12 +81,26 @@ class TableSchema:
             key_registry=self._registry if "key" in self._registry_parts else None,
         )
 
-    def extend(self, tasks: Sequence[Sequence[Slice]]) -> None:
-        """Add the fields that the records of these tasks have, unless the user gave all types."""
+    def extend(self, tasks: Sequence[Sequence[Slice]], only: Collection[str] | None = None) -> None:
+        """Add the fields that the records of these tasks have, unless the user gave all types.
+
+        Args:
+            only: the fields of the values to look at, if a mirror has taken the others from their declarations.
+        """
         if self._registry_parts:
-            self._add_registry_fields(tasks)
-        if is_inferred(self._settings.schema):
-            self._add_inferred_fields(tasks)
+            self._add_registry_fields(tasks, adds_values=only is None)
+        if is_inferred(self._settings.schema) and (only is None or only):
+            self._add_inferred_fields(tasks, only)
+
+    def change_value_type(
+        self, value_type: "StructType", retype_rows: "Callable[[pa.Table, ExportColumns], pa.Table] | None" = None
+    ) -> None:
+        """Give the target another type of the values, or raise `DigitsLostError` and change nothing."""
+        if retype_rows is not None and self.is_open:
+            columns = _columns_of(self._settings, value_type, self._key_type)
+            self._target.open(replace(columns, retype_rows=retype_rows))
+        self._open(value_type)
+        self._progress(f"the values now have the type {value_type.simpleString()}")
 
     def open(self) -> None:
         """Open the target. Unless all types are given, a new target stays closed until they are known."""
@@ -156,7 +173,7 @@ class TableSchema:
             return "value"
         return "key" if key_type is None and "key" in self._registry_parts else None
 
-    def _add_registry_fields(self, tasks: Sequence[Sequence[Slice]]) -> None:
+    def _add_registry_fields(self, tasks: Sequence[Sequence[Slice]], *, adds_values: bool) -> None:
         """Find the schemas of all records of the tasks, so that no field is dropped, and add their fields."""
         from exactlog.pipeline.export.columns.registry_types import extend_types  # noqa: PLC0415  only a registry needs these
         from exactlog.pipeline.read.registry_schemas import plan_registry, scan_schemas  # noqa: PLC0415
@@ -169,7 +186,7 @@ class TableSchema:
         extend_types(
             known,
             self._key_type,
-            plan if is_from_registry(self._settings.schema) else plan._replace(value=None),
+            plan if adds_values and is_from_registry(self._settings.schema) else plan._replace(value=None),
             can_widen=self._target.can_widen,
             fixed=self._partition_fields(),
             apply=self._open,
@@ -178,7 +195,7 @@ class TableSchema:
         if (wider := self._columns.value_type) is not None and wider != known:
             self._progress(f"the values now have the type {wider.simpleString()}")
 
-    def _add_inferred_fields(self, tasks: Sequence[Sequence[Slice]]) -> None:
+    def _add_inferred_fields(self, tasks: Sequence[Sequence[Slice]], only: Collection[str] | None) -> None:
         """Read all values of the tasks, so that no field or digit is dropped, and widen the target to hold them."""
         from exactlog.pipeline.export.columns.evolution import DigitsLostError, evolved  # noqa: PLC0415  only inference needs these
         from exactlog.pipeline.read.inference import advise  # noqa: PLC0415
@@ -186,7 +203,7 @@ class TableSchema:
 
         known, options = self._columns.value_type, self._settings.options
         fields, self._scanned_fields = self._scanned_fields, {}
-        merge(fields, self._scan(tasks))
+        merge(fields, self._scan(tasks, only))
         can_widen = self._target.can_widen
         while (wider := evolved(known, fields, can_widen=can_widen)) != known:
             assert wider is not None, "no field is dropped"
@@ -204,7 +221,7 @@ class TableSchema:
         if known is None:
             self._scanned_fields = fields
 
-    def _scan(self, tasks: Sequence[Sequence[Slice]]) -> "Fields":
+    def _scan(self, tasks: Sequence[Sequence[Slice]], only: Collection[str] | None) -> "Fields":
         """Return the shapes of the tasks' fields, as far as the stored columns can follow them."""
         from exactlog.pipeline.read.inference import scan_fields  # noqa: PLC0415  only inference needs these
         from exactlog.pipeline.typed.infer import has_map  # noqa: PLC0415
@@ -216,6 +233,10 @@ class TableSchema:
         structs = [name for name, ddl in stored.items() if "map<" not in ddl and has_map(fields.get(name))]
         if structs:
             fields = scan_fields(self._spark, self._settings.options, tasks, structs)
+        # A mirror reads a declared column whose name has changed its case into the stored one.
+        fields = {name: shape for name, shape in fields.items() if name in stored or name not in self.declared_names}
+        if only is not None:
+            fields = {name: _exact(shape, stored.get(name)) for name, shape in fields.items() if name in only}
         for name in stored.keys() & self._partition_fields():
             fields.pop(name, None)  # A partition column keeps its type, so a value that needs a wider one is corrupt.
         untyped = {name for name in fields.keys() - stored.keys() if shape_ddl(fields[name]) is None}
@@ -258,6 +279,13 @@ class TableSchema:
         if not self._scanned:
             _log.warning("the export waits for a value from which to infer the schema: %s", problem)
         self._scanned |= {(part.topic_id, part.partition): part.end_offset for part in parts}
+
+
+def _exact(shape: "Shape", stored: str | None) -> "Shape":
+    """Keep the column of a declared decimal from becoming a DOUBLE."""
+    from exactlog.pipeline.typed.shapes import Numbers  # noqa: PLC0415  only inference needs it
+
+    return replace(shape, is_double=False) if isinstance(shape, Numbers) and stored != "double" else shape
 
 
 def _columns_of(

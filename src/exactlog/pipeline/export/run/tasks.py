@@ -63,7 +63,8 @@ def write_rows(rows: "Iterable[pa.RecordBatch]", *, layout: FileLayout, columns:
     files = write_files(map(built, rows), layout)
     if warning := columns.key_warning():
         warn_from_worker(warning)
-    return [msgspec.structs.replace(file, corrupt_example=example, events=events.found()) for file in files]
+    found = {"corrupt_example": example, "events": events.found(), "snapshot_marks": tuple(events.snapshot_marks)}
+    return [msgspec.structs.replace(file, **found) for file in files]
 
 
 def in_utc(rows: "pa.RecordBatch") -> "pa.RecordBatch":

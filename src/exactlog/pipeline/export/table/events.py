@@ -11,10 +11,13 @@ from msgspec import Struct
 from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.export.columns.export_columns import ExportColumns
 from exactlog.pipeline.export.losses import how_to_accept
+from exactlog.pipeline.export.table.snapshot_marks import SnapshotMark, marks_in
 from exactlog.pipeline.typed.value_schema import CORRUPT, DELETED
 
 if TYPE_CHECKING:
     import pyarrow as pa
+
+    from exactlog.pipeline.typed.records import TypedRows
 
 UNSENT: Final = "_exactlog_unsent"
 """A staged column: the fields whose cells come from the key's previous row. NULL stands for all fields."""
@@ -40,9 +43,10 @@ class TableEvent(Struct, frozen=True):
 
 
 class TableEvents:
-    """Collects the last event of each kind in each partition that a task reads."""
+    """Collects the last event of each kind in each partition that a task reads, and the marks of snapshots."""
 
     def __init__(self, columns: ExportColumns) -> None:
+        self.snapshot_marks: list[SnapshotMark] = []
         self._columns = columns
         self._last: dict[tuple[str, int, bool], TableEvent] = {}
 
@@ -71,7 +75,27 @@ class TableEvents:
             field = rows.schema.field(name)
             cells = pc.if_else(pa.array(is_truncate), pa.scalar(cell, field.type), rows[name])
             rows = rows.set_column(rows.schema.get_field_index(name), field, cells)
-        return rows.append_column(UNSENT, typed.events.field("unsent")).append_column(RAW, typed.corrupt)
+        self.snapshot_marks += marks_in(records, typed.events.field("snapshot"))
+        return rows.append_column(UNSENT, self._kept_cells(typed)).append_column(RAW, typed.corrupt)
+
+    def _kept_cells(self, typed: "TypedRows") -> "pa.Array":
+        """Return the column `UNSENT`. It includes a snapshot's cells that do not fit, which must erase no good cell."""
+        import pyarrow as pa  # noqa: PLC0415  optional dependency
+        import pyarrow.compute as pc  # noqa: PLC0415
+
+        assert typed.events is not None, "the values are change events"
+        unsent = typed.events.field("unsent")
+        nulls = typed.events.field("nulls")
+        unfit = pc.indices_nonzero(pc.and_(typed.is_unfit, nulls.is_valid())).to_pylist()
+        if not unfit:
+            return unsent
+        lists = unsent.to_pylist()
+        fields = list(zip(self._columns.value_type or (), typed.columns, strict=True))
+        for index in unfit:
+            true_nulls = {name.lower() for name in nulls[index].as_py()}
+            empty = (field.name for field, cells in fields if not cells[index].is_valid)
+            lists[index] = [name for name in empty if name.lower() not in true_nulls]
+        return pa.array(lists, unsent.type)
 
 
 def rejection_of(event: TableEvent, partition_counts: Mapping[str, int]) -> ChangeNotAppliedError | None:

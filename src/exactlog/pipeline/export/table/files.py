@@ -22,6 +22,7 @@ from exactlog.pipeline.export.table.events import TableEvent
 from exactlog.pipeline.export.table.key_identity import Bounds, KeyIdentity
 from exactlog.pipeline.export.table.periods import Period, with_periods
 from exactlog.pipeline.export.table.rules import require_not_null
+from exactlog.pipeline.export.table.snapshot_marks import SnapshotMark
 from exactlog.pipeline.locations import Location, StorageError
 from exactlog.pipeline.typed.value_schema import CORRUPT
 from exactlog.storage.fs.sync import sync_descriptor
@@ -96,6 +97,11 @@ class FileLayout(Struct, frozen=True):
 
     options: TableOptions = TableOptions()
 
+    @property
+    def partition_sources(self) -> set[str]:
+        """The columns from which the partition values come."""
+        return {*self.partition_by, *(period.source for period in self.periods)}
+
 
 class StoredFile(Struct, frozen=True):
     """A data file of a snapshot.
@@ -130,6 +136,7 @@ class WrittenFile(Struct, frozen=True):
         corrupt_count: the number of rows with a `_corrupt_record`.
         corrupt_example: a corrupt value of its task, and why it does not fit.
         events: the change events of its task that an upsert cannot apply by key.
+        snapshot_marks: those among the change events of its task.
         key_sample: some keys of a staging file, each with the size in memory of the rows that it stands for.
     """
 
@@ -144,6 +151,7 @@ class WrittenFile(Struct, frozen=True):
     corrupt_count: int = 0
     corrupt_example: str | None = None
     events: tuple[TableEvent, ...] = ()
+    snapshot_marks: tuple[SnapshotMark, ...] = ()
     key_sample: tuple[tuple[bytes, int], ...] = ()
 
     def as_stored(self) -> StoredFile:
@@ -193,7 +201,7 @@ def require_visible(root: Location, files: Sequence[WrittenFile]) -> None:
 def unshared_error(problem: str) -> FilesMissingError:
     return FilesMissingError(
         f"{problem}; nothing was committed",
-        hint="Export to a bucket, or mount the target at the same path on the driver and on all workers.",
+        hint="Export to a bucket such as s3://BUCKET/PREFIX, or mount the target at the same path on all machines.",
     )
 
 

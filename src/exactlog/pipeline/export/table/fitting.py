@@ -29,6 +29,8 @@ def require_fitting(
         written: the columns that earlier runs have filled, and that this one must therefore fill too.
         is_empty: whether the table has no rows. A foreign table then gets the columns of the log.
     """
+    if wanted.retype_rows is not None:  # The table was opened with these columns, and only their types differ.
+        return
     names = set(wanted.written_type.names)
     own = {*names, *written, *FLAT_NAMES}
     if not is_flat(names):

@@ -4,7 +4,7 @@ import math
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 import pyarrow as pa
 from msgspec.structs import replace
@@ -76,6 +76,10 @@ class Rewrites:
         discard_files(self.layout.root, [*self.added, *self.changes])
 
 
+FileRewrite: TypeAlias = Callable[[Sequence[StoredFile], Rewrites], Sequence[StoredFile]]
+"""Takes the files of a table, writes new ones, and returns those that they replace."""
+
+
 class Rewrite:
     """The files that one task reads and writes. Its threads may share it.
 
@@ -100,6 +104,8 @@ class Rewrite:
         """Yield the rows of a file, in order and with all current columns and types."""
         for batch in self._batches(file) if file.scan is None else file.scan():
             rows = self.with_partition_values(pa.table(batch), file)
+            if self.columns.retype_rows is not None:
+                rows = self.columns.retype_rows(rows, self.columns)
             yield convert_rows(rows, self._schema, has_binary_floats=self.columns.has_binary_floats)
 
     def _batches(self, file: StoredFile) -> Iterator[pa.RecordBatch]:

@@ -25,6 +25,8 @@ from exactlog.storage.catalog.catalog import CATALOG_NAME
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
 
+    from exactlog.pipeline.export.table.rewrite import FileRewrite
+
 _ATTEMPTS_MAX: Final = 20
 _BACKOFF_S: Final = 0.05
 
@@ -94,6 +96,15 @@ class UpsertTarget(Protocol):
 
         `commit` then raises `KeyOrderUnknownError` if the result depends on an order that is not known.
         """
+
+    def table_root(self) -> Location:
+        """Return the table's directory."""
+
+    def fixed_columns(self) -> Collection[str]:
+        """Return the columns whose type cannot change, because the table is partitioned or identified by them."""
+
+    def rewrite_files(self, rewrite: "FileRewrite") -> None:
+        """Call `rewrite` with the newest files, and commit if it replaces any. After a conflict it is called again."""
 
     def last_merge(self) -> MergeOutcome:
         """Describe the last commit."""

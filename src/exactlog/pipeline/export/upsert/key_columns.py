@@ -105,7 +105,7 @@ def columns_by_topic(events: pa.Table, identities: pa.ChunkedArray, rewrite: Rew
     found: ColumnsByTopic = defaultdict(SeenColumns)
     for (topic, names), positions in _positions_by_key_columns(events, identities, rewrite.layout).items():
         fields = _sent_fields(events, pa.array(positions), rewrite.columns) if len(names) == 1 else ()
-        pairs = frozenset(frozenset({*names, field}) for field in fields if field not in names)
+        pairs = frozenset(frozenset({*names, field}) for field in fields if field.lower() != names[0].lower())
         found[topic] |= SeenColumns(frozenset({names}), pairs)
     return found
 

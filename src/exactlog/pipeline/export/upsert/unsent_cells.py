@@ -82,5 +82,6 @@ def _numbered(rows: pa.Table, name: str) -> pa.Table:
 def _is_unsent(rows: pa.Table, name: str) -> "np.typing.NDArray[np.bool_]":
     lists = rows[UNSENT].combine_chunks()
     is_unsent = np.array(pc.and_not(lists.is_null(), rows[DELETED].fill_null(fill_value=False)), np.bool_)
-    is_unsent[np.asarray(pc.list_parent_indices(lists).filter(pc.equal(lists.flatten(), name)))] = True
+    is_named = pc.equal(pc.utf8_lower(lists.flatten()), pc.utf8_lower(name))  # A rename may have changed the case.
+    is_unsent[np.asarray(pc.list_parent_indices(lists).filter(is_named))] = True
     return is_unsent

@@ -1,0 +1,152 @@
+"""Finds where the declaration of each partition's events changes. It decodes only the first event of each run."""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+import msgspec
+import pyarrow as pa
+from msgspec import Struct
+
+from exactlog.core.model.errors import DecodeError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.pipeline.export.mirror.declarations import Declaration, avro_declaration, connect_declaration
+from exactlog.pipeline.export.table.snapshot_marks import Position, position_at
+from exactlog.pipeline.read.inference import HEADERS, scan_tasks, tolerant_rows
+from exactlog.pipeline.read.read_options import ReadOptions
+from exactlog.pipeline.read.source import Slice, Source
+from exactlog.pipeline.typed.debezium import MALFORMED, source_time_ms
+from exactlog.pipeline.typed.registry.columns import row_type
+from exactlog.pipeline.typed.value_schema import is_from_registry
+
+if TYPE_CHECKING:
+    from pyspark.sql import SparkSession
+
+    from exactlog.schemas.values.resolver import Resolver
+
+_RECORDS: Final = pa.schema(
+    {
+        "value": pa.binary(),
+        "headers": HEADERS,
+        "partition": pa.int32(),
+        "offset": pa.int64(),
+        "timestamp": pa.timestamp("us", "UTC"),
+    }
+)
+_EMPTY_VALUES: Final = (0, "", "{}", "AA==", b"\0")
+"""Zero, false and empty text, as events in JSON and Avro hold them."""
+
+
+class EventRun(Struct, frozen=True):
+    """Consecutive events of a partition that have one declaration, or none.
+
+    Attributes:
+        source_ms: when the database made the first change, or 0.
+        maybe_computed: the columns whose default, if it is zero or empty, may stand for a function.
+    """
+
+    start: Position
+    declaration: Declaration | None
+    source_ms: int = 0
+    maybe_computed: frozenset[str] = frozenset()
+
+    @property
+    def rank(self) -> tuple[int, int, int]:
+        """Orders runs as the database did, even if the connector sends some again after a restart."""
+        return self.source_ms, self.start.time_ms, self.start.offset
+
+
+_Decode: TypeAlias = Callable[[], Any]
+Runs: TypeAlias = dict[TopicPartition, list[EventRun]]
+
+
+class _Envelope(Struct):
+    schema: msgspec.Raw
+
+
+_decode_envelope: Final = msgspec.json.Decoder(_Envelope).decode
+_connect_declaration: Final = lru_cache(maxsize=64)(connect_declaration)
+
+
+def scan_runs(spark: "SparkSession", options: ReadOptions, tasks: Sequence[Sequence[Slice]]) -> Runs:
+    """Return the runs of each partition in offset order, with one Spark task for each group of slices."""
+    runs: Runs = defaultdict(list)
+    for found in scan_tasks(spark, options, tasks, _runs_in):
+        for name, run in found:
+            if not runs[name] or runs[name][-1].declaration != run.declaration:
+                runs[name].append(run)
+    return dict(runs)
+
+
+def _runs_in(source: Source, pieces: Sequence[Slice], options: ReadOptions) -> list[tuple[TopicPartition, EventRun]]:
+    reader = _Reader(options)
+    found = []
+    for piece in pieces:
+        last: EventRun | None = None
+        for records in tolerant_rows(source, [piece], _RECORDS):
+            for index, declaration, decode in reader.declarations(records):
+                if last is None or declaration is not last.declaration:
+                    last = _new_run(position_at(records, index), declaration, decode)
+                    found.append((TopicPartition(piece.topic, piece.partition), last))
+    return found
+
+
+def _new_run(start: Position, declaration: Declaration | None, decode: _Decode) -> EventRun:
+    with suppress(DecodeError, *MALFORMED):  # The task that writes the rows marks a corrupt event.
+        event = decode()
+        # For a function such as nextval(), PostgreSQL's connector declares zero or empty text. Only a row that has
+        # this value shows that it is the real default.
+        maybe_computed: frozenset[str] = frozenset()
+        if declaration is not None and event["source"].get("connector") == "postgresql":
+            row = event["after"] or {}
+            maybe_computed = frozenset(c.name for c in declaration.columns if row.get(c.name) not in _EMPTY_VALUES)
+        return EventRun(start, declaration, source_time_ms(event) or 0, maybe_computed)
+    return EventRun(start, declaration)
+
+
+class _Reader:
+    """Reads the declarations of events in JSON and Avro."""
+
+    def __init__(self, options: ReadOptions) -> None:
+        self._takes_json = not is_from_registry(options.value_schema)
+        self._resolver: Resolver | None = None
+        if "value" in options.registry_parts:
+            from exactlog.pipeline.read.registry_schemas import open_lookup  # noqa: PLC0415  only a registry needs these
+            from exactlog.schemas.values import resolver  # noqa: PLC0415
+
+            self._resolver = resolver.Resolver(open_lookup(options).find)
+
+    def declarations(self, records: pa.RecordBatch) -> Iterator[tuple[int, Declaration | None, _Decode]]:
+        """Yield the position of each record with a value, its declaration, and a function that decodes its event."""
+        framed = self._avro_events(records)
+        for index, value in enumerate(records["value"].to_pylist()):
+            if index in framed:
+                yield index, *framed[index]
+            elif value is not None:
+                yield index, self._json_declaration(value), partial(_json_event, value)
+
+    def _json_declaration(self, value: bytes) -> Declaration | None:
+        try:
+            return _connect_declaration(bytes(_decode_envelope(value).schema)) if self._takes_json else None
+        except MALFORMED:
+            return None
+
+    def _avro_events(self, records: pa.RecordBatch) -> dict[int, tuple[Declaration, _Decode]]:
+        if self._resolver is None:
+            return {}
+        from exactlog.pipeline.typed.registry.decoder import groups_of, id_headers  # noqa: PLC0415  only a registry needs it
+
+        found: dict[int, tuple[Declaration, _Decode]] = {}
+        for group in groups_of(self._resolver, records["value"], id_headers(records["headers"], is_key=False)):
+            writer = group.framed.writer
+            if writer.format == "AVRO" and (row := row_type(writer.type, unwraps=True)):
+                declaration = avro_declaration(row)
+                for index, payload in zip(group.indexes.tolist(), group.payloads.to_pylist(), strict=True):
+                    found[index] = declaration, partial(writer.decode, payload)
+        return found
+
+
+def _json_event(value: bytes) -> object:
+    return msgspec.json.decode(value)["payload"]

@@ -1,0 +1,115 @@
+"""The tasks that change a mirror's stored rows without an event: conversions, fills and the removal of stale rows."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+from typing import Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from exactlog.pipeline.export.columns.evolution import DigitsLostError, convert_rows
+from exactlog.pipeline.export.columns.export_columns import ExportColumns
+from exactlog.pipeline.export.mirror.conversions import convert
+from exactlog.pipeline.export.table.files import StoredFile
+from exactlog.pipeline.export.table.key_search import open_parquet
+from exactlog.pipeline.export.table.rewrite import Rewrite, Rewrites
+from exactlog.pipeline.export.table.snapshot_marks import Position
+from exactlog.pipeline.schema import arrow_schema
+
+_POSITION: Final = ("topic", "partition", "offset", "timestamp", "timestamp_type")
+_DELIVERY_MS_MAX: Final = 300_000
+"""With the broker's timestamps, a snapshot's rows in other partitions may be this much older than its first row."""
+
+
+def retype_rows(rows: pa.Table, columns: ExportColumns, *, old: pa.Schema) -> pa.Table:
+    """Convert the fields of `old` to their types in `columns`. Raises `DigitsLostError` if a cell would be lost."""
+    assert columns.value_type is not None, "change events are decoded"
+    new = arrow_schema(columns.value_type)
+    stored = columns.value_fields(rows)
+    converted = {}
+    for field in old:
+        if field.name in stored:  # An older file may lack it, and another writer may have stored it differently.
+            cells = stored[field.name].cast(field.type)
+            try:
+                converted[field.name] = convert(cells, new.field(field.name).type, columns.value_format.time_zone)
+            except pa.ArrowInvalid as error:
+                raise _misfit(field.name) from error
+            if converted[field.name].null_count > cells.null_count:
+                raise _misfit(field.name)
+    return columns.with_value_fields(rows, converted)
+
+
+def fill_files(
+    files: Sequence[StoredFile], rewrites: Rewrites, *, topic: str, defaults: Mapping[str, pa.Scalar]
+) -> Sequence[StoredFile]:
+    """Replace the NULLs of some fields in a topic's rows. A run that was killed may safely do this again."""
+    rewrites.run(partial(_fill, topic=topic, defaults=defaults), files)
+    return files
+
+
+class StaleRows:
+    """The `FileRewrite` for the rows of a topic that are older than the start of a snapshot.
+
+    Attributes:
+        count: how many the last call found.
+    """
+
+    def __init__(self, topic: str, start: Position, *, removes: bool) -> None:
+        self.start = start
+        self.count = 0
+        self._topic = topic
+        self._removes = removes
+        self._counts: dict[str, int] = {}  # By path, so that a following export reads each file once.
+
+    def __call__(self, files: Sequence[StoredFile], rewrites: Rewrites) -> Sequence[StoredFile]:
+        unread = [file for file in files if file.path not in self._counts]
+        known = self._counts | dict(rewrites.run(partial(_count_stale, topic=self._topic, start=self.start), unread))
+        self._counts = {file.path: known[file.path] for file in files}
+        self.count = sum(self._counts.values())
+        replaced = [file for file in files if self._removes and self._counts[file.path]]
+        rewrites.run(partial(_remove_stale, topic=self._topic, start=self.start, has_feed=rewrites.has_feed), replaced)
+        return replaced
+
+
+def _misfit(name: str) -> DigitsLostError:
+    return DigitsLostError(f"column {name} has a cell that its new type cannot hold; nothing was changed")
+
+
+def _fill(file: StoredFile, rewrite: Rewrite, *, topic: str, defaults: Mapping[str, pa.Scalar]) -> None:
+    def filled(rows: pa.Table) -> pa.Table:
+        is_own = pc.equal(rows[rewrite.layout.names.topic], topic)
+        old = rewrite.columns.value_fields(rows)
+        new = {name: pc.if_else(is_own, old[name].fill_null(cell), old[name]) for name, cell in defaults.items()}
+        return rewrite.columns.with_value_fields(rows, new).cast(rows.schema)
+
+    rewrite.write(map(filled, rewrite.read(file)))
+
+
+def _count_stale(file: StoredFile, rewrite: Rewrite, *, topic: str, start: Position) -> tuple[str, int]:
+    masks = (_is_stale(rows, rewrite.columns, topic, start) for rows in _positions(file, rewrite))
+    return file.path, sum(mask.true_count for mask in masks)
+
+
+def _remove_stale(file: StoredFile, rewrite: Rewrite, *, topic: str, start: Position, has_feed: bool) -> None:
+    is_stale = partial(_is_stale, columns=rewrite.columns, topic=topic, start=start)
+    if has_feed:
+        rewrite.write_changes(("delete", rows.filter(is_stale(rows))) for rows in rewrite.peek(file))
+    rewrite.write(rows.filter(pc.invert(is_stale(rows))) for rows in rewrite.read(file))
+
+
+def _positions(file: StoredFile, rewrite: Rewrite) -> Iterator[pa.Table]:
+    if file.scan is not None:  # Only the scan leaves out the rows that others have deleted.
+        yield from rewrite.peek(file)
+        return
+    schema = pa.schema([rewrite.columns.arrow_schema.field(rewrite.columns.name_of(name)) for name in _POSITION])
+    with open_parquet(rewrite.layout.root.child(file.path)) as parquet:
+        yield convert_rows(rewrite.with_partition_values(parquet.read(schema.names), file), schema)
+
+
+def _is_stale(rows: pa.Table, columns: ExportColumns, topic: str, start: Position) -> pa.Array:
+    """Mark the rows that are certainly older. One that another program has added has no position, and stays."""
+    topics, partitions, offsets, times, time_types = (rows[columns.name_of(name)] for name in _POSITION)
+    before_ms = pc.if_else(pc.equal(time_types, "LogAppendTime"), start.time_ms - _DELIVERY_MS_MAX, start.time_ms)
+    is_earlier = pc.less(times.cast(pa.int64()), pc.multiply(before_ms, 1000))
+    is_older = pc.if_else(pc.equal(partitions, start.partition), pc.less(offsets, start.offset), is_earlier)
+    return pc.and_(pc.equal(topics, topic), is_older).fill_null(fill_value=False).combine_chunks()

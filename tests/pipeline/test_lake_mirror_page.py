@@ -1,0 +1,171 @@
+"""With the settings of docs/mirror.md, each mirror of a real database equals its table or is named in the report."""
+
+import json
+import re
+import time
+from collections import Counter
+from contextlib import ExitStack
+from datetime import UTC, datetime
+from decimal import Decimal
+from functools import partial
+from typing import NamedTuple
+
+import pytest
+
+from exactlog.pipeline import export_topics
+from exactlog.testing import Broker
+from tests.peers.debezium import Debezium, guide_settings
+from tests.peers.gate import skip_without_peer
+from tests.peers.mysql import OWNER, running_mysql
+from tests.peers.postgresql import PASSWORD, PostgreSQL
+from tests.peers.toolchain import PROJECT
+from tests.support.export_targets import KINDS
+from tests.support.spark_in_process import SparkInProcess
+from tests.support.waiting import wait_until
+
+pytestmark = [pytest.mark.peer, pytest.mark.slow, pytest.mark.timeout(1200)]
+
+
+class Case(NamedTuple):
+    """A table with an id and the column `c`. `old` is in its first rows, and `new` in one after the migration."""
+
+    type: str
+    old: str
+    migration: str
+    new: str
+    is_followed: bool = True
+    row_count: int = 3
+
+
+TIME = "'2025-01-02 03:04:05'"
+COMMON = {
+    "a_single_row": Case("int", "1", "ALTER TABLE {} RENAME COLUMN c TO d", "", is_followed=False, row_count=1),
+    "filled": Case("int", "1", "ALTER TABLE {} ADD d varchar(9) NOT NULL DEFAULT 'basic'", "2, 'gold'"),
+    "flagged": Case("int", "1", "ALTER TABLE {} ADD d boolean NOT NULL DEFAULT false", "2, false"),
+    "nulls": Case("int DEFAULT 5", "NULL", "ALTER TABLE {} ADD d int", "NULL, 1"),
+    "wide": Case("decimal(65, 30)", "0", "DELETE FROM {} WHERE id = 1", "12345678901234567890.1"),
+    "truncated": Case("int", "1", "TRUNCATE {}", "2"),
+    "renamed": Case("int NOT NULL DEFAULT 7", "1", "ALTER TABLE {} RENAME COLUMN c TO d", "2", is_followed=False),
+    "stamped": Case(
+        "int", "1", "ALTER TABLE {} ADD d timestamp NOT NULL DEFAULT now()", f"2, {TIME}", is_followed=False
+    ),
+}
+CASES = {
+    "postgresql": {
+        "to_boolean": Case("smallint", "1", "ALTER TABLE {} ALTER c TYPE boolean USING c <> 0", "false"),
+        "to_integer": Case("boolean", "true", "ALTER TABLE {} ALTER c TYPE smallint USING c::int", "7"),
+        "to_text": Case("int", "77", "ALTER TABLE {} ALTER c TYPE text", "'1Z'"),
+        "to_time": Case("date", "'2025-01-02'", "ALTER TABLE {} ALTER c TYPE timestamp", TIME),
+        "to_local": Case("timestamptz", TIME, "ALTER TABLE {} ALTER c TYPE timestamp", TIME),
+        "respelled": Case("numeric", "0.10", 'ALTER TABLE {} RENAME c TO "C"', "1e50"),
+        "rounded": Case("numeric(9, 4)", "1.2345", "ALTER TABLE {} ALTER c TYPE numeric(9, 2)", "1", is_followed=False),
+        "numbered": Case("int", "1", "ALTER TABLE {} ADD d serial", "2, DEFAULT", is_followed=False),
+    },
+    "mysql": {
+        "to_boolean": Case("boolean", "true", "ALTER TABLE {} MODIFY c boolean NOT NULL", "false"),
+        "to_text": Case("int", "77", "ALTER TABLE {} MODIFY c varchar(9)", "'1Z'"),
+        "to_time": Case("date", "'2025-01-02'", "ALTER TABLE {} MODIFY c datetime", TIME),
+        "to_local": Case("timestamp", TIME, "ALTER TABLE {} MODIFY c datetime", TIME),
+        "respelled": Case("int", "1", "ALTER TABLE {} RENAME COLUMN c TO C", "2"),
+        "huge": Case("int", "1", "ALTER TABLE {} MODIFY c bigint unsigned", "18446744073709551615"),
+        "rounded": Case("decimal(9, 4)", "1.2345", "ALTER TABLE {} MODIFY c decimal(9, 2)", "1", is_followed=False),
+    },
+}
+
+
+def start_database(stack, name):
+    """Return the server's port, the schema of its tables, and a cursor."""
+    if name == "mysql":
+        import pymysql
+
+        port = stack.enter_context(running_mysql())
+        login = {"user": OWNER, "password": PASSWORD, "database": "shop"}
+        connection = pymysql.connect(host="127.0.0.1", port=port, autocommit=True, **login)
+        return port, "shop", stack.enter_context(connection).cursor()
+    import psycopg
+
+    server = stack.enter_context(PostgreSQL())
+    server.execute("ALTER SYSTEM SET wal_level = logical")
+    server.stop()
+    server.start()
+    connection = psycopg.connect(server.create_database("shop"), autocommit=True, options="-c timezone=UTC")
+    return server.port, "public", stack.enter_context(connection).cursor()
+
+
+def row_counts(cursor, names):
+    counts = Counter()
+    for name in names:
+        cursor.execute(f"SELECT count(*) FROM {name}")
+        (counts[name],) = cursor.fetchone()
+    return counts
+
+
+def comparable(cell):
+    if isinstance(cell, datetime) and cell.tzinfo:
+        return cell.astimezone(UTC).replace(tzinfo=None)
+    return Decimal(cell) if isinstance(cell, str) and re.fullmatch(r"[0-9.]+", cell) else cell
+
+
+def is_equal(cursor, name, kind):
+    cursor.execute(f"SELECT * FROM {name}")
+    columns = [each[0].lower() for each in cursor.description]
+    mirrored = (row.values() for row in kind.rows().select(columns).to_pylist())
+    source, mirror = (Counter(tuple(map(comparable, row)) for row in rows) for rows in (cursor.fetchall(), mirrored))
+    return source == mirror
+
+
+@pytest.mark.parametrize(("database", "kind"), [("postgresql", "iceberg"), ("mysql", "delta")])
+def test_each_table_equals_its_source_or_is_reported_through_migrations_and_a_snapshot(database, kind, tmp_path):
+    cases = COMMON | CASES[database]
+    page = (PROJECT / "docs/mirror.md").read_text()
+    pattern = re.search(r"--topic-pattern '(.*?)'", page)[1]
+    signal_key, signal, signal_topic = re.search(r"echo '(\S+) (.*)' \| exactlog produce (\S+)", page).groups()
+
+    def wait_for(operations, counts):
+        def has_arrived(name):
+            debezium.require_running()
+            events = [json.loads(each.value) for each in broker.records(f"db.{schema}.{name}") if each.value]
+            time.sleep(0.2)  # Each poll reads the whole topic.
+            return sum(event["payload"]["op"] in operations for event in events) >= counts[name]
+
+        for name in counts:
+            wait_until(partial(has_arrived, name), timeout_s=400)
+
+    def differing_tables(**options):
+        options |= {"kind": kind, "flatten": True, "upsert": True, "unwrap": "debezium", "target": tmp_path}
+        report = export_topics(SparkInProcess(), bootstrap=broker.bootstrap_servers, pattern=pattern, **options)
+        tables = {table.topic.rpartition(".")[2]: table for table in report.tables}
+        assert [table for table in report.tables if table.error or table.corrupt] == []
+        assert tables.keys() == first.keys()
+        differing = {name for name, table in tables.items() if not is_equal(cursor, name, KINDS[kind](table.target))}
+        reported = {name for name, table in tables.items() if table.may_differ}
+        assert differing <= reported
+        return reported
+
+    with ExitStack() as stack, skip_without_peer():
+        port, schema, cursor = start_database(stack, database)
+        cursor.execute("CREATE TABLE keyless AS SELECT 1 AS id UNION SELECT 2")
+        for name, case in cases.items():
+            cursor.execute(f"CREATE TABLE {name} (id int PRIMARY KEY, c {case.type})")
+            for number in range(case.row_count):
+                cursor.execute(f"INSERT INTO {name} VALUES ({number}, {case.old})")
+        broker = stack.enter_context(Broker())
+        first = row_counts(cursor, [*cases, "keyless"])
+        for name in first:
+            broker.create_topic(f"db.{schema}.{name}", 3 if name == "renamed" else 1)
+        settings = guide_settings(database, port=port, bootstrap=broker.bootstrap_servers)
+        debezium = stack.enter_context(Debezium(settings, broker.bootstrap_servers))
+        wait_for("r", first)
+        assert differing_tables() == set()
+
+        for name, case in cases.items():
+            cursor.execute(case.migration.format(name))
+            cursor.execute(f"INSERT INTO {name} VALUES (9, {case.new})" if case.new else f"UPDATE {name} SET d = 2")
+        wait_for("cu", dict.fromkeys(cases, 1))
+        assert differing_tables() == {name for name, case in cases.items() if not case.is_followed}
+
+        collections = json.dumps([f"{schema}.{name}" for name in first])
+        broker.produce(signal_topic, signal.replace('["public.orders"]', collections), key=signal_key)
+        wait_for("r", first + row_counts(cursor, first))
+        assert differing_tables() == {"keyless"}
+        assert differing_tables(remove_stale_rows=True) == set()
