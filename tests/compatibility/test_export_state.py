@@ -87,3 +87,14 @@ def test_stored_mirror_follows_its_next_migration(tmp_path, writer, wide, rememb
 
     assert source.mirrored("code", "wide") == {0: ("7", wide), 1: ("1Z", wide)}
     assert findings(report) == {("column-converted", "code"), *remembered}
+
+
+def test_end_of_a_snapshot_that_an_earlier_release_may_have_begun_removes_nothing(tmp_path):
+    shutil.unpack_archive(Path(__file__).with_name("migrated_mirror_1e03e828.tar.gz"), tmp_path, filter="data")
+
+    with Broker(data_dir=tmp_path / "data") as broker:
+        source = SourceTable(broker, KINDS["delta"](tmp_path / "table"))
+        source.write(2, "last")
+        source.mirror(remove_stale_rows=True)
+
+    assert sorted(source.mirrored()) == [0, 1, 2]

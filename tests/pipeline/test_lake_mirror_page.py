@@ -136,7 +136,7 @@ def test_each_table_equals_its_source_or_is_reported_through_migrations_and_a_sn
         report = export_topics(SparkInProcess(), bootstrap=broker.bootstrap_servers, pattern=pattern, **options)
         tables = {table.topic.rpartition(".")[2]: table for table in report.tables}
         assert [table for table in report.tables if table.error or table.corrupt] == []
-        assert tables.keys() == first.keys()
+        assert tables.keys() == read.keys()
         differing = {name for name, table in tables.items() if not is_equal(cursor, name, KINDS[kind](table.target))}
         reported = {name for name, table in tables.items() if table.may_differ}
         assert differing <= reported
@@ -150,12 +150,12 @@ def test_each_table_equals_its_source_or_is_reported_through_migrations_and_a_sn
             for number in range(case.row_count):
                 cursor.execute(f"INSERT INTO {name} VALUES ({number}, {case.old})")
         broker = stack.enter_context(Broker())
-        first = row_counts(cursor, [*cases, "keyless"])
-        for name in first:
+        read = row_counts(cursor, [*cases, "keyless"])
+        for name in read:
             broker.create_topic(f"db.{schema}.{name}", 3 if name == "renamed" else 1)
         settings = guide_settings(database, port=port, bootstrap=broker.bootstrap_servers)
         debezium = stack.enter_context(Debezium(settings, broker.bootstrap_servers))
-        wait_for("r", first)
+        wait_for("r", read)
         assert differing_tables() == set()
 
         for name, case in cases.items():
@@ -164,8 +164,13 @@ def test_each_table_equals_its_source_or_is_reported_through_migrations_and_a_sn
         wait_for("cu", dict.fromkeys(cases, 1))
         assert differing_tables() == {name for name, case in cases.items() if not case.is_followed}
 
-        collections = json.dumps([f"{schema}.{name}" for name in first])
-        broker.produce(signal_topic, signal.replace('["public.orders"]', collections), key=signal_key)
-        wait_for("r", first + row_counts(cursor, first))
-        assert differing_tables() == {"keyless"}
+        def take_snapshot(*names):
+            collections = json.dumps([f"{schema}.{name}" for name in names])
+            broker.produce(signal_topic, signal.replace('["public.orders"]', collections), key=signal_key)
+            read.update(row_counts(cursor, names))
+            wait_for("r", read)
+
+        take_snapshot(*read)
+        assert differing_tables() == {"keyless", "a_single_row"}  # The only row of the first table is not marked last.
+        take_snapshot("a_single_row")
         assert differing_tables(remove_stale_rows=True) == set()

@@ -27,7 +27,7 @@ from exactlog.pipeline.export.mirror.notices import (
     stale_rows_removed,
 )
 from exactlog.pipeline.export.mirror.scan import Runs
-from exactlog.pipeline.export.mirror.snapshots import add_marks, apply_whole_snapshot
+from exactlog.pipeline.export.mirror.snapshots import add_marks, apply_whole_snapshot, assume_open_snapshot
 from exactlog.pipeline.export.mirror.state import MirrorState, read_mirror_state, write_mirror_state
 from exactlog.pipeline.export.mirror.stored_rows import StaleRows
 from exactlog.pipeline.export.mirror.table_changes import MirrorSchema, change_types, fill_defaults
@@ -82,6 +82,8 @@ class Mirrors:
         for topic in sorted({name.topic for name in runs}):
             columns = self._schema.columns
             state = deepcopy(self._states[topic])  # A pass that fails here and is planned again must repeat it all.
+            if topic in exported_topics and self._stored[topic][0] is None:
+                assume_open_snapshot(state, topic)
             migrations = Migrations(topic, state)
             undeclared = columns.value_type if columns.is_inferred and topic in exported_topics else None
             migrations.follow((own for name, own in runs.items() if name.topic == topic), undeclared)

@@ -25,6 +25,11 @@ def add_marks(state: MirrorState, marks: Iterable[SnapshotMark]) -> None:
     state.marks = list(heapq.merge(*partitions.values(), key=lambda each: (each.position.time_ms, _ORDER[each.part])))
 
 
+def assume_open_snapshot(state: MirrorState, topic: str) -> None:
+    """Keep a last row from counting as a snapshot of one row, if an earlier release may have exported the others."""
+    add_marks(state, [SnapshotMark(topic, "middle", Position(0, -1, 0))])
+
+
 def apply_whole_snapshot(state: MirrorState) -> None:
     """Apply the newest whole snapshot, if there is one. All partitions must have been exported to their ends."""
     start: Position | None = None
