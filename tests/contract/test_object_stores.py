@@ -148,7 +148,8 @@ def test_upsert_is_maintained_and_resumes_after_a_checkpoint(bucket, table_class
     with closing(kind.target(upsert=True)) as target:
         Exporter(target, BYTES).commit(Record(b"b", b"3"))
         if table_class is Delta:
-            kind.table().alter.set_table_properties({"delta.deletedFileRetentionDuration": "interval 0 days"})
+            expiring = {"delta.deletedFileRetentionDuration": "interval 0 days", "delta.checkpointInterval": "100"}
+            kind.table().alter.set_table_properties(expiring)  # Another checkpoint would forget the replaced files.
         target.maintain()
 
     assert kind.rows().select(["value", "offset"]).to_pylist() == [{"value": b"3", "offset": 3}]
