@@ -9,7 +9,7 @@ import pytest
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest
 from exactlog.core.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.fs.filesystem import OsFile, OsFilesystem
 from exactlog.testing import Broker
 from tests.support.raw_client import BY_NAME, RawClient, base_offsets, batch_of, fetch_request, offsets_and_values
 
@@ -126,3 +126,16 @@ def test_short_cached_read_is_complete_only_at_the_end_of_the_file(tmp_path, mon
     monkeypatch.setattr(os, "preadv", preadv)
 
     assert OsFilesystem().open(str(tmp_path / "file")).read_cached(size, 2) == expected
+
+
+def test_consumer_at_the_end_needs_one_read_for_each_fetch(raw, topic, monkeypatch):
+    batch, sizes = batch_of(bytes(5_000)), []
+    raw.produce(topic, batch)
+    raw.fetch(topic, 0)
+    monkeypatch.setattr(OsFile, "read_cached", lambda file, size, at: sizes.append(size) or file.read_at(size, at))
+
+    for offset in range(1, 12):
+        raw.produce(topic, batch)
+        assert base_offsets(raw.fetch(topic, offset).records) == [offset]
+
+    assert sizes == [len(batch)] * 11
