@@ -149,9 +149,7 @@ def _replaced(name, function):
 def _garbage():
     """Return the types of exactlog's unreachable objects. asyncio's own transports are in a cycle."""
     gc.collect()
-    found = Counter(type(each).__qualname__ for each in gc.garbage if _is_ours(each))
-    gc.freeze()
-    return found
+    return Counter(type(each).__qualname__ for each in gc.garbage if _is_ours(each))
 
 
 def _is_ours(value):
@@ -166,14 +164,16 @@ def main(directory):
         for name in names:  # the first request of an API generates its codecs
             getattr(requests, name)()
         gc.collect()
-        gc.set_debug(gc.DEBUG_SAVEALL)
+        gc.freeze()
         report = {}
         for name in names:
+            gc.set_debug(gc.DEBUG_SAVEALL)
             getattr(requests, name)()
             requests.produce()  # the broker releases the previous request meanwhile
             report[name] = _garbage()
+            gc.set_debug(0)
             gc.garbage.clear()
-        gc.set_debug(0)
+            gc.collect()
     print(json.dumps(report))
 
 

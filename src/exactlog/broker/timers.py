@@ -24,7 +24,9 @@ class Timers:
         self._loop = loop
         self._clock = clock
         self._due: dict[Hashable, tuple[int, int, Callable[[], None]]] = {}
-        self._heap: list[tuple[int, int, Hashable]] = []
+        self._heap: list[tuple[int, int]] = []
+        # The keys of the live entries, by number. In the heap, a cancelled key would keep its request in memory.
+        self._keys: dict[int, Hashable] = {}
         self._numbers = count()
         self._wake: asyncio.TimerHandle | None = None
         self._wake_ms = 0
@@ -34,17 +36,21 @@ class Timers:
         """Call `callback` once after `delay_ms`, replacing any timer with the same key."""
         due_ms = self._clock.monotonic_ms() + max(0, delay_ms)
         number = next(self._numbers)
+        self.cancel(key)
+        self._keys[number] = key
         self._due[key] = due_ms, number, callback
         if len(self._heap) > 2 * len(self._due) + _STALE_ENTRIES_LEAST:
-            self._heap = [(due, number, key) for key, (due, number, _) in self._due.items()]
+            self._heap = [(due, number) for due, number, _ in self._due.values()]
             heapq.heapify(self._heap)
         else:
-            heapq.heappush(self._heap, (due_ms, number, key))
+            heapq.heappush(self._heap, (due_ms, number))
         self._wake_by(due_ms)
 
     def cancel(self, key: Hashable) -> None:
         """Cancel a timer if it is set."""
-        self._due.pop(key, None)
+        entry = self._due.pop(key, None)
+        if entry is not None:
+            del self._keys[entry[1]]
 
     def fire_due(self) -> None:
         """Fire all timers that are due. Call this after advancing the clock."""
@@ -53,12 +59,11 @@ class Timers:
         self._cancel_wake()
         now_ms = self._clock.monotonic_ms()
         while self._heap and self._heap[0][0] <= now_ms:
-            _, number, key = heapq.heappop(self._heap)
-            entry = self._due.get(key)
-            if entry is not None and entry[1] == number:
-                del self._due[key]
-                self._fire(key, entry[2])
-        while self._heap and not self._is_live(*self._heap[0]):
+            _, number = heapq.heappop(self._heap)
+            if number in self._keys:
+                key = self._keys.pop(number)
+                self._fire(key, self._due.pop(key)[2])
+        while self._heap and self._heap[0][1] not in self._keys:
             heapq.heappop(self._heap)
         if self._heap:
             self._wake_by(self._heap[0][0])
@@ -68,6 +73,7 @@ class Timers:
         self._is_stopped = True
         self._cancel_wake()
         self._due.clear()
+        self._keys.clear()
         self._heap.clear()
 
     def _fire(self, key: Hashable, callback: Callable[[], None]) -> None:
@@ -75,10 +81,6 @@ class Timers:
             callback()
         except Exception:  # the other timers must still fire
             _logger.exception("the callback of timer %s failed", key)
-
-    def _is_live(self, _: int, number: int, key: Hashable) -> bool:
-        entry = self._due.get(key)
-        return entry is not None and entry[1] == number
 
     def _wake_by(self, due_ms: int) -> None:
         if self._is_stopped or (self._wake is not None and self._wake_ms <= due_ms):

@@ -1,6 +1,7 @@
 """Timers fire once and in order, by the broker's clock."""
 
 import asyncio
+import weakref
 
 import pytest
 
@@ -118,3 +119,15 @@ async def test_failing_timer_does_not_stop_the_others(clock, caplog):
     timers.fire_due()
     assert gone == ["good"]
     assert "bad" in caplog.text
+
+
+async def test_cancelled_timer_releases_its_key_immediately():
+    timers, key = Timers(asyncio.get_running_loop(), ManualClock()), asyncio.Event()
+    reference = weakref.ref(key)
+    timers.set(key, 60_000, key.set)
+
+    timers.cancel(key)
+    del key
+
+    assert reference() is None
+    timers.stop()

@@ -20,14 +20,20 @@ class ShareSession(Struct, eq=False):
     """A member's sequence of fetches and acknowledgements.
 
     Attributes:
-        detach: stops watching the connection that opened the session.
+        unwatch: stops watching the connection that opened the session.
         epoch: the epoch of the next request.
         partitions: the topic ids and partition indexes. The one that was served longest ago is first.
     """
 
-    detach: Callable[[], None]
+    unwatch: Callable[[], None] | None
     epoch: int = 1
     partitions: dict[tuple[UUID, int], None] = {}
+
+    def detach(self) -> None:
+        """Call and drop `unwatch`, which would keep the session and its connection in a reference cycle."""
+        unwatch, self.unwatch = self.unwatch, None
+        if unwatch is not None:
+            unwatch()
 
 
 class ShareSessions:
