@@ -46,13 +46,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.broker.handling.delayed_fetch import DelayedFetch
+from exactlog.broker.handling.implicit_sessions import ImplicitSession, take_implicit
 from exactlog.broker.handling.leader_epochs import leader_epoch_error
 from exactlog.broker.rejection import Rejection, reject
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.state.fetch_sessions import FetchScope, Partition, Read, needs_attention
 from exactlog.broker.state.idle_partitions import Watched
-from exactlog.broker.state.implicit_sessions import ImplicitSession, take_implicit
 from exactlog.broker.topics.partition_lookup import find_partition, open_partitions
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.codec.wire_types import Buffer
