@@ -1,4 +1,4 @@
-"""Transactions, small requests and WAL scans, compared with another checkout of exactlog.
+"""Transactions, consume, small requests and WAL scans, compared with another checkout of exactlog.
 
 git worktree add ../baseline REVISION && make -C ../baseline setup
 make bench ARGS='--only baseline --baseline ../baseline'
@@ -13,7 +13,7 @@ from typing import Final
 
 from bench.broker import MANY_PRODUCERS
 from bench.librdkafka import produce_singly
-from bench.loads import on
+from bench.loads import consume, on
 from bench.rows import VALUE, MeasurementError, Row, Run, Session
 from bench.systems import exactlog, new_broker, new_folder
 
@@ -61,6 +61,15 @@ ROWS: Final = (
             is_default=False,
         )
         for protocol, load in MANY_PRODUCERS.items()
+    ),
+    Row(
+        "baseline-consume",
+        "Consume 1 KiB records, franz-go",
+        "records/s",
+        on(exactlog(), consume),
+        on(_baseline, consume),
+        PEER,
+        is_default=False,
     ),
     Row(
         "baseline-librdkafka",
