@@ -190,6 +190,7 @@ def saga_of(journals: Journals) -> Projection:
 
     async def settle(event: SubscribedEvent, transaction: ProjectionTransaction) -> None:
         payment = event.record.event
+        assert isinstance(payment, PaymentSent)  # the only type that the projection selects
         # The projection alone settles a payment once. The key also covers a copied topic, which is read again.
         key = f"settle {event.key_id} {event.record.seq_nr}"
 
