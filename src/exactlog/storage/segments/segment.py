@@ -276,7 +276,7 @@ class Segment:
         for position, header in self.headers_from(start):
             if header.next_offset > offset:
                 if position - start > _STRIDES_MAX * self._files.index_interval_bytes:
-                    self._rebuild_index("it has too few rows")
+                    self._complete_index(start)
                 return position, header
         raise DamageError(f"{self.path}: no batch holds offset {offset}, though the segment ends at {self.next_offset}")
 
@@ -469,6 +469,20 @@ class Segment:
         except (OSError, DamageError) as error:
             self._rebuild_index(str(error))
             return self.index.last_position
+
+    def _complete_index(self, position: int) -> None:
+        """Add the rows that are missing after the indexed batch at `position`.
+
+        A reader has the rows up to the last checkpoint. It indexes only the later batches, so that reading the newest
+        records does not cost a scan of the whole segment.
+        """
+        if not self._files.is_read_only or position != self._last_indexed_position():
+            self._rebuild_index("it has too few rows")
+            return
+        with waiting_for_disk():
+            headers = [header for _, header in self.headers_from(position)]
+        self.size = self._indexed_position = position
+        self.on_appended(headers, position)
 
     def _rebuild_index(self, reason: str) -> None:
         # A reader next to a running broker expects missing rows, because the newest are still in the broker's memory.

@@ -17,6 +17,7 @@ from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.read.time_range import extents_since
 from exactlog.pipeline.session_zone import zone_warning
 from exactlog.storage.offline.directory_reader import DirectoryReader
+from exactlog.storage.segments.segment import Segment
 from exactlog.testing import Broker
 from tests.support.transactions import BrokerWriter
 
@@ -87,6 +88,20 @@ def test_columns_are_returned_in_the_given_order(broker, capsys, arguments, firs
 def test_wrong_slice_is_rejected(broker, wrong):
     with pytest.raises(InvalidOptionError):
         read_arrow(path=broker.data_dir, topics=["orders"], **wrong)
+
+
+def test_newest_rows_after_the_last_checkpoint_need_no_scan_of_their_segment(tmp_path, monkeypatch):
+    with Broker(data_dir=tmp_path) as running:
+        running.create_topic("large", config={"retention.ms": -1})
+        for number in range(16):
+            if number == 12:
+                running.restart()
+            BrokerWriter(running, "large").plain(b"x" * 300_000, timestamp_ms=START_MS + number)
+        monkeypatch.delattr(Segment, "_rebuild_index")
+
+        rows = read_arrow(path=tmp_path, topics=["large"], since=START_MS + 14).read_all()
+
+    assert rows["offset"].to_pylist() == [14, 15]
 
 
 def test_empty_topic_gives_an_empty_result(where):
