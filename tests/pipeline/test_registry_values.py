@@ -204,7 +204,7 @@ def test_following_upsert_mirrors_avro_change_events_with_decoded_keys(spark, br
         is_stopping=lambda: bool(done),
     )
     assert [row[1:] for row in cells(Delta(tmp_path).rows(), "offset", "_decoded_key", "value")] == [
-        ({"id": 2}, {"id": 2, "price": 2, "unit": None, "seen": None}),
+        ({"id": 2}, {"id": 2, "price": 2, "unit": "kg", "seen": None}),  # The new required column's default.
         ({"id": 3}, {"id": 3, "price": 3, "unit": "l", "seen": None}),
     ]
     key_schema = record("Key", id="long")

@@ -156,7 +156,7 @@ def export_journals(
         ExportConflictError: another run committed first, so this run's last topic was discarded.
         ExactlogError: any other failure, as `explain` reports it.
     """
-    check_flags(partition_by_date=partition_by_date)
+    check_flags(partition_by_date=partition_by_date, single_writer=single_writer)
     if kind not in {"delta", "parquet"}:
         raise InvalidOptionError(f"kind must be delta or parquet, not {kind!r}")
     url = reachable_url(store, master=spark.sparkContext.master)
