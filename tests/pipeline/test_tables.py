@@ -95,7 +95,8 @@ def test_tables_can_be_joined_and_filtered(spark, log):
     (row,) = spark.sql(
         "SELECT count(*) AS n FROM t2_orders o ANTI JOIN t2_pay_ments p ON o.offset = p.offset WHERE o.partition = 0"
     ).collect()
-    offsets = {place: {row["offset"] for row in NaiveTable(directory_of(log, place)).rows()} for place in PLACES}
+    rows = whole_rows(log)
+    offsets = {place: {row["offset"] for row in rows if (row["topic"], row["partition"]) == place} for place in PLACES}
     assert row["n"] == len(offsets[PLACES[0]] - offsets[PLACES[2]])
 
 
