@@ -152,6 +152,7 @@ docs: $(VENV)/.dev ## regenerate the generated parts of the manual
 	@$(BIN)/python -m tools.api_table --write
 	@$(BIN)/python -m tools.configuration_page
 	@$(BIN)/python -m tools.cli_page
+	@$(BIN)/python -m tools.api_pages
 
 .PHONY: site
 site: $(VENV)/.full ## build the manual and the Python API reference as a site, in .cache/site

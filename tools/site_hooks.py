@@ -13,6 +13,8 @@ from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 
+from tools import api_pages
+
 PROJECT = Path(__file__).resolve().parents[1]
 DOCS = PROJECT / "docs"
 OUTSIDE = "project"
@@ -41,8 +43,10 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
-    """Point each relative link at its target's path in the site."""
+    """Point each relative link at its target's path in the site, and give the API pages whole docstrings."""
     source = Path(str(page.file.abs_src_path))
+    if api_pages.MARKER in markdown:
+        markdown = api_pages.render_for_site(f"exactlog.{source.stem}", markdown)
 
     def relink(match: re.Match[str]) -> str:
         if not match["target"]:

@@ -1,7 +1,10 @@
 """The generated command reference in docs/reference/cli.md."""
 
+import click
 import pytest
 
+from exactlog.cli.main import cli
+from exactlog.cli.settings import GlobalOption
 from tools import cli_page
 
 
@@ -12,15 +15,24 @@ def test_page_is_current():
 
 
 def test_reference_lists_commands_that_are_imported_on_demand():
-    assert "\n- `pipeline load " in cli_page.render(cli_page.MARKER)
+    assert "\n`exactlog pipeline load " in cli_page.render(cli_page.MARKER)
 
 
-def test_reference_lists_arguments_and_only_required_options():
+def test_usage_lists_arguments_and_only_required_options():
     page = cli_page.render(cli_page.MARKER)
 
-    assert "- `consume TOPIC...`" in page
-    assert "- `topic trim NAME --to POSITION`" in page
-    assert "- `journal lag --store URL`" in page
+    assert "`exactlog consume TOPIC...`" in page
+    assert "`exactlog topic trim NAME --to POSITION`" in page
+    assert "`exactlog journal lag --store URL`" in page
+
+
+def test_reference_has_every_option_with_its_help():
+    for path, command in cli_page._leaves("exactlog", cli):
+        section = "\n".join(cli_page._section(path, command))
+        for option in command.params:
+            if isinstance(option, click.Option) and not (option.hidden or isinstance(option, GlobalOption)):
+                assert option.help, f"{path} {option.opts[0]} has no help"
+                assert f"| `{option.opts[0]}" in section
 
 
 @pytest.mark.parametrize(("arguments", "code", "is_rewritten"), [(["--check"], 1, False), ([], 0, True)])
