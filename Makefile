@@ -34,7 +34,8 @@ setup: compile-broker-if-possible ## create .venv with exactlog, its HTTP server
 	@echo "Ready: $(BIN)/exactlog"
 
 .PHONY: demo
-demo: compile-broker-if-possible $(SPARK_IF_JAVA) ## 336,776 real flights through a killed broker, transactions and Spark
+demo: $(VENV)/.run ## 336,776 real flights through a killed broker, transactions and Spark
+	@$(MAKE) --silent -j2 compile-broker-if-possible $(SPARK_IF_JAVA)
 	@$(BIN)/python -m demo.flights $(ARGS)
 
 .PHONY: demo-spark
@@ -190,6 +191,7 @@ UV_FLAGS := --quiet --upgrade --universal --python-version 3.11 --generate-hashe
 # --- the virtual environment ---------------------------------------------------------------------------------------
 # Each stamp file is written after its installation succeeds, so an interrupted installation runs again.
 
+UNCOMPRESSED := DIST_EXTRA_CONFIG="$(abspath requirements/uncompressed.cfg)"
 WHEELS := $(VENV)/wheels
 WHEEL_STAMPS := $(VENV)/.wheels-pyspark $(VENV)/.wheels-others
 # A sed address for PySpark's entry in a lock file, which ends at the first line without a trailing backslash.
@@ -203,29 +205,29 @@ $(VENV)/bin/python:
 		"$$python" -m venv $(VENV)
 
 $(VENV)/.dependencies: requirements/run.txt | $(VENV)/bin/python
-	@echo "Installing exactlog and what it needs into $(VENV)"
+	@echo "Installing exactlog's dependencies into $(VENV)"
 	@$(INSTALL_LOCKED) requirements/run.txt
 	@touch $@
 
 $(VENV)/.run: pyproject.toml $(VENV)/.dependencies
+	@echo "Installing exactlog, and compiling its record scanner"
 	@$(PIP) install --no-deps --no-build-isolation -e .
 	@$(BIN)/python -m compileall -q src  # an editable package is not compiled otherwise
 	@touch $@
 
 $(VENV)/.spark: requirements/spark.txt $(VENV)/.run
-	@echo "Installing Spark and the lakehouse libraries into $(VENV)"
-	@$(INSTALL_LOCKED) requirements/spark.txt
+	@echo "Installing Spark (460 MB) and the lakehouse libraries into $(VENV)"
+	@$(UNCOMPRESSED) $(INSTALL_LOCKED) requirements/spark.txt --use-pep517 --no-compile
+	@echo "Spark is installed"
 	@touch $@
 
 # Building PySpark's wheel and downloading the other wheels install nothing, so `make -j3` does both while it creates
-# .run. pip checks the hashes here. A built wheel is not compressed, because PySpark's jars already are.
+# .run. pip checks the hashes here.
 .INTERMEDIATE: $(WHEEL_STAMPS)
 $(WHEEL_STAMPS): $(VENV)/.wheels-%: requirements/dev.txt | $(VENV)/.dependencies
 	@rm -rf $(WHEELS)/$* && mkdir -p $(WHEELS)/$*
 	@sed '$(SELECT_$*)' $< > $(WHEELS)/$*/lock.txt
-	@printf '[bdist_wheel]\ncompression = stored\n' > $(WHEELS)/$*/setup.cfg
-	@DIST_EXTRA_CONFIG="$(abspath $(WHEELS))/$*/setup.cfg" \
-		$(PIP) wheel --use-pep517 --require-hashes --no-deps -r $(WHEELS)/$*/lock.txt --wheel-dir $(WHEELS)/$*
+	@$(UNCOMPRESSED) $(PIP) wheel --use-pep517 --require-hashes --no-deps -r $(WHEELS)/$*/lock.txt --wheel-dir $(WHEELS)/$*
 	@touch $@
 
 $(VENV)/.dev: $(WHEEL_STAMPS) | $(VENV)/.run

@@ -25,6 +25,7 @@ else:  # neither package can be imported while a wheel is built
     compiled = SimpleNamespace(**runpy.run_path(str(SOURCES / "exactlog" / "compiled.py")))
     native_structs = SimpleNamespace(**runpy.run_path(str(TOOLS / "native_structs.py")))
 
+_PROGRESS = "progress: "  # native_build.py prints these lines
 _ADVICE = "Compiling needs a C compiler and Python's headers (on Debian: apt-get install gcc python3-dev)."
 
 
@@ -105,14 +106,18 @@ def _build(build: compiled.Build) -> None:
 
 
 def _run_python(arguments: list[str], directory: Path) -> None:
-    subprocess.run(
-        [sys.executable, *arguments],
-        cwd=directory,
-        check=True,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-    )
+    """Run Python and show its progress lines. Its other output is kept for the error."""
+    command = [sys.executable, *arguments]
+    output = []
+    with subprocess.Popen(command, cwd=directory, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as child:
+        assert child.stdout is not None
+        for line in child.stdout:
+            if line.startswith(_PROGRESS):
+                print(" ", line.removeprefix(_PROGRESS), end="", flush=True)
+            else:
+                output.append(line)
+    if child.returncode != 0:
+        raise subprocess.CalledProcessError(child.returncode, command, "".join(output))
 
 
 if __name__ == "__main__":

@@ -30,11 +30,20 @@ class _ParallelBuild(build_ext):  # type: ignore[misc]  # setuptools has no type
         with ThreadPoolExecutor(_JOBS) as pool:
 
             def compile_in_parallel(sources: list[str], **options: object) -> list[str]:
-                return list(pool.map(lambda source: compile_files([source], **options)[0], sources))
+                objects: list[str] = []
+                for built in pool.map(lambda source: compile_files([source], **options), sources):
+                    objects += built
+                    if len(sources) > 1:  # only the shared library has several, and takes long
+                        _report(f"compiled {len(objects)} of {len(sources)} C files")
+                return objects
 
             self.compiler.compile = compile_in_parallel
             self.parallel = _JOBS
             super().build_extensions()
+
+
+def _report(progress: str) -> None:
+    print(f"progress: {progress}", flush=True)
 
 
 def translate(library: str, paths: list[str], level: str = "2") -> list[Any]:
@@ -59,6 +68,7 @@ def _join(sources: list[str]) -> list[str]:
 
 def main(library: str, level: str, *paths: str) -> None:
     extensions = translate(library, list(paths), level)
+    _report("translated the modules to C")
     extensions[0].sources = _join(extensions[0].sources)
     for extension in extensions:
         extension.extra_compile_args = [*extension.extra_compile_args, *_C_OPTIONS]
