@@ -9,6 +9,7 @@
 only when it is used.
 """
 
+from exactlog.core.model.errors import ConfigError
 from exactlog.eos.blocks import SyncTransaction, Transaction, transaction, transaction_sync
 from exactlog.eos.errors import (
     AbortableError,
@@ -25,6 +26,7 @@ from exactlog.eos.processing.processor import Processor
 
 __all__ = [
     "AbortableError",
+    "ConfigError",
     "FatalError",
     "FencedError",
     "OutcomeUnknownError",

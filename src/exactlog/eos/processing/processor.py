@@ -13,6 +13,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, Final
 
 from exactlog.core.model.errors import ConfigError
+from exactlog.core.model.flags import check_flags
 from exactlog.eos.blocks import uninterrupted
 from exactlog.eos.processing.batch import SENT, ProcessorTransaction
 from exactlog.eos.processing.settings import Job, client_settings, selects
@@ -103,6 +104,7 @@ class Processor:
             FatalError: the broker rejects the login, a permission or a setting, or an output topic does not exist.
             RetriableError: the broker could not be reached in the first 30 seconds.
         """
+        check_flags(follow=follow)
         with self._one_run(), closing(asyncio.Runner(loop_factory=asyncio.new_event_loop)) as runner:
 
             def wait(result: Awaitable[object]) -> None:
@@ -122,6 +124,7 @@ class Processor:
 
     async def run_async(self, *, follow: bool = True) -> None:
         """Like `run`, but in a thread, with an async handler on the caller's event loop. Cancelling acts as `stop`."""
+        check_flags(follow=follow)
         loop = asyncio.get_running_loop()
 
         def wait(result: Awaitable[object]) -> None:
