@@ -12,6 +12,7 @@ import click
 from exactlog.cli.main import cli
 from exactlog.core.config.broker_keys import BROKER_CONFIG_KEYS
 from exactlog.core.config.group_configs import GroupConfig
+from exactlog.core.config.inert_keys import INERT_BROKER_KEYS
 from exactlog.core.config.topic_configs import TopicConfig
 
 MODULES = """
@@ -70,6 +71,7 @@ def command_entries(command=cli, path="command exactlog"):
 def setting_entries():
     for kind, keys in (("broker", BROKER_CONFIG_KEYS), *STORED_SETTINGS.items()):
         yield from (f"setting {kind} {name}" for key in keys for name in (key.name, *key.aliases))
+    yield from (f"setting dynamic {name}" for name, key in INERT_BROKER_KEYS.items() if key.is_dynamic)
 
 
 if __name__ == "__main__":

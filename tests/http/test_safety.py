@@ -71,6 +71,7 @@ def test_describe_configs_hides_the_token():
     assert [entry.name for entry in entries if entry.is_sensitive] == [
         "http.token",
         "ssl.key.password",
+        "sasl.oauthbearer.jwks.endpoint.proxy",  # its URL can hold a password
         "cluster.etcd.password",
     ]
     assert "s3cret" not in repr(entries)

@@ -99,7 +99,7 @@ def test_groups_have_only_the_settings_of_share_groups(administration, new_name)
 
     (described,) = administration.describe_configs([admin.ConfigResource(kind.GROUP, new_name)]).values()
 
-    assert {key.partition(".")[0] for key in described.result()} == {"share"}
+    assert {key.partition(".")[0] for key in described.result()} == {"share", "errors"}  # dead letters
     with refused("INVALID_CONFIG"):
         changes = altered(kind.GROUP, new_name, "consumer.session.timeout.ms", "50000")
         outcome(administration.incremental_alter_configs([changes]))
