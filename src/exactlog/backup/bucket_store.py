@@ -13,14 +13,14 @@ from obstore.exceptions import AlreadyExistsError, BaseError
 from exactlog.backup.errors import BackupUnavailableError, MissingBucketError
 from exactlog.backup.object_store import PAGE
 from exactlog.clouds.addresses import BucketAddress
+from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.errors import ConfigError
 
 _logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-_FIRST_PAUSE_S: Final = 0.25
-_PAUSE_S_MAX: Final = 10.0
+_BACKOFF_S: Final = Backoff(first=0.25, longest=10.0)
 _ATTEMPTS_BEFORE_WARNING: Final = 3
 _ATTEMPTS_BEFORE_CONTACT: Final = 6
 """A server that has never accepted a connection is probably the wrong one, so that error comes sooner."""
@@ -114,7 +114,6 @@ class BucketStore:
     def _retry(self, action: str, name: str, request: Callable[[], T]) -> T:
         """Repeat a request after transient errors. obstore would repeat neither a 409 nor an interrupted write."""
         attempts = 0
-        pause_s = _FIRST_PAUSE_S
         while True:
             attempts += 1
             try:
@@ -130,8 +129,7 @@ class BucketStore:
             else:
                 self._has_contact = True
                 return result
-            sleep(pause_s * random.uniform(1, 1.5))  # noqa: S311  jitter
-            pause_s = min(2 * pause_s, _PAUSE_S_MAX)
+            sleep(_BACKOFF_S.pause_after(attempts) * random.uniform(1, 1.5))  # noqa: S311  jitter
 
     def _attempts_for(self, error: str) -> int:
         if _CERTIFICATE_ERROR.search(error) or not _TRANSIENT.search(error):

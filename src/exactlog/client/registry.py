@@ -15,6 +15,7 @@ from urllib.parse import quote, unquote, urlsplit
 
 from msgspec import Struct
 
+from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.errors import ConfigError, ExactlogError, UnavailableError
 
 TIMEOUT_MS_DEFAULT: Final = 30_000
@@ -22,8 +23,7 @@ TIMEOUT_MS_DEFAULT: Final = 30_000
 
 _ATTEMPT_S_MAX: Final = 10.0
 _ATTEMPT_S_MIN: Final = 0.5
-_PAUSE_S_FIRST: Final = 0.05
-_PAUSE_S_MAX: Final = 2.0
+_BACKOFF_S: Final = Backoff(first=0.05, longest=2.0)
 _RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024
 _MESSAGE_LENGTH_MAX: Final = 2_000
 _MEDIA_TYPE: Final = "application/vnd.schemaregistry.v1+json"
@@ -109,7 +109,8 @@ class RegistryClient:
             RegistryUnavailableError: the timeout passed.
         """
         content = None if body is None else json.dumps(body).encode()
-        deadline, pause_s = time.monotonic() + self._timeout_s, _PAUSE_S_FIRST
+        deadline = time.monotonic() + self._timeout_s
+        pauses_s = _BACKOFF_S.pauses()
         failure = ""
         while True:
             for server in list(self._servers):
@@ -133,10 +134,10 @@ class RegistryClient:
                 if is_sent and method == "DELETE":
                     raise self._unavailable(f"{failure}; the deletion may or may not have happened")
                 self._servers = [*self._servers[1:], server]  # The next request starts with a server that works.
+            pause_s = next(pauses_s)
             if time.monotonic() + pause_s >= deadline:
                 raise self._unavailable(failure)
             time.sleep(pause_s)
-            pause_s = min(2 * pause_s, _PAUSE_S_MAX)
 
     def __repr__(self) -> str:
         return f"RegistryClient({self.url!r})"

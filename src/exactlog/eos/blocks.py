@@ -6,6 +6,7 @@ from time import sleep
 from types import TracebackType
 from typing import Self, TypeVar
 
+from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.aiokafka_client import AiokafkaClient
 from exactlog.eos.client import Headers, Message, TransactionalClient, library_of
@@ -232,7 +233,7 @@ def _check_records(records: object, *, has_consumer: bool, retries: int) -> None
 
 def retry_pause_s(attempt: int) -> float:
     """Return the backoff. It reaches 3 s, the default heartbeat interval, so that a member notices a rebalance."""
-    return min(0.05 * 2.0 ** min(attempt, 6), 3.0)
+    return Backoff(first=0.05, longest=3.0).pause_after(attempt + 1)
 
 
 async def uninterrupted(steps: Awaitable[None], *, on_cancel: Callable[[], None] = lambda: None) -> None:

@@ -16,6 +16,7 @@ from exactlog.core.journal.expectation import Expectation
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import NewEvent
 from exactlog.core.journal.validation import check_headers, check_integer, check_ordered_items
+from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.flags import check_flags
 from exactlog.journal.append.appender import AppendOptions
@@ -25,8 +26,7 @@ from exactlog.journal.parts import Fold, Parts
 
 _log = logging.getLogger(__name__)
 
-_BACKOFF_S: Final = 0.005
-_BACKOFF_DOUBLINGS_MAX: Final = 8
+_BACKOFF_S: Final = Backoff(first=0.01, longest=1.28)
 
 Decision: TypeAlias = Iterable[object] | None
 
@@ -174,5 +174,5 @@ class Update:
                 f"cannot update journal {self._journal.key}: other writers were first in {self._conflicts} attempts",
                 hint="retry later, or route the writes of this entity through one process",
             ) from conflict
-        longest_s = _BACKOFF_S * 2 ** min(self._conflicts, _BACKOFF_DOUBLINGS_MAX)
+        longest_s = _BACKOFF_S.pause_after(self._conflicts)
         await asyncio.sleep(random.uniform(0, longest_s))  # noqa: S311  jitter

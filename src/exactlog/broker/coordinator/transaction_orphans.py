@@ -21,6 +21,7 @@ from exactlog.broker.coordinator.transaction_markers import MarkerWriter
 from exactlog.broker.coordinator.transaction_writes import BlockedProducer
 from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.log.producer_state import ProducerEntry
+from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.decisions import Outcome
 from exactlog.core.model.error_code import ErrorCode
@@ -38,8 +39,7 @@ _logger = logging.getLogger(__name__)
 _Runner: TypeAlias = ShardRunner[TransactionShard]
 _Shards: TypeAlias = LoadedShards[TransactionShard]
 
-_RETRY_S = 0.1
-_RETRY_S_MAX = 10.0
+_BACKOFF_S = Backoff(first=0.1, longest=10.0)
 
 
 class _Status(Enum):
@@ -114,7 +114,7 @@ class Orphans:
             if not orphaned or partition.failure is not None or self._topics.by_name(key.topic) is None:
                 return
             if partition.open_transactions():
-                await sleep(_RETRY_S)
+                await sleep(_BACKOFF_S.first)
 
     def _leave_undecided(self, partition: PartitionLog, producers: Sequence[ProducerEntry], shards: _Shards) -> None:
         missing = [f"{TRANSACTION_STATE}-{index} ({error.name})" for index, error in shards.missing.items()]
@@ -145,7 +145,8 @@ class Orphans:
 
         Storage errors and undecided transactions are retried until they are resolved or the broker stops.
         """
-        left, delay_s = blocked, _RETRY_S
+        left = blocked
+        pauses_s = _BACKOFF_S.pauses()
         while left:
             shard_loaded = self._shard_loaded
             shards = await self._load_each()
@@ -159,8 +160,7 @@ class Orphans:
                     then(each)
             left = [each for each, status in statuses if status is not _Status.COORDINATED]
             if any(status is _Status.ORPHANED for _, status in statuses):
-                await sleep(delay_s)
-                delay_s = min(2 * delay_s, _RETRY_S_MAX)
+                await sleep(next(pauses_s))
             elif left:
                 await shard_loaded.wait()
 

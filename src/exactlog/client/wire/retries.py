@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Final, TypeVar
 
 from exactlog.client.ports import ClientSettings, NoBrokerError
+from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.errors import ExactlogError, UnavailableError
 
 Result = TypeVar("Result")
@@ -65,11 +66,7 @@ async def retry_from_first_failure(
 
 
 def _pauses_s(settings: ClientSettings) -> Iterator[float]:
-    """Yield the backoff before each retry."""
-    backoff_ms = settings.backoff_ms
-    while True:
-        yield backoff_ms / 1000
-        backoff_ms = min(2 * backoff_ms, settings.backoff_ms_max)
+    return Backoff(first=settings.backoff_ms / 1000, longest=settings.backoff_ms_max / 1000).pauses()
 
 
 class _Errors:

@@ -15,15 +15,15 @@ from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.protocol.peer_blocks import RANGES_MAX, PeerBlocks
 from exactlog.core.cluster.link_format import Health
 from exactlog.core.cluster.manifest import top_name
+from exactlog.core.model.backoff import Backoff
 
 _logger = logging.getLogger(__name__)
 
 _FILE_COST_BYTES: Final = 16 * 1024  # the least that a file counts for in the rate limits
 _BATCH_BYTES: Final = 4 * 1024 * 1024
 _SCRUB_STEP_BYTES: Final = 1024 * 1024
-_RETRY_S: Final = 0.25
-_RETRY_S_MAX: Final = 8.0
-_LASTING_RETRY_S: Final = 4.0
+_BACKOFF_S: Final = Backoff(first=0.25, longest=8.0)
+_LASTING_RETRIES: Final = 4
 _REPORT_INTERVAL_S: Final = 10.0
 
 
@@ -67,7 +67,7 @@ class Repairer:
         self._bytes_left = self._bytes_total = self._damage_count = 0
         self._is_waiting = False
         self._reported_at = self._retry_at = 0.0
-        self._retry_s = _RETRY_S
+        self._retries = 0
         self._is_checking = True
         self.unrepaired_file: str | None = None
         """One of the files that several attempts in a row could not repair."""
@@ -94,7 +94,7 @@ class Repairer:
                 files.has_work.clear()
                 self._check_and_repair()
                 if self._replica.member.unfinished or not self._scrub_rate:
-                    files.has_work.wait(_RETRY_S)
+                    files.has_work.wait(_BACKOFF_S.first)
                 elif self._runtime.monotonic() >= scrub_at:
                     pause_s = next(scrub)
                     scrub_at = self._runtime.monotonic() + pause_s
@@ -127,16 +127,15 @@ class Repairer:
     def _retry(self) -> None:
         """Try the unrepaired files again, with a backoff, because each attempt reads them."""
         if not self._unrepaired:
-            self._retry_s, self.unrepaired_file = _RETRY_S, None
+            self._retries = 0
+            self.unrepaired_file = None
         elif self._runtime.monotonic() >= self._retry_at:
             paths, self._unrepaired = sorted(self._unrepaired), set()
             self._repair(paths, is_counted=False)
-            self._retry_at, self._retry_s = (
-                self._runtime.monotonic() + self._retry_s,
-                min(2 * self._retry_s, _RETRY_S_MAX),
-            )
+            self._retries += 1
+            self._retry_at = self._runtime.monotonic() + _BACKOFF_S.pause_after(self._retries)
             # The first attempts can also fail because the other members have already changed the file.
-            self.unrepaired_file = min(self._unrepaired, default=None) if self._retry_s >= _LASTING_RETRY_S else None
+            self.unrepaired_file = min(self._unrepaired, default=None) if self._retries >= _LASTING_RETRIES else None
             if self.unrepaired_file is not None:
                 self._report("no reachable member has the right bytes of %s", self.unrepaired_file)
 

@@ -6,6 +6,7 @@ from typing import Final
 from msgspec import Struct
 
 from exactlog.core.cluster.link_format import Health
+from exactlog.core.model.backoff import Backoff
 
 _SLOW_FRACTION: Final = 20
 _BACKOFF_S_MAX: Final = 300.0
@@ -36,6 +37,7 @@ class Progress(Struct, kw_only=True):
         delay_s: the time by which it has recently delayed commits.
         is_slow: whether it left the set, or should leave it, because of its delays.
         backoff_s: how long a slow member must be quick before it returns. It doubles each time.
+        slow_count: how often the member has been slow without a long break.
         slow_at: when it was last seen to be slow.
         stalled_at: when commits last stopped waiting for it because it had fallen silent.
     """
@@ -57,6 +59,7 @@ class Progress(Struct, kw_only=True):
     delay_s: float = 0.0
     is_slow: bool = False
     backoff_s: float = 0.0
+    slow_count: int = 0
     slow_at: float = -math.inf
     stalled_at: float = -math.inf
 
@@ -81,7 +84,8 @@ class Progress(Struct, kw_only=True):
         """Keep the member out of the set for its backoff, counted from now."""
         if not self.is_slow:
             is_repeated = now - self.slow_at < _REPEAT_S
-            self.backoff_s = max(lag_s, min(2 * self.backoff_s, _BACKOFF_S_MAX)) if is_repeated else lag_s
+            self.slow_count = self.slow_count + 1 if is_repeated else 1
+            self.backoff_s = Backoff(first=lag_s, longest=max(lag_s, _BACKOFF_S_MAX)).pause_after(self.slow_count)
         self.is_slow, self.slow_at, self.delay_s = True, now, 0.0
 
     def end_backoff(self, now: float) -> None:

@@ -11,6 +11,7 @@ from exactlog.core.journal.erasure import Erased
 from exactlog.core.journal.errors import ProjectionFailed
 from exactlog.core.journal.projection_format import HEADER_KEY, FailedEvent, Progress, decode_header, progress_of
 from exactlog.core.log.positions import ChangeKind, PartitionHistory, check_position
+from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.projections.definition import Definition
@@ -31,8 +32,7 @@ _log = logging.getLogger(__name__)
 _BATCH_STEPS_MAX: Final = 1_000
 _BATCH_S: Final = 0.2
 """A batch ends after the event that exceeds this time, so that slow handlers do not hold the database's locks."""
-_RETRY_S: Final = 0.1
-_RETRY_S_MAX: Final = 30.0
+_BACKOFF_S: Final = Backoff(first=0.1, longest=30.0)
 
 
 class _Batch:
@@ -244,7 +244,7 @@ class PartitionWorker:
     def _note_failure(self, step: Step, error: Exception) -> None:
         step.error = error
         step.failures += 1
-        self._retry_at = time.monotonic() + min(_RETRY_S_MAX, _RETRY_S * 2 ** min(step.failures - 1, 16))
+        self._retry_at = time.monotonic() + _BACKOFF_S.pause_after(step.failures)
         if step.failures < self._definition.attempts:
             _log.warning("projection %s will retry %s: %r", self._definition.name, self._describe(step), error)
 

@@ -24,6 +24,7 @@ from exactlog.client.ports import (
 )
 from exactlog.client.tasks import all_of, stop_task
 from exactlog.core.journal.projection_format import decode_progress, partitions_of, position_key
+from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, FencedError, KafkaError, NotFoundError, OffsetOutOfRangeError
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -43,8 +44,7 @@ _POLL_S_MAX: Final = 0.2
 _CHECK_S: Final = 1.0
 """The interval at which idle partitions are checked for a rebuild and a changed log, and offsets are committed."""
 _PROBE_S: Final = 2.0
-_BACKOFF_S: Final = 0.1
-_BACKOFF_S_MAX: Final = 5.0
+_BACKOFF_S: Final = Backoff(first=0.1, longest=5.0)
 
 
 class Worker:
@@ -116,13 +116,16 @@ class Worker:
                 await self._member.leave()
 
     async def _run(self) -> None:
-        poll_s, backoff_s, failing_since, has_worked = _POLL_S, _BACKOFF_S, None, False
+        poll_s = _POLL_S
+        pauses_s = _BACKOFF_S.pauses()
+        failing_since: float | None = None
+        has_worked = False
         while True:
             try:
                 is_busy = await self._turn()
             except FencedError as error:
                 _log.info("projection %s loads its positions again: %s", self._definition.name, error)
-                await self._pause(_BACKOFF_S)
+                await self._pause(_BACKOFF_S.first)
                 continue
             except ExactlogError as error:
                 failing_since = failing_since or time.monotonic()
@@ -132,12 +135,13 @@ class Worker:
                     raise
                 _log.warning("projection %s is waiting, and will try again: %s", self._definition.name, error)
                 self._failing.set(1)
-                await self._pause(backoff_s)
-                backoff_s = min(_BACKOFF_S_MAX, backoff_s * 2)
+                await self._pause(next(pauses_s))
                 continue
             self._failing.set(0)
             self._turns += 1
-            backoff_s, failing_since, has_worked = _BACKOFF_S, None, True
+            pauses_s = _BACKOFF_S.pauses()
+            failing_since = None
+            has_worked = True
             if self._is_done():
                 return
             if not is_busy:

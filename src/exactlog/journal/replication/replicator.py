@@ -24,6 +24,7 @@ from exactlog.core.journal.errors import HeadLost
 from exactlog.core.journal.projection_format import TOPIC_PREFIX
 from exactlog.core.journal.read_plan import head_lost
 from exactlog.core.journal.validation import check_topic_prefixes
+from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ConfigError, ExactlogError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -261,7 +262,8 @@ class _TopicReplicator:
 
     async def run(self) -> None:
         """Run the group member, and restart it with exponential backoff after every failure."""
-        backoff_ms = self._settings.backoff_ms
+        backoff_ms = Backoff(first=self._settings.backoff_ms, longest=self._settings.backoff_ms_max)
+        pauses_ms = backoff_ms.pauses()
         while True:
             self._started_at = time.monotonic()
             self._polled_at = None
@@ -278,9 +280,8 @@ class _TopicReplicator:
             self._unmarked.clear()
             self._poll, self._fetch = _Count(), _Count()
             if self._shared.metrics.polls.value > polls:
-                backoff_ms = self._settings.backoff_ms
-            await asyncio.sleep(backoff_ms * random.uniform(0.5, 1) / 1000)  # noqa: S311  jitter
-            backoff_ms = min(backoff_ms * 2, self._settings.backoff_ms_max)
+                pauses_ms = backoff_ms.pauses()
+            await asyncio.sleep(next(pauses_ms) * random.uniform(0.5, 1) / 1000)  # noqa: S311  jitter
 
     def _report(self, scope: str | TopicPartition, error: Exception) -> None:
         """Record why a topic or partition is not being replicated, and log it unless it was just logged."""

@@ -13,6 +13,7 @@ from typing import Any, Final
 from exactlog.client.tasks import all_of
 from exactlog.client.wire.tls import tls_context
 from exactlog.core.journal.errors import Retriable
+from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.errors import ExactlogError
 from exactlog.extras import install_hint
 from exactlog.journal.stores.cassandra_location import CassandraLocation
@@ -178,7 +179,7 @@ class CassandraSession:
 
     async def _with_retries(self, request: Callable[[], Any]) -> Any:  # noqa: ANN401  the driver is untyped
         tries_left = TRIES_MAX
-        seconds = BACKOFF_SECONDS
+        pauses_s = Backoff(first=BACKOFF_SECONDS, longest=1.0).pauses()
         while True:
             tries_left -= 1
             try:
@@ -188,8 +189,7 @@ class CassandraSession:
                     raise self._translate(error) from error
             except Exception as error:  # the driver's errors have no common base class
                 raise self._translate(error) from error
-            await asyncio.sleep(seconds * random.uniform(1, 1.5))  # noqa: S311  jitter
-            seconds *= 2
+            await asyncio.sleep(next(pauses_s) * random.uniform(1, 1.5))  # noqa: S311  jitter
 
     def _translate(self, error: Exception) -> ExactlogError:
         """Classify an error of the driver. Only a rejection is specific to the statement that caused it."""

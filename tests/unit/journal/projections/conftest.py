@@ -18,7 +18,7 @@ def broker():
 
 @pytest.fixture(autouse=True)
 def quick_retries(monkeypatch):
-    monkeypatch.setattr(partition_worker, "_RETRY_S", 0.001)
+    monkeypatch.setattr(partition_worker, "_BACKOFF_S", partition_worker._BACKOFF_S._replace(first=0.001))
 
 
 @pytest.fixture

@@ -5,6 +5,8 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from exactlog.core.model.backoff import Backoff
+
 
 class FailureCause(IntEnum):
     """Why a record will never be accepted. The numbers are stored."""
@@ -33,4 +35,5 @@ class FailurePolicy(Struct, frozen=True, kw_only=True):
 
     def delay_ms(self, delivery_count: int) -> int:
         """Return the delay after this many failed attempts. It doubles, and is never below the first delay."""
-        return min(self.backoff_ms << (delivery_count - 1), max(self.backoff_ms, self.backoff_ms_max))
+        backoff_ms = Backoff(first=self.backoff_ms, longest=max(self.backoff_ms, self.backoff_ms_max))
+        return int(backoff_ms.pause_after(delivery_count))

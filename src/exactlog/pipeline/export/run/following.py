@@ -11,6 +11,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.errors import SparkFailedError, SparkGoneError, WorkerFailedError, causes, explain
 from exactlog.pipeline.export.run.driver import Export, Progress, open_export
@@ -101,7 +102,7 @@ class TableJob:
         self._is_alone = is_alone
         self._resources = ExitStack()
         self._export: Export | None = None
-        self._retry_s = _RETRY_S_MIN
+        self._failures = 0
         self._retry_at = 0.0
         self._merge_at = 0.0
 
@@ -118,7 +119,7 @@ class TableJob:
             self._fail(raised)
             return True
         self.tally.succeeded()
-        self._retry_s = _RETRY_S_MIN
+        self._failures = 0
         if not self._settings.follow:
             self.close()
         return is_complete
@@ -160,11 +161,10 @@ class TableJob:
         if self.tally.error is None or self.tally.error.code != error.code:
             self._log_failure(error, waits=waits)
         self.tally.error = error
-        self._retry_at = time.monotonic() + self._retry_s
-        if waits:
-            self._retry_s = min(2 * self._retry_s, _OUTAGE_RETRY_S_MAX)
-        else:
-            self._retry_s = min(2 * self._retry_s, _RETRY_S_MAX)
+        self._failures += 1
+        backoff_s = Backoff(first=_RETRY_S_MIN, longest=_OUTAGE_RETRY_S_MAX if waits else _RETRY_S_MAX)
+        self._retry_at = time.monotonic() + backoff_s.pause_after(self._failures)
+        if not waits:
             self.tally.version = None  # The user may cure this failure by deleting the table.
 
     def _log_failure(self, error: ExactlogError, *, waits: bool) -> None:
