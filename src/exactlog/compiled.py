@@ -57,6 +57,7 @@ REQUEST_PATH: Final = (
     "exactlog.core.group.committed_offsets",
     "exactlog.core.group.pending_offsets",
     "exactlog.core.log.producer_state",
+    "exactlog.core.log.record_rules",
     "exactlog.core.model.decisions",
     "exactlog.core.model.sequences",
     "exactlog.core.protocol.fetch_parts",

@@ -3,8 +3,11 @@
 from collections.abc import Iterable, Mapping
 from typing import TypeAlias
 
+from msgspec.structs import replace
+
 from exactlog.core.codec.compression import Compression
 from exactlog.core.config.topic_configs import TopicConfig
+from exactlog.core.log.record_rules import record_rules
 from exactlog.core.model.ids import NO_TIMESTAMP, TimestampMs
 from exactlog.core.model.limits import RECORDS_DECOMPRESSED_BYTES_MAX
 from exactlog.core.record.batch_builder import NewRecord, build_batch
@@ -58,10 +61,11 @@ def build_stamped_batch(
         batch = build_batch(stamped, compression=compression)
     except ValueError as error:
         raise InvalidArgumentError(f"the records cannot be encoded: {error}") from error
-    verdict = validate_produced(batch, RecordRules(config.max_message_bytes, "compact" in config.cleanup_policy))
+    rules = record_rules(config, now_ms_min=now_ms, now_ms_max=now_ms)
+    _check_timestamps(stamped, rules)
+    verdict = validate_produced(batch, replace(rules, compression=None))  # the caller has chosen the codec
     if isinstance(verdict, InvalidRecords):
         raise InvalidArgumentError(f"the records were rejected: {verdict.message}")
-    _check_timestamps(stamped, config, now_ms=now_ms)
     return verdict.header, batch if verdict.batch is batch else bytearray(verdict.batch)
 
 
@@ -81,11 +85,9 @@ def _check_uncompressed_size(records: list[NewRecord]) -> None:
         )
 
 
-def _check_timestamps(records: list[NewRecord], config: TopicConfig, *, now_ms: int) -> None:
-    if config.message_timestamp_type == "LogAppendTime":
-        return
-    earliest = now_ms - config.message_timestamp_before_max_ms
-    latest = now_ms + config.message_timestamp_after_max_ms
+def _check_timestamps(records: list[NewRecord], rules: RecordRules) -> None:
+    """Reject a timestamp with an error that names the settings, which Kafka's message does not."""
+    earliest, latest = rules.earliest_ms, rules.latest_ms
     for record in records:
         if not earliest <= record.timestamp_ms <= latest:
             raise InvalidArgumentError(

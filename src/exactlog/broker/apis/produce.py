@@ -47,10 +47,9 @@ from exactlog.broker.handling.transactional_produce import (
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.partition_lookup import OPENING_WAIT_S, find_partition, offline_reason, open_partitions
 from exactlog.broker.topics.topic_registry import Topic
-from exactlog.core.codec.compression import Compression
 from exactlog.core.codec.wire_types import Buffer
-from exactlog.core.config.definition import LONG_MAX
 from exactlog.core.config.topic_configs import TopicConfig
+from exactlog.core.log.record_rules import record_rules
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
@@ -84,11 +83,6 @@ INTERNAL_WRITER = "__admin_client"
 # Module-level aliases avoid a slow enum lookup in every request.
 _WRITE: Final = Operation.WRITE
 _TOPIC: Final = ResourceType.TOPIC
-_TIMESTAMP_MIN: Final = -LONG_MAX - 1
-
-_CODECS: Final = {"producer": None, "uncompressed": Compression.NONE} | {
-    codec.name.lower(): codec for codec in Compression
-}
 """The codec for each value of `compression.type`."""
 
 _OVERLOADED: Final = InvalidRecords(
@@ -228,19 +222,14 @@ def _check_batch(
 
 
 def _rules_of(config: TopicConfig, now_ms: int, clock: Clock, client_clock: Clock | None) -> RecordRules:
-    earliest, latest = _TIMESTAMP_MIN, LONG_MAX
-    if config.message_timestamp_type != "LogAppendTime":
-        earliest = now_ms - config.message_timestamp_before_max_ms
-        for other_ms in other_times_ms(clock):
-            earliest = min(earliest, other_ms - config.message_timestamp_before_max_ms)
-            now_ms = max(now_ms, other_ms)
-        if client_clock is not None:
-            now_ms = max(now_ms, client_clock.now_ms())
-        if config.message_timestamp_after_max_ms < LONG_MAX - now_ms:
-            latest = now_ms + config.message_timestamp_after_max_ms
-    codec = _CODECS[config.compression_type]
-    level = getattr(config, f"compression_{config.compression_type}_level", None) if codec else None
-    return RecordRules(config.max_message_bytes, "compact" in config.cleanup_policy, earliest, latest, codec, level)
+    """Return rules that accept a timestamp if it is valid at any time that may be the right one."""
+    now_ms_min = now_ms_max = now_ms
+    for other_ms in other_times_ms(clock):
+        now_ms_min = min(now_ms_min, other_ms)
+        now_ms_max = max(now_ms_max, other_ms)
+    if client_clock is not None:
+        now_ms_max = max(now_ms_max, client_clock.now_ms())
+    return record_rules(config, now_ms_min=now_ms_min, now_ms_max=now_ms_max)
 
 
 def _with_schemas(rules: RecordRules, topic: Topic, state: RegistryState) -> RecordRules:
