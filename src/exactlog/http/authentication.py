@@ -146,7 +146,7 @@ def _unauthenticated(config: BrokerConfig) -> ProblemError:
     if config.http_protocol.has_sasl and config.has_tokens:
         hint = "Send `Authorization: Bearer TOKEN`, or a user name and password, as in `curl -u NAME`."
     elif config.http_protocol.has_sasl:
-        hint = "Send a user name and password with Basic authentication, as in `curl -u NAME`."
+        hint = "Send a user name and password with Basic authentication."
     elif config.http_token:
         hint = "Send `Authorization: Bearer TOKEN`. In a browser, enter the token as the password of any user."
     else:

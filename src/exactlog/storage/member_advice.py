@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.errors import DamageError, ExactlogError
 from exactlog.storage.fs.directory_lock import MEMBER_FILE
 
 MEMBER_ADVICE: Final = (
@@ -23,8 +23,13 @@ def is_in_member(path: str | Path) -> bool:
 
 def correct_advice(error: ExactlogError, path: str | Path) -> None:
     """Replace the hint of an error about the files below a path, if it advises a restore into a member's directory."""
-    if error.code == "damage" and "backup" in error.hint and is_in_member(path):
+    if _needs_backup(error) and is_in_member(path):
         error.hint = MEMBER_ADVICE
+
+
+def _needs_backup(error: BaseException | None) -> bool:
+    """Check the cause too, because callers wrap an error to add the partition or the offset."""
+    return isinstance(error, DamageError) and (error.needs_backup or _needs_backup(error.__cause__))
 
 
 @contextmanager

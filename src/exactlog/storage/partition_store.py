@@ -213,7 +213,7 @@ class PartitionStore:
         settings = self._log_settings(config)
         tail = self._journaled.get(name, JournaledTail())
         if tail.damage is not None:
-            raise DamageError(f"{topic_partition}: {tail.damage}", hint=RESTORE_WHOLE_BACKUP)
+            raise DamageError(f"{topic_partition}: {tail.damage}", hint=RESTORE_WHOLE_BACKUP, needs_backup=True)
         files = self._segment_files(config)
         boot_epoch = self._settings.boot_epoch
         log = recover(
@@ -319,6 +319,7 @@ def _check_belongs(log: RecoveredLog, what: str, *, topic_id: UUID, leader_epoch
         raise DamageError(
             f"{what} belongs to topic id {found_id}, not to {topic_id}",
             hint=f"put this topic's own directory back if it was moved; otherwise {RESTORE_WHOLE_BACKUP}",
+            needs_backup=True,
         )
     written_epoch = max(log.table.leader_epoch, log.adopted_leader_epoch)
     if written_epoch > leader_epoch:
@@ -326,6 +327,7 @@ def _check_belongs(log: RecoveredLog, what: str, *, topic_id: UUID, leader_epoch
             f"{what} was written at leader epoch {written_epoch}, but the broker is at epoch {leader_epoch}: "
             "the catalog is older than the partition",
             hint=f"put this data directory's own catalog back if it was moved; otherwise {RESTORE_WHOLE_BACKUP}",
+            needs_backup=True,
         )
     return metadata
 

@@ -160,7 +160,7 @@ def read(
             write(row)
             progress.update(count)
     if damage:
-        raise DamageError(f"the newest records may be missing: {damage[0]}", hint=damage[0].hint)
+        raise DamageError(f"the newest records may be missing: {damage[0]}", hint=damage[0].hint) from damage[0]
 
 
 @log.command()

@@ -225,6 +225,7 @@ def scan_rounds(read: ReadBytes, size_bytes: int, header: FileHeader) -> Iterato
             raise DamageError(
                 f"record {sequence} at byte {position} is corrupt, but record {later} at byte {candidate} is intact",
                 hint=f"acknowledged writes are missing; {RESTORE_WHOLE_BACKUP}",
+                needs_backup=True,
             )
 
 

@@ -208,11 +208,13 @@ def checked_blocks(name: CompactedName, read_at: ReadAt, *, path_hint: str) -> I
             version += content.count(b"\n")
         is_complete = version == name.last_version + 1 and not read_at(1, start)
     if not is_complete:
-        raise DamageError(f"{path_hint} has more lines than versions", hint=REPAIR_FROM_BACKUP)
+        raise DamageError(f"{path_hint} has more lines than versions", hint=REPAIR_FROM_BACKUP, needs_backup=True)
 
 
 def _unreadable(path_hint: str, version: int) -> DamageError:
-    return DamageError(f"{path_hint}: delta version {version} is corrupt or missing", hint=REPAIR_FROM_BACKUP)
+    return DamageError(
+        f"{path_hint}: delta version {version} is corrupt or missing", hint=REPAIR_FROM_BACKUP, needs_backup=True
+    )
 
 
 def _find_line_ends(read_at: ReadAt) -> "array[int]":

@@ -101,9 +101,17 @@ class EncodeError(ExactlogError):
 
 
 class DamageError(ExactlogError):
-    """Stored data is corrupt. The message names the partition, the version and the file."""
+    """Stored data is corrupt. The message names the partition, the version and the file.
+
+    Attributes:
+        needs_backup: whether the remedy for a single broker's directory is its backup.
+    """
 
     code = "damage"
+
+    def __init__(self, message: str, *, hint: str = "", needs_backup: bool = False) -> None:
+        super().__init__(message, hint=hint)
+        self.needs_backup = needs_backup
 
 
 class InvariantError(AssertionError):

@@ -100,7 +100,9 @@ def decode_security_state(text: str) -> SecurityState:
         state = msgspec.json.decode(text, type=SecurityState)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         hint = RESTORE_WHOLE_BACKUP
-        raise DamageError(f"catalog: the users and ACLs are malformed: {error}", hint=hint) from error
+        raise DamageError(
+            f"catalog: the users and ACLs are malformed: {error}", hint=hint, needs_backup=True
+        ) from error
     if state.format != _FORMAT_VERSION:
         raise DamageError(f"catalog: the users and ACLs have format {state.format}", hint="upgrade exactlog")
     return state

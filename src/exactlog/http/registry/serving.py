@@ -175,8 +175,7 @@ def _rejection(error: RejectedError) -> _Reply:
 
 def _problem(error: ProblemError) -> _Reply:
     status = error.problem.status
-    hint = "Log in with Basic authentication." if "Basic" in error.hint else error.hint  # few of these clients are curl
-    return _error(status, status * 100 + 1 if status in {401, 403} else status, f"{error}. {hint}".strip())
+    return _error(status, status * 100 + 1 if status in {401, 403} else status, f"{error}. {error.hint}".strip())
 
 
 def _error(status: int, code: int, message: str) -> _Reply:

@@ -127,7 +127,9 @@ class Catalog:
         except sqlite3.DatabaseError as error:
             code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF  # the primary result code
             hint = _HINTS.get(code, RESTORE_WHOLE_BACKUP)
-            raise DamageError(f"{self._path}: cannot open the catalog: {error}", hint=hint) from error
+            raise DamageError(
+                f"{self._path}: cannot open the catalog: {error}", hint=hint, needs_backup=code not in _HINTS
+            ) from error
 
     @contextmanager
     def _locked(self) -> Iterator[None]:

@@ -57,4 +57,4 @@ def describe_missing_commits(marker: CloseMarker | None, newest_version: int) ->
 def require_newest_commits(marker: CloseMarker | None, newest_version: int, *, name: str) -> None:
     """Raise `DamageError` if the delta log of the partition `name` ends before its marker."""
     if (missing := describe_missing_commits(marker, newest_version)) is not None:
-        raise DamageError(f"{name}: {missing}", hint=RESTORE_NEWEST_COMMITS)
+        raise DamageError(f"{name}: {missing}", hint=RESTORE_NEWEST_COMMITS, needs_backup=True)

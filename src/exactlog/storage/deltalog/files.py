@@ -70,6 +70,7 @@ class DeltaLogFiles:
             raise DamageError(
                 f"{self.directory} holds neither a delta commit nor a checkpoint",
                 hint=f"remove the partition's directory if it never held data; otherwise {RESTORE_WHOLE_BACKUP}",
+                needs_backup=True,
             )
 
     def list_names(self) -> None:
@@ -81,7 +82,7 @@ class DeltaLogFiles:
         try:
             names = self._filesystem.list_names(self.directory)
         except FileNotFoundError:
-            raise DamageError(f"{self.directory} is missing", hint=RESTORE_WHOLE_BACKUP) from None
+            raise DamageError(f"{self.directory} is missing", hint=RESTORE_WHOLE_BACKUP, needs_backup=True) from None
         parsed = [parse_delta_log_name(name) for name in names]
         self.loose_versions = {name.version for name in parsed if isinstance(name, CommitName)}
         self.packs = sorted((name for name in parsed if isinstance(name, CompactedName)), key=_first_version)
@@ -184,6 +185,7 @@ class DeltaLogFiles:
                     raise DamageError(
                         f"{error.filename}: delta version {version} is missing, though later ones exist",
                         hint=f"{REPAIR_FROM_BACKUP}; later versions cannot be trusted until then",
+                        needs_backup=True,
                     ) from None
             packs_before = self.packs
             self.list_names()

@@ -169,6 +169,7 @@ def _check_follows(delta_log: DeltaLogFiles, previous: CompactedName, pack: Comp
         raise DamageError(
             f"{delta_log.pack_path(pack)} does not follow from delta version {previous.last_version}",
             hint=REPAIR_FROM_BACKUP,
+            needs_backup=True,
         )
 
 

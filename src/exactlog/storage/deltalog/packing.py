@@ -205,6 +205,7 @@ def _checked_commits(delta_log: DeltaLogFiles, plan: PackPlan) -> Iterator[Decod
             raise DamageError(
                 f"{delta_log.directory}: delta version {version} is missing, though later ones exist",
                 hint=f"{REPAIR_FROM_BACKUP}; packing stops until then",
+                needs_backup=True,
             )
         (path, found), *others = copies.items()
         for other_path, other in others:
@@ -218,6 +219,7 @@ def _checked_commits(delta_log: DeltaLogFiles, plan: PackPlan) -> Iterator[Decod
                 f"{path}: delta version {version} does not follow from version {version - 1}: its prev_crc is "
                 f"{found.commit.prev_crc}, not {before.chain_crc}",
                 hint=f"{REPAIR_FROM_BACKUP}; packing stops until then",
+                needs_backup=True,
             )
         if version <= plan.last_version:
             yield found

@@ -498,7 +498,7 @@ class TableReader:
         now._check_not_deleted(offset)
         if error.filename.rpartition("/")[2] not in {segment.name for segment in now.snapshot().segments}:
             raise VersionExpiredError(self.name, oldest=now.snapshot().version)  # compacted since
-        return DamageError(f"{error.filename} is missing", hint=REPAIR_FROM_BACKUP)
+        return DamageError(f"{error.filename} is missing", hint=REPAIR_FROM_BACKUP, needs_backup=True)
 
 
 class _Extent(Struct, frozen=True):

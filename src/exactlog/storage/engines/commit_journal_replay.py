@@ -189,13 +189,14 @@ class _Replay:
             header = decode_file_header(file.read_at(HEADER_BYTES, 0), number=number)
         except DecodeError as error:
             if size > HEADER_BYTES:
-                raise DamageError(str(error), hint=RESTORE_WHOLE_BACKUP) from error
+                raise DamageError(str(error), hint=RESTORE_WHOLE_BACKUP, needs_backup=True) from error
             return  # The header is synced before the first round is written, so the file has no rounds.
         if header.first_sequence != self._expected_sequence and self._expected_sequence is not None:
             raise DamageError(
                 f"it starts at group commit {header.first_sequence}, so group commit {self._expected_sequence} is "
                 "missing",
                 hint=f"acknowledged writes are missing; {RESTORE_WHOLE_BACKUP}",
+                needs_backup=True,
             )
         self._expected_sequence = header.first_sequence
         start, end, last = 0, HEADER_BYTES, None

@@ -173,6 +173,7 @@ def _check_no_gap(delta_log: DeltaLogFiles, plan: VacuumPlan) -> None:
         raise DamageError(
             f"{delta_log.directory}: delta version {oldest - 1} is missing, though later ones exist",
             hint=f"{REPAIR_FROM_BACKUP}; no version expires until then",
+            needs_backup=True,
         )
 
 

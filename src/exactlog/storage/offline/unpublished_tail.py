@@ -142,7 +142,7 @@ def _group_commits(filesystem: Filesystem, path: Path) -> Iterator[FoundRound]:
     try:
         header = decode_file_header(file.read_at(HEADER_BYTES, 0), number=number)
     except DecodeError as error:
-        raise DamageError(f"{path}: {error}", hint=RESTORE_WHOLE_BACKUP) from error
+        raise DamageError(f"{path}: {error}", hint=RESTORE_WHOLE_BACKUP, needs_backup=True) from error
     # A running broker appends into preallocated space during the scan, so a record can look torn while a later one
     # looks whole. Real corruption stops a second scan at the same record.
     failed_at = None

@@ -40,7 +40,11 @@ def choose_checkpoint(
                 _warn_of_gap(history)
                 return found
             if is_synced:
-                raise DamageError(f"{history.name}: checkpoint of version {found.version}: {fault}", hint=RESTORE_BYTES)
+                raise DamageError(
+                    f"{history.name}: checkpoint of version {found.version}: {fault}",
+                    hint=RESTORE_BYTES,
+                    needs_backup=True,
+                )
         _logger.warning("%s: skipping checkpoint %d: %s", history.name, found.version, fault)
         newest_fault = newest_fault or fault
     if _CREATION not in history.delta_log.versions:

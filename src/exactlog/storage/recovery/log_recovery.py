@@ -322,7 +322,9 @@ class _Recovery:
 
     def _handle_corrupt_commit(self, version: DeltaVersion, error: DamageError) -> None:
         if not self._is_lenient or not self._history.may_be_lost(version):
-            raise self._history.version_error(version, str(error), hint=error.hint or RESTORE_COMMIT) from error
+            raise self._history.version_error(
+                version, str(error), hint=error.hint or RESTORE_COMMIT, needs_backup=not error.hint
+            ) from error
         self._drop_from(version, str(error))
 
     def _handle_unusable_bytes(self, commit: DeltaCommit, error: UnusableBytesError) -> None:
@@ -388,6 +390,7 @@ class _Recovery:
                     f"{self._name}: {self._directory}/{name} has {sizes.get(name, 0)} valid bytes, but the "
                     f"commit journal has acknowledged {end}",
                     hint=RESTORE_BYTES,
+                    needs_backup=True,
                 )
 
     def _adopt(self, segment: Segment, next_offset: Offset) -> WriteGroup:

@@ -90,13 +90,13 @@ class PartitionHistory:
         flush_mode = metadata.config.get(FLUSH_MODE_KEY, FlushMode.COMMIT)
         return None if flush_mode in set(FlushMode) else f"it was written in the unknown flush mode {flush_mode!r}"
 
-    def version_error(self, version: DeltaVersion, reason: str, *, hint: str) -> DamageError:
+    def version_error(self, version: DeltaVersion, reason: str, *, hint: str, needs_backup: bool = True) -> DamageError:
         """Build the error for a version that prevents the partition from opening."""
-        return DamageError(f"{self.name}: delta version {version}: {reason}", hint=hint)
+        return DamageError(f"{self.name}: delta version {version}: {reason}", hint=hint, needs_backup=needs_backup)
 
     def broken_history(self, version: DeltaVersion, error: DamageError) -> DamageError:
         """Add the file path and a hint to the table's error for a commit that does not follow the previous one."""
-        return DamageError(f"{error} ({self.path_of(version)})", hint=RESTORE_COMMIT)
+        return DamageError(f"{error} ({self.path_of(version)})", hint=RESTORE_COMMIT, needs_backup=True)
 
     def removed_bytes(self, version: DeltaVersion, reason: str, *, removed_by: DeltaVersion) -> DamageError:
         """Build the error for a version that cannot be replayed because a later version deleted its bytes."""

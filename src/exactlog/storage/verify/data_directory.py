@@ -26,11 +26,9 @@ from exactlog.core.deltalog.log_path import (
 )
 from exactlog.core.model.errors import DamageError, UnavailableError
 from exactlog.core.model.limits import PARTITIONS_PER_TOPIC_MAX
-from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP, RESTORE_WHOLE_BACKUP
 from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.storage.catalog.catalog import CATALOG_NAME, CatalogTopic, TopicState, open_catalog_copy
 from exactlog.storage.catalog.owner_epoch import STAMP_NAME
-from exactlog.storage.deltalog.close_marker import RESTORE_NEWEST_COMMITS, WITHOUT_NEWEST_COMMITS
 from exactlog.storage.engines.commit_journal_replay import JournaledTail, ReplayedCommitJournal, preview_commit_journal
 from exactlog.storage.fs.directory_lock import LOCK_NAME, MEMBER_FILE
 from exactlog.storage.fs.filesystem import Filesystem
@@ -38,6 +36,7 @@ from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
 from exactlog.storage.fs.spare_files import SPARE_DIRECTORY
 from exactlog.storage.member_advice import MEMBER_ADVICE, is_in_member
 from exactlog.storage.verify.findings import (
+    MEANINGS,
     Finding,
     Findings,
     Kind,
@@ -65,8 +64,6 @@ _KNOWN_NAMES: Final = frozenset(
         *_UNFINISHED_DIRECTORIES,
     }
 )
-_WITHOUT_COPY: Final = {REPAIR_FROM_BACKUP: RESTORE_WHOLE_BACKUP, RESTORE_NEWEST_COMMITS: WITHOUT_NEWEST_COMMITS}
-"""The next steps for the transaction state, whose files are not in a backup."""
 _COMPARED_BYTES: Final = 1024 * 1024
 _ATTEMPTS_MAX: Final = 5
 """The number of attempts to read the catalog or the commit journal while a running broker changes it."""
@@ -199,7 +196,8 @@ class _ReplayedCommitJournal:
         report = verify_table(self._seen, directory, is_deep=is_deep)
         if report.topic == TRANSACTION_STATE:
             advised = (
-                replace(each, next_step=_WITHOUT_COPY.get(each.next_step, each.next_step)) for each in report.findings
+                replace(each, next_step=MEANINGS[each.kind].step_without_copy or each.next_step)
+                for each in report.findings
             )
             report = replace(report, findings=tuple(advised))
         report = replace(report, findings=_advise(report.findings, directory))

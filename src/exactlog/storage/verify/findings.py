@@ -12,7 +12,7 @@ import msgspec
 
 from exactlog.core.model.limits import FINDINGS_PER_TABLE_MAX
 from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP, RESTORE_WHOLE_BACKUP
-from exactlog.storage.deltalog.close_marker import RESTORE_NEWEST_COMMITS
+from exactlog.storage.deltalog.close_marker import RESTORE_NEWEST_COMMITS, WITHOUT_NEWEST_COMMITS
 
 
 class Severity(StrEnum):
@@ -84,11 +84,13 @@ class Meaning(msgspec.Struct, frozen=True):
         severity: its severity.
         why: its consequence or cause.
         next_step: what the operator should do.
+        step_without_copy: replaces `next_step` for the transaction state, whose files are not in a backup.
     """
 
     severity: Severity
     why: str
     next_step: str
+    step_without_copy: str = ""
 
 
 _AT_START: Final = "nothing: the next startup cleans it up, and so does `exactlog log repair`"
@@ -106,6 +108,7 @@ MEANINGS: Final[dict[Kind, Meaning]] = {
         Severity.DAMAGE,
         "the table's state is unknown from this version until the next checkpoint",
         REPAIR_FROM_BACKUP,
+        RESTORE_WHOLE_BACKUP,
     ),
     Kind.COMMITS_DIFFER: Meaning(
         Severity.DAMAGE,
@@ -116,9 +119,13 @@ MEANINGS: Final[dict[Kind, Meaning]] = {
         Severity.DAMAGE,
         "the table's state is unknown from these versions until the next checkpoint",
         REPAIR_FROM_BACKUP,
+        RESTORE_WHOLE_BACKUP,
     ),
     Kind.NEWEST_VERSIONS_MISSING: Meaning(
-        Severity.DAMAGE, "the partition stays offline, so that their records are not truncated", RESTORE_NEWEST_COMMITS
+        Severity.DAMAGE,
+        "the partition stays offline, so that their records are not truncated",
+        RESTORE_NEWEST_COMMITS,
+        WITHOUT_NEWEST_COMMITS,
     ),
     Kind.CHAIN_BROKEN: Meaning(
         Severity.DAMAGE,
@@ -126,9 +133,14 @@ MEANINGS: Final[dict[Kind, Meaning]] = {
         RESTORE_WHOLE_BACKUP,
     ),
     Kind.TABLE_UNKNOWN: Meaning(
-        Severity.DAMAGE, "neither a broker nor a reader can open the partition", REPAIR_FROM_BACKUP
+        Severity.DAMAGE,
+        "neither a broker nor a reader can open the partition",
+        REPAIR_FROM_BACKUP,
+        RESTORE_WHOLE_BACKUP,
     ),
-    Kind.START_REFUSED: Meaning(Severity.DAMAGE, "the partition will stay offline", REPAIR_FROM_BACKUP),
+    Kind.START_REFUSED: Meaning(
+        Severity.DAMAGE, "the partition will stay offline", REPAIR_FROM_BACKUP, RESTORE_WHOLE_BACKUP
+    ),
     Kind.CHECKPOINT_DIFFERS: Meaning(
         Severity.DAMAGE,
         "recovery would load this wrong state",
@@ -161,28 +173,38 @@ MEANINGS: Final[dict[Kind, Meaning]] = {
         "nothing: a broker finishes it when it opens the partition, and so does `exactlog log repair`",
     ),
     # the segments
-    Kind.SEGMENT_MISSING: Meaning(Severity.DAMAGE, "acknowledged records are missing", REPAIR_FROM_BACKUP),
-    Kind.BYTES_MISSING: Meaning(Severity.DAMAGE, "acknowledged records are missing", REPAIR_FROM_BACKUP),
-    Kind.BATCH_DAMAGED: Meaning(Severity.DAMAGE, "reading these records fails", REPAIR_FROM_BACKUP),
+    Kind.SEGMENT_MISSING: Meaning(
+        Severity.DAMAGE, "acknowledged records are missing", REPAIR_FROM_BACKUP, RESTORE_WHOLE_BACKUP
+    ),
+    Kind.BYTES_MISSING: Meaning(
+        Severity.DAMAGE, "acknowledged records are missing", REPAIR_FROM_BACKUP, RESTORE_WHOLE_BACKUP
+    ),
+    Kind.BATCH_DAMAGED: Meaning(
+        Severity.DAMAGE, "reading these records fails", REPAIR_FROM_BACKUP, RESTORE_WHOLE_BACKUP
+    ),
     Kind.OFFSETS_BROKEN: Meaning(
         Severity.DAMAGE,
         "reading these records returns wrong offsets or fails",
         REPAIR_FROM_BACKUP,
+        RESTORE_WHOLE_BACKUP,
     ),
     Kind.BYTES_CHANGED: Meaning(
-        Severity.DAMAGE, "the bytes have changed since they were committed", REPAIR_FROM_BACKUP
+        Severity.DAMAGE, "the bytes have changed since they were committed", REPAIR_FROM_BACKUP, RESTORE_WHOLE_BACKUP
     ),
     Kind.LEADER_EPOCH_WRONG: Meaning(
         Severity.DAMAGE,
         "consumers and replicas rely on leader epochs to detect diverging logs",
         REPAIR_FROM_BACKUP,
+        RESTORE_WHOLE_BACKUP,
     ),
     Kind.RECORDS_DAMAGED: Meaning(
         Severity.DAMAGE,
         "consumers fail at this batch; its checksum is valid, so it was produced this way",
         "skip this batch when consuming",
     ),
-    Kind.MARKER_DAMAGED: Meaning(Severity.DAMAGE, "the outcome of a transaction is unknown", REPAIR_FROM_BACKUP),
+    Kind.MARKER_DAMAGED: Meaning(
+        Severity.DAMAGE, "the outcome of a transaction is unknown", REPAIR_FROM_BACKUP, RESTORE_WHOLE_BACKUP
+    ),
     Kind.STABLE_OFFSET_WRONG: Meaning(
         Severity.DAMAGE,
         "read_committed readers see records of open transactions, or miss committed ones",
