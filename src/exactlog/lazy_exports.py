@@ -1,30 +1,28 @@
 """Lets a public module export names without importing their modules until the names are used.
 
-The module imports its names under `if TYPE_CHECKING:` and lists them in `__all__`, as type checkers need. It ends with
-`__getattr__, __dir__ = lazy_exports()`, which finds the origin of each name in those import statements.
+The module imports its names under `if TYPE_CHECKING:` and lists them in `__all__`, as type checkers need. It passes a
+table of the same imports to `lazy_exports`. An architecture test checks that the three agree.
 """
 
-import dis
 import sys
-from collections.abc import Callable
-from functools import cache
+from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
-from types import CodeType
+from typing import Any
 
 from exactlog.extras import naming_missing_extra
 
 
-def lazy_exports() -> tuple[Callable[[str], object], Callable[[], list[str]]]:
-    """Return the `__getattr__` and the `__dir__` of the calling module."""
-    caller = sys._getframe(1)  # noqa: SLF001  its documented name
-    namespace = caller.f_globals
-    code = caller.f_code
+def lazy_exports(
+    namespace: dict[str, Any], names_by_module: Mapping[str, Sequence[str]]
+) -> tuple[Callable[[str], object], Callable[[], list[str]]]:
+    """Return the `__getattr__` and the `__dir__` of the module whose globals are `namespace`."""
+    origins = {name: module for module, names in names_by_module.items() for name in names}
 
     def find(name: str) -> object:
-        if name not in namespace["__all__"]:
+        if name not in origins:
             raise AttributeError(f"module {namespace['__name__']!r} has no attribute {name!r}")
         with naming_missing_extra():
-            return getattr(import_module(_origins(code)[name]), name)
+            return getattr(import_module(origins[name]), name)
 
     def is_installed(name: str) -> bool:
         try:
@@ -38,19 +36,6 @@ def lazy_exports() -> tuple[Callable[[str], object], Callable[[], list[str]]]:
         if sys._getframe(1).f_globals.get("__name__") == "freezegun.api":  # noqa: SLF001
             return list(namespace)
         # pydoc fails on a listed name that it cannot read, so the names of missing extras are left out.
-        return list({*namespace, *filter(is_installed, namespace["__all__"])})
+        return list({*namespace, *filter(is_installed, origins)})
 
     return find, list_names
-
-
-@cache
-def _origins(code: CodeType) -> dict[str, str]:
-    """Return the module of each name in a `from ... import`. Bytecode is read, because bundles ship no source."""
-    origins = {}
-    module = ""
-    for instruction in dis.get_instructions(code):
-        if instruction.opname == "IMPORT_NAME":
-            module = instruction.argval
-        elif instruction.opname == "IMPORT_FROM":
-            origins[instruction.argval] = module
-    return origins

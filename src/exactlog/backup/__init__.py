@@ -31,4 +31,16 @@ __all__ = [
     "verify_backup",
 ]
 
-__getattr__, __dir__ = lazy_exports()
+_NAMES_BY_MODULE = {
+    "exactlog.backup.errors": [
+        "BackupConflictError",
+        "BackupUnavailableError",
+        "BackupUrlError",
+        "DirectoryNotEmptyError",
+    ],
+    "exactlog.backup.offline": ["create_backup"],
+    "exactlog.backup.reader": ["CutSummary", "list_cuts"],
+    "exactlog.backup.restore": ["restore_backup"],
+    "exactlog.backup.verify": ["verify_backup"],
+}
+__getattr__, __dir__ = lazy_exports(globals(), _NAMES_BY_MODULE)

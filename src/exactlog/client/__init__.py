@@ -60,4 +60,26 @@ __all__ = [
     "connect",
 ]
 
-__getattr__, __dir__ = lazy_exports()
+_NAMES_BY_MODULE = {
+    "exactlog.client.adapters": ["ClientUrlError", "connect"],
+    "exactlog.client.ports": [
+        "EARLIEST",
+        "LATEST",
+        "AuthenticationError",
+        "Client",
+        "ClientSettings",
+        "IsolationLevel",
+        "LogTruncatedError",
+    ],
+    "exactlog.client.transactions": [
+        "OutcomeUnknownError",
+        "ProducerFencedError",
+        "TransactionFailedError",
+        "TransactionStateError",
+    ],
+    "exactlog.core.deltalog.append_conditions": ["Committed", "Conflicted", "PayloadDiffers", "Unavailable"],
+    "exactlog.core.model.errors": ["KafkaError", "NotFoundError", "UnavailableError", "UnsupportedError"],
+    "exactlog.core.model.ids": ["TopicPartition"],
+    "exactlog.core.record.batch_builder": ["NewRecord"],
+}
+__getattr__, __dir__ = lazy_exports(globals(), _NAMES_BY_MODULE)

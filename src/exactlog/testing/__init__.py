@@ -38,4 +38,18 @@ __all__ = [
     "Sweep",
 ]
 
-__getattr__, __dir__ = lazy_exports()
+_NAMES_BY_MODULE = {
+    "exactlog.broker.faults.response_faults": ["Fault"],
+    "exactlog.core.model.error_code": ["ErrorCode"],
+    "exactlog.testing.async_broker": ["AsyncBroker"],
+    "exactlog.testing.broker": ["Broker", "BrokerNotRunningError"],
+    "exactlog.testing.clock": ["MovableClock"],
+    "exactlog.testing.cluster": ["Cluster"],
+    "exactlog.testing.fs.failing_filesystem": ["FailingFilesystem"],
+    "exactlog.testing.fs.operation_log": ["Operation"],
+    "exactlog.testing.fs.ordered_failures": ["Crashed"],
+    "exactlog.testing.loop_thread": ["StalledError", "StandsStillError"],
+    "exactlog.testing.security": ["Security"],
+    "exactlog.testing.sweep.fixture": ["Sweep"],
+}
+__getattr__, __dir__ = lazy_exports(globals(), _NAMES_BY_MODULE)

@@ -79,4 +79,33 @@ __all__ = [
     "WriteOutcomeUnknownError",
 ]
 
-__getattr__, __dir__ = lazy_exports()
+_NAMES_BY_MODULE = {
+    "exactlog.core.wal.bounds": ["Excluded", "Included", "Max", "Min"],
+    "exactlog.core.wal.errors": [
+        "EmptyBatchError",
+        "EntryTooLargeError",
+        "InvalidBoundsError",
+        "MarkOutOfRangeError",
+        "RegionClosedError",
+        "RegionDataLostError",
+        "RegionFenced",
+        "RegionLogChangedError",
+        "RegionMetaLostError",
+        "RegionNotFoundError",
+        "RegionReadOnlyError",
+        "RegionTopicsError",
+        "RegionTrimmedError",
+        "SequenceConflictError",
+        "TableDroppedError",
+        "TableNotFoundError",
+        "UnreadableRecordError",
+        "WalError",
+        "WriteOutcomeUnknownError",
+    ],
+    "exactlog.wal.entries": ["CleanResult", "RegionStats", "ScanProgress", "TableStats", "WalEntry"],
+    "exactlog.wal.memory_backend": ["MemoryBackend"],
+    "exactlog.wal.ports": ["PayloadCodec", "WalBackend"],
+    "exactlog.wal.region": ["Region"],
+    "exactlog.wal.wal": ["Wal"],
+}
+__getattr__, __dir__ = lazy_exports(globals(), _NAMES_BY_MODULE)

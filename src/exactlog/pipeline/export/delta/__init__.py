@@ -10,4 +10,8 @@ if TYPE_CHECKING:
 
 __all__ = ["DeltaError", "export_delta"]
 
-__getattr__, __dir__ = lazy_exports()
+_NAMES_BY_MODULE = {
+    "exactlog.pipeline.export.delta.export": ["export_delta"],
+    "exactlog.pipeline.export.delta.log": ["DeltaError"],
+}
+__getattr__, __dir__ = lazy_exports(globals(), _NAMES_BY_MODULE)

@@ -9,4 +9,7 @@ if TYPE_CHECKING:
 
 __all__ = ["export_iceberg"]
 
-__getattr__, __dir__ = lazy_exports()
+_NAMES_BY_MODULE = {
+    "exactlog.pipeline.export.iceberg.export": ["export_iceberg"],
+}
+__getattr__, __dir__ = lazy_exports(globals(), _NAMES_BY_MODULE)
