@@ -7,6 +7,7 @@ import asyncio
 import logging
 import os
 import socket
+from asyncio.tasks import sleep
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final
@@ -44,7 +45,7 @@ async def _ping(sender: socket.socket, address: str, environment: Mapping[str, s
         return
     while True:
         _send(sender, address, b"WATCHDOG=1")
-        await asyncio.sleep(int(timeout_us) / 1e6 / _PINGS_PER_TIMEOUT)
+        await sleep(int(timeout_us) / 1e6 / _PINGS_PER_TIMEOUT)
 
 
 def _send(sender: socket.socket, address: str, message: bytes) -> None:
