@@ -1,4 +1,4 @@
-"""Transactions, consume, small requests and WAL scans, compared with another checkout of exactlog.
+"""Transactions, consume, share groups, small requests and WAL scans, compared with another checkout of exactlog.
 
 git worktree add ../baseline REVISION && make -C ../baseline setup
 make bench ARGS='--only baseline --baseline ../baseline'
@@ -15,6 +15,7 @@ from bench.broker import MANY_PRODUCERS
 from bench.librdkafka import produce_singly
 from bench.loads import consume, on
 from bench.rows import VALUE, MeasurementError, Row, Run, Session
+from bench.share_consumers import consume_shared
 from bench.systems import exactlog, new_broker, new_folder
 
 PEER: Final = "The baseline"
@@ -68,6 +69,15 @@ ROWS: Final = (
         "records/s",
         on(exactlog(), consume),
         on(_baseline, consume),
+        PEER,
+        is_default=False,
+    ),
+    Row(
+        "baseline-share",
+        "Consume and accept, 4 share consumers, batches of 100",
+        "records/s",
+        on(exactlog(), consume_shared),
+        on(_baseline, consume_shared),
         PEER,
         is_default=False,
     ),
