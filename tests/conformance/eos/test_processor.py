@@ -4,12 +4,15 @@ import asyncio
 import signal
 import threading
 import time
+import weakref
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
 
 import pytest
 from confluent_kafka import Producer
 
 from exactlog.eos import FatalError, FencedError, Processor, RecordFailedError, transaction_sync
+from exactlog.eos.processing import clients
 from exactlog.errors import ConfigError
 from exactlog.testing import Broker
 from tests.support.waiting import TIMEOUT_S, wait_until
@@ -337,6 +340,78 @@ async def test_run_async_uses_the_callers_loop_and_stops_when_cancelled(broker):
         await running
 
     assert invoices(broker) == ORDERS[:1]
+
+
+def test_task_with_the_transaction_is_awaited_but_no_other(broker):
+    tasks = []
+
+    async def handle(order, transaction):
+        async def later():
+            await asyncio.sleep(0.01)
+            fail_at_two(order, transaction)
+
+        tasks.extend(map(asyncio.create_task, [later(), asyncio.Event().wait()]))
+
+    processor(broker, handle, dead_letter_topic="failed", retries=0).run(follow=False)
+
+    assert invoices(broker) == [b"0", b"1", b"3", b"4"]
+    assert [letter.value for letter in broker.records("failed")] == [b"2"]
+
+
+def test_late_send_stops_the_processor_unless_its_handler_failed(broker):
+    transactions = []
+
+    def handle(order, transaction):
+        transactions.append(transaction)
+        if order.offset() in {1, 3}:
+            with ThreadPoolExecutor() as threads:
+                threads.submit(transactions[-2].send, f"late-{order.offset() - 1}")
+        assert order.offset() > 0
+
+    with pytest.raises(ConfigError, match="late-2"):
+        processor(broker, handle, dead_letter_topic="failed", retries=0).run(follow=False)
+
+
+def test_dead_letter_names_a_cancellation_and_the_errors_of_a_group(broker):
+    errors = {1: asyncio.CancelledError("pool closed"), 2: ExceptionGroup("tasks", [ValueError("declined")])}
+
+    async def handle(order, transaction):
+        if order.offset() in errors:
+            raise errors[order.offset()]
+
+    processor(broker, handle, dead_letter_topic="failed", retries=0).run(follow=False)
+
+    reasons = [dict(letter.headers)["__dlq.errors.message"] for letter in broker.records("failed")]
+    assert reasons == [b"CancelledError: pool closed", b"ValueError: declined"]
+
+
+async def test_run_async_passes_on_context_variables(broker):
+    tenant = ContextVar("tenant")
+    tenant.set("acme")
+
+    async def handle(order, transaction):
+        transaction.send("invoices", tenant.get())
+
+    await processor(broker, handle).run_async(follow=False)
+
+    assert invoices(broker) == [b"acme"] * 5
+
+
+def test_error_of_a_run_does_not_keep_its_producer(broker, monkeypatch):
+    producers = []
+
+    class Watched(Producer):
+        def __init__(self, settings):
+            super().__init__(settings)
+            producers.append(weakref.ref(self))
+
+    monkeypatch.setattr(clients, "Producer", Watched)
+
+    with pytest.raises(RecordFailedError) as caught:
+        processor(broker, lambda _, transaction: transaction.send("invoices", bytes(2_000_000))).run()
+
+    assert caught.value.offset == 0
+    assert [producer() for producer in producers] == [None]
 
 
 def generator(order, transaction):

@@ -25,12 +25,12 @@ SENT: Final = _Done()
 class ProcessorTransaction:
     """Collects the output of one call of a handler. The output is discarded if the handler raises an exception."""
 
-    __slots__ = ("_is_open", "_outputs", "_size_bytes")
+    __slots__ = ("_late_sends", "_outputs", "_size_bytes")
 
     def __init__(self) -> None:
         self._outputs: list[Output] = []
         self._size_bytes = 0
-        self._is_open = True
+        self._late_sends: list[ConfigError] | None = None  # set when the handler has returned
 
     def send(
         self,
@@ -46,13 +46,15 @@ class ProcessorTransaction:
 
         Raises:
             TypeError: the value or the key is not bytes, text or None.
-            ConfigError: the handler has already returned.
+            ConfigError: the handler has already returned. This also stops the processor.
         """
-        if not self._is_open:
-            raise ConfigError(
+        if self._late_sends is not None:
+            error = ConfigError(
                 f"cannot send to {topic}, because the handler that got this transaction has returned",
                 hint="Wait for the handler's tasks and threads before it returns.",
             )
+            self._late_sends.append(error)
+            raise error
         if not isinstance(value, _DATA_TYPES) or not isinstance(key, _DATA_TYPES):
             raise TypeError(
                 f"a record's value and key must be bytes, text or None, not {type(value).__name__} and "

@@ -119,15 +119,17 @@ class Clients:
         self.committed_offsets |= next_offsets
 
     def _produce(self, batch: Sequence[Handled]) -> None:
-        produce = self._producer.produce
+        # No local variable refers to the producer, because a traceback would then keep it connected after `close`.
         for _, _, outputs in batch:
             for topic, value, key, partition, timestamp_ms, headers in outputs:
                 while True:
                     try:
                         if headers or timestamp_ms:
-                            produce(topic, value, key, partition, timestamp=timestamp_ms, headers=headers)
+                            self._producer.produce(
+                                topic, value, key, partition, timestamp=timestamp_ms, headers=headers
+                            )
                         else:
-                            produce(topic, value, key, partition)  # keyword arguments are slow to parse
+                            self._producer.produce(topic, value, key, partition)  # keyword arguments are slow to parse
                         break
                     except (BufferError, KafkaException, TypeError, ValueError, OverflowError) as error:
                         self._wait_for_room(topic, error)

@@ -13,6 +13,7 @@ positions, in order. A record leaves it in one of three ways:
 """
 
 import logging
+from asyncio import CancelledError
 from collections.abc import Callable, Sequence
 from time import monotonic, sleep
 from typing import Any, Final
@@ -42,12 +43,13 @@ _REASON_CHARACTERS_MAX: Final = 1_000
 class Loop:
     """One run of a processor. `finish` completes a handler's result, such as a coroutine."""
 
-    def __init__(self, job: Job, finish: Callable[[object], None], *, follow: bool) -> None:
+    def __init__(self, job: Job, finish: Callable[[object, ProcessorTransaction], None], *, follow: bool) -> None:
         self._job = job
         self._finish = finish
         self._follow = follow
         self._backlog: Backlog | None = None
         self._batch: list[Handled] = []
+        self._late_sends: list[ConfigError] = []
         self._records_per_transaction = job.batch_records_max
         # These three count since the last commit.
         self._failures = 0
@@ -134,8 +136,9 @@ class Loop:
             transaction = ProcessorTransaction()
             try:
                 if (result := self._job.handle(record, transaction)) is not None:
-                    self._finish(result)
-            except Exception as error:  # noqa: BLE001  the user's code
+                    self._finish(result, transaction)
+            except (Exception, CancelledError) as error:  # noqa: BLE001  the user's code
+                transaction._late_sends = []  # nothing is lost, because this call's output is discarded
                 attempts += 1
                 if attempts <= self._job.retries:
                     _logger.warning("The handler failed on %s, and is called again: %r", _position(record), error)
@@ -146,10 +149,9 @@ class Loop:
                     self._batch.append(self._dead_letter(record, error))
                     return 0
             else:
+                transaction._late_sends = self._late_sends
                 self._batch.append((record, record.offset() + 1, transaction._outputs))
                 return transaction._size_bytes
-            finally:
-                transaction._is_open = False
 
     def _handle_event(self, event: Any, clients: Clients) -> None:
         error = event.error()
@@ -172,6 +174,8 @@ class Loop:
 
         An abort halves the transactions, which finds the one record whose output is rejected.
         """
+        if self._late_sends:
+            raise self._late_sends[0]  # the handler loses output, and its own thread may have swallowed the error
         while part := self._batch[: self._records_per_transaction]:
             try:
                 clients.commit(part)
@@ -201,7 +205,7 @@ class Loop:
             ) from error
         self._batch[0] = self._dead_letter(record, error)
 
-    def _dead_letter(self, record: Any, error: Exception) -> Handled:
+    def _dead_letter(self, record: Any, error: BaseException) -> Handled:
         """Return the record with a dead letter as its only output. Raises `RecordFailedError` without such a topic."""
         topic = self._job.dead_letter_topic
         if topic is None:
@@ -237,11 +241,13 @@ def _position(record: Any) -> str:
     return f"the record at offset {record.offset()} of {record.topic()}-{record.partition()}"
 
 
-def _reason(error: Exception) -> str:
+def _reason(error: BaseException) -> str:
+    if isinstance(error, BaseExceptionGroup):  # a TaskGroup's own message names no cause
+        return "; ".join(map(_reason, error.exceptions))[:_REASON_CHARACTERS_MAX]
     return f"{type(error).__name__}: {error}"[:_REASON_CHARACTERS_MAX]
 
 
-def _record_failed(record: Any, error: Exception, hint: str) -> RecordFailedError:
+def _record_failed(record: Any, error: BaseException, hint: str) -> RecordFailedError:
     message = f"cannot process {_position(record)}: {_reason(error)}"
     return RecordFailedError(
         message, topic=record.topic(), partition=record.partition(), offset=record.offset(), hint=hint

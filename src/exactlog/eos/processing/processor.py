@@ -8,6 +8,8 @@ import threading
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
+from contextvars import copy_context
+from functools import partial
 from importlib import import_module
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Final
@@ -107,12 +109,12 @@ class Processor:
         check_flags(follow=follow)
         with self._one_run(), closing(asyncio.Runner(loop_factory=asyncio.new_event_loop)) as runner:
 
-            def wait(result: Awaitable[object]) -> None:
+            def wait(result: Awaitable[object], transaction: ProcessorTransaction) -> None:
                 if _has_running_loop():
                     if inspect.iscoroutine(result):
                         result.close()
                     raise _BlockedLoop
-                runner.get_loop().run_until_complete(result)
+                runner.get_loop().run_until_complete(_awaited(result, transaction))
 
             try:
                 self._run(wait, follow=follow)
@@ -127,23 +129,24 @@ class Processor:
         check_flags(follow=follow)
         loop = asyncio.get_running_loop()
 
-        def wait(result: Awaitable[object]) -> None:
-            asyncio.run_coroutine_threadsafe(_awaited(result), loop).result()
+        def wait(result: Awaitable[object], transaction: ProcessorTransaction) -> None:
+            asyncio.run_coroutine_threadsafe(_awaited(result, transaction), loop).result()
 
         with self._one_run(), ThreadPoolExecutor(1, "exactlog-processor") as thread:
-            running = asyncio.wrap_future(thread.submit(self._run, wait, follow=follow))
+            run = partial(self._run, wait, follow=follow)
+            running = loop.run_in_executor(thread, copy_context().run, run)
             await uninterrupted(running, on_cancel=self.stop)
 
     def stop(self) -> None:
         """Make `run` commit the handled records and return. Any thread may call it, even just before `run` begins."""
         self._job.is_stopping = True
 
-    def _run(self, wait: Callable[[Awaitable[object]], None], *, follow: bool) -> None:
+    def _run(self, wait: Callable[[Awaitable[object], ProcessorTransaction], None], *, follow: bool) -> None:
         from exactlog.eos.processing.loop import Loop  # noqa: PLC0415  imports confluent-kafka
 
-        def finish(result: object) -> None:
+        def finish(result: object, transaction: ProcessorTransaction) -> None:
             if result is not SENT and inspect.isawaitable(result):
-                wait(result)
+                wait(result, transaction)
 
         Loop(self._job, finish, follow=follow).run()
 
@@ -183,8 +186,22 @@ def _has_running_loop() -> bool:
     return True
 
 
-async def _awaited(result: Awaitable[object]) -> None:
+async def _awaited(result: Awaitable[object], transaction: ProcessorTransaction) -> None:
+    """Await a handler, and then the tasks that it gave its transaction to, because they may still send.
+
+    Other new tasks, such as those of a connection pool, may run forever.
+    """
+    earlier = asyncio.all_tasks()
     await result
+    while senders := [task for task in asyncio.all_tasks() - earlier if _may_send(task, transaction)]:
+        await asyncio.gather(*senders)
+
+
+def _may_send(task: asyncio.Task[Any], transaction: ProcessorTransaction) -> bool:
+    frame = getattr(task.get_coro(), "cr_frame", None)
+    if frame is None or task.cancelling():
+        return False
+    return any(value is transaction for value in frame.f_locals.values())
 
 
 @contextmanager
