@@ -9,6 +9,7 @@ It closes three gaps in aiokafka:
 """
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Collection, Iterator, Mapping, MutableMapping
 from contextlib import suppress
 from importlib import import_module
@@ -22,6 +23,8 @@ from exactlog.eos.consumer_state import ConsumerState, Membership, PartitionKey
 from exactlog.eos.errors import RebalancedError, TransactionError, code_of, error_of
 
 Result = TypeVar("Result")
+
+_logger = logging.getLogger("exactlog.eos")
 
 _states: Final[MutableMapping[Any, ConsumerState]] = WeakKeyDictionary()
 _with_checked_start: Final[WeakSet[Any]] = WeakSet()
@@ -73,10 +76,12 @@ class AiokafkaClient:
                     behind.append(partition)
         _with_checked_start.add(self._consumer)
         if behind:
-            raise RebalancedError(
-                f"the consumer started before the committed offsets of {sorted(behind)}, and was moved to them",
-                hint="continue reading; to process records again, commit their offsets first",
-            )
+            # aiokafka keeps no trace of a seek, so a deliberate replay looks the same as a stale start. The warning
+            # reaches a program that retries the error in silence.
+            problem = f"the consumer started before the committed offsets of {sorted(behind)}, and was moved to them"
+            advice = "to process records again, call `await consumer.commit()` after your seek"
+            _logger.warning("In its first transaction block, %s; %s.", problem, advice)
+            raise RebalancedError(problem, hint=f"continue reading; {advice}")
 
     async def _position(self, partition: PartitionKey, timeout_s: float) -> int:
         return await self._with_timeout(self._consumer.position(self._kafka.TopicPartition(*partition)), timeout_s)

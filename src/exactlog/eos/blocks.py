@@ -1,10 +1,12 @@
 """Context managers that commit a transaction on success and abort it on an error."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Mapping
+import inspect
+import sys
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from time import sleep
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Any, Self, TypeVar
 
 from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.errors import ConfigError
@@ -17,6 +19,7 @@ from exactlog.eos.input_records import Records
 from exactlog.eos.steps import Steps, finished
 
 Result = TypeVar("Result")
+Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 def transaction(
@@ -130,10 +133,20 @@ class _Block:
         return error.retryable and attempt < self._retries
 
 
+def _marked_async(function: Function) -> Function:
+    """Mark a function that returns a coroutine, so that a mock of it can be awaited."""
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(function)
+    else:
+        vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    return function
+
+
 class Transaction(_Block):
     """An async transaction block. It can be reused after it ends."""
 
-    async def send(
+    @_marked_async
+    def send(
         self,
         topic: str,
         value: object = None,
@@ -141,9 +154,9 @@ class Transaction(_Block):
         key: object = None,
         headers: Headers | None = None,
         partition: int | None = None,
-    ) -> None:
-        """Send bytes, or any value that the producer serializes. The commit verifies the delivery."""
-        await self._steps.send(Message(topic, value, key, headers, partition))
+    ) -> Coroutine[Any, Any, None]:
+        """Send bytes, or any value that the producer serializes. Await it. The commit verifies the delivery."""
+        return self._steps.send(Message(topic, value, key, headers, partition))
 
     async def run(self, work: Callable[[Self], Awaitable[Result]]) -> Result:
         """Run `work(txn)` in a transaction and return its result, with up to `retries` retries.
@@ -191,7 +204,7 @@ class SyncTransaction(_Block):
         partition: int | None = None,
     ) -> None:
         """See `Transaction.send`."""
-        finished(self._steps.send(Message(topic, value, key, headers, partition)))
+        finished(self._steps.send_now(Message(topic, value, key, headers, partition)))
 
     def run(self, work: Callable[[Self], Result]) -> Result:
         """See `Transaction.run`."""

@@ -102,6 +102,8 @@ class ConfluentClient:
 
     def locate(self, record: Any) -> tuple[PartitionKey, int]:  # noqa: ANN401  a Message
         """Reject an event, whose value is the text of an error, so that the block cannot publish it."""
+        if record is None:
+            raise TypeError("records= contains None; skip the block when poll() returns no record")
         if (error := record.error()) is None:
             return (record.topic(), record.partition()), record.offset()
         if error.code() == self._kafka.KafkaError._PARTITION_EOF:  # noqa: SLF001

@@ -5,7 +5,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any, Final, TypeVar
 
-from exactlog.core.model.errors import InvariantError
+from exactlog.core.model.errors import ConfigError, InvariantError
 from exactlog.eos.client import Message, TransactionalClient
 from exactlog.eos.consumer_state import ConsumerState, Membership, PartitionKey
 from exactlog.eos.errors import (
@@ -22,6 +22,7 @@ from exactlog.eos.input_records import InputRecords, Records, stale_record
 Result = TypeVar("Result")
 
 RETRY_PAUSE_S: Final = 0.1
+_SEND_POLL_S: Final = 0.001
 
 
 class Steps:
@@ -38,6 +39,8 @@ class Steps:
         self._records = None if records is None else InputRecords(records, client.locate)
         self._membership: Membership | None = None
         self._state = ConsumerState()
+        self._unstarted_sends = 0
+        self._running_sends = 0
         self.offsets: dict[PartitionKey, int] | None = None
 
     async def begin(self) -> None:
@@ -86,10 +89,32 @@ class Steps:
             if offsets.start < known[partition]:
                 raise stale_record(partition, offsets.start, "is already committed")
 
-    async def send(self, message: Message) -> None:
-        """Send a record in the transaction."""
+    def send(self, message: Message) -> Coroutine[Any, Any, None]:
+        """Return a coroutine that sends a record. The transaction cannot commit until that coroutine has run."""
+        self._unstarted_sends += 1
+        return self._send(message)
+
+    async def _send(self, message: Message) -> None:
+        self._unstarted_sends -= 1
+        self._running_sends += 1
+        try:
+            await self.send_now(message)
+        finally:
+            self._running_sends -= 1
+
+    async def send_now(self, message: Message) -> None:
+        """Send a record without counting the call. A blocking block uses this, possibly from several threads."""
         doing = f"cannot send to {message.topic}"
         await self._typed(doing, self._client.send(message, timeout_s=self._timeout_s))
+
+    async def _finish_sends(self) -> None:
+        while self._running_sends:  # in other tasks; each has a timeout
+            await self._client.pause(_SEND_POLL_S)
+        if self._unstarted_sends:
+            raise ConfigError(
+                "the transaction was aborted, because a call of send() was never awaited",
+                hint="write `await txn.send(...)` in an async block",
+            )
 
     async def end(self, error: BaseException | None) -> None:
         """Commit, or abort and rewind if the block or the commit failed. The caller re-raises the block's own error."""
@@ -103,6 +128,7 @@ class Steps:
             raise
 
     async def _commit(self) -> None:
+        await self._finish_sends()
         await self._typed("a record was not delivered", self._client.deliver(timeout_s=self._timeout_s))
         if self._membership is None:
             await self._end_with_commit()

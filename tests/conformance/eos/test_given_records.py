@@ -1,12 +1,21 @@
 """Blocks that are given their records, and the offsets that an aiokafka consumer starts from."""
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import aiokafka
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from exactlog.eos import AbortableError, OutcomeUnknownError, RebalancedError, RetriableError, transaction
+from exactlog.eos import (
+    AbortableError,
+    ConfigError,
+    OutcomeUnknownError,
+    RebalancedError,
+    RetriableError,
+    Transaction,
+    transaction,
+)
 from tests.conformance.eos.client_adapters import ALL, PATIENCE_S, QUIET
 from tests.support.waiting import async_wait_until
 
@@ -52,6 +61,62 @@ async def test_block_for_each_record_loses_none_after_a_failure(shop, clients):
 
     assert shop.sent() == ALL
     assert shop.committed() == [3, 3]
+
+
+async def test_send_without_await_aborts_the_block(shop, clients):
+    with pytest.raises(ConfigError, match="never awaited"):
+        async with transaction(*clients, records=await read(clients[1])) as txn:
+            txn.send(shop.invoices, b"lost").close()
+    await bill(shop, *clients, await read(clients[1]))
+
+    assert shop.sent() == ALL
+
+
+@only_aiokafka
+async def test_commit_waits_for_a_send_in_another_task(shop, monkeypatch):
+    producer = await shop.producer()
+    send = producer.send
+
+    async def slow_send(*arguments, **options):
+        await asyncio.sleep(0.1)
+        return await send(*arguments, **options)
+
+    monkeypatch.setattr(producer, "send", slow_send)
+    async with transaction(producer) as txn:
+        sending = asyncio.create_task(txn.send(shop.invoices, b"0"))
+
+    assert sending.done()
+    assert shop.sent() == [b"0"]
+
+
+async def test_mock_of_send_can_be_awaited():
+    txn = AsyncMock(spec=Transaction)
+
+    await txn.send("invoices")
+
+    txn.send.assert_awaited_once_with("invoices")
+
+
+@only_confluent
+async def test_empty_poll_is_rejected(shop, clients):
+    with pytest.raises(TypeError, match="poll"):
+        await bill(shop, *clients, [None])
+
+
+@only_aiokafka
+@pytest.mark.parametrize("commits", [True, False])
+async def test_aiokafka_seek_before_the_first_block_needs_a_commit(shop, clients, caplog, commits):
+    consumer = clients[1]
+    await read(consumer)
+    await consumer.commit()
+    await consumer.seek_to_beginning()
+    if commits:
+        await consumer.commit()
+
+    await transaction(*clients, retries=1).run(lambda _: asyncio.sleep(0))
+
+    assert shop.committed() == ([0, 0] if commits else [3, 3])
+    assert ("was moved" in caplog.text) is not commits
 
 
 async def test_repeated_records_are_rejected(shop, clients):
