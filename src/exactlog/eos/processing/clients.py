@@ -99,12 +99,12 @@ class Clients:
         # An expelled consumer forgets its member id, and a coordinator does not check offsets that come without one.
         if not self.consumer.memberid():
             raise AbortedError("the consumer was removed from its group")
-        next_offsets = {(record.topic(), record.partition()): offset for record, offset, _ in batch}
-        offsets = [TopicPartition(*partition, offset) for partition, offset in next_offsets.items()]
         self._reports.undelivered = None
         self._producer.begin_transaction()
         try:
-            self._produce(batch)
+            self._produce(batch)  # first, so that the client's threads send while the offsets are computed
+            next_offsets = {(record.topic(), record.partition()): offset for record, offset, _ in batch}
+            offsets = [TopicPartition(*partition, offset) for partition, offset in next_offsets.items()]
             self._producer.send_offsets_to_transaction(offsets, membership, self._timeout_s)
             self._producer.flush(self._timeout_s)
             if self._reports.undelivered is not None:

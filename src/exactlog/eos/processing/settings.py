@@ -84,6 +84,9 @@ def client_settings(config: Mapping[str, Any], *, group: str, name: str | None, 
         "transactional.id": f"{group}-{name or uuid4()}",
         "delivery.report.only.error": True,
     }
+    if "queue.buffering.max.ms" not in producer:  # another name for the same setting
+        # A batch's output is queued in one burst. The default of 5 ms would hold it back while the offsets are sent.
+        producer.setdefault("linger.ms", 1)
     consumer = {
         **common,
         "auto.offset.reset": "earliest",
