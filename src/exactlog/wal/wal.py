@@ -170,6 +170,8 @@ class Wal(Generic[Payload]):
     ) -> Region[Payload]:
         """Take ownership of a region and recover it. If this WAL already owns it, return the same object.
 
+        Keep the result, because a repeated call writes a snapshot to confirm that no other process has taken over.
+
         Args:
             region: the region id.
             create: create the region if it does not exist.
@@ -196,7 +198,7 @@ class Wal(Generic[Payload]):
         options = OpenOptions(create, read_only, skip_set(skip_offsets), accept_loss, check_flushed(flushed))
         async with self._locks[region]:
             known = self._regions.get(region)
-            if known is not None and known.is_usable and not read_only:
+            if known is not None and not read_only and await _is_still_owned(known):
                 await self._check_repeated_opening(known, options)
                 return known
             backend = self._open_backend()
@@ -272,6 +274,17 @@ def _check_options(where: object, codec: object, clean_interval_s: object, setti
         )
     if not isinstance(settings, ClientSettings | None):
         raise ConfigError(f"settings must be a ClientSettings, not {type(settings).__name__}")
+
+
+async def _is_still_owned(region: Region[Any]) -> bool:
+    """Confirm the ownership of a region. Only a write reveals that another process has opened it since."""
+    if region.is_usable:
+        try:
+            await region.write_snapshot()
+        except ExactlogError:
+            if region.is_usable:
+                raise
+    return region.is_usable
 
 
 async def _clean_periodically(region: Region[Any], interval_s: float) -> None:
