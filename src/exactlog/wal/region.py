@@ -210,7 +210,7 @@ class Region(Generic[Payload]):
                 crash before that replays the entries again.
 
         Raises:
-            TableNotFoundError: the table has never been written to.
+            TableNotFoundError: the table has never been written to, and `up_to` is not 0.
             MarkOutOfRangeError: `up_to` is past the last entry or below the current mark.
             RegionFenced: another owner has the region. Without `durable`, this is raised only if it is already known.
         """
@@ -218,6 +218,8 @@ class Region(Generic[Payload]):
         writer = self._owner()
         table = _check_table(table)
         up_to = check_integer("up_to", up_to, lowest=-SEQUENCE_MAX, highest=SEQUENCE_MAX)
+        if up_to == 0 and table not in self._meta.tables:  # the engine has flushed an empty table
+            return
         mark = self._meta.table(table).decide_mark(up_to, region=self.region)
         self._meta.replay_mark(table, mark)
         writer.marks_since += 1

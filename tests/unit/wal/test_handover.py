@@ -121,3 +121,27 @@ async def test_read_only_openings_succeed_while_the_owner_marks_and_cleans(exact
             assert reader.findings == ()
             assert await reader.sequence_num(TABLE) >= acknowledged
         is_done = True
+
+
+@pytest.mark.parametrize("written", [[], [b"b"]])
+async def test_idle_owner_takes_its_region_back(backend, written):
+    async with Wal.open(backend) as first, Wal.open(backend) as second:
+        await (await first.open_region(REGION, create=True)).write(TABLE, [b"a"])
+        taken = await second.open_region(REGION)
+        for payload in written:
+            await taken.write(TABLE, [payload])
+
+        region = await first.open_region(REGION)
+
+        with pytest.raises(RegionFenced):
+            await taken.write(TABLE, [b"late"])
+        await region.write(TABLE, [b"c"])
+        assert [entry.payload async for entry in region.scan()] == [b"a", *written, b"c"]
+        assert await first.open_region(REGION) is region
+
+
+async def test_table_without_entries_can_be_marked_at_its_sequence(old):
+    empty = TABLE + 1
+    await old.mark_deleted(empty, await old.sequence_num(empty), durable=True)
+    assert await old.write(empty, [b"a"]) == 1
+    assert await sequences(old) == [4, 1]
