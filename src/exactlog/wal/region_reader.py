@@ -62,6 +62,7 @@ class RegionReader(Generic[Payload]):
         self._topics = topics
         self._meta = meta
         self._codec = codec
+        self._is_raw = type(cast("object", codec)) is BytesCodec
         self._open_reads: set[EntryScan] = set()
 
     @property
@@ -78,9 +79,9 @@ class RegionReader(Generic[Payload]):
             return
         end, last = meta.current_high_watermark, min(sequences.last, meta.last_sequence)
         live = EntryScan(self._meta, {int(table): int(last)}, offset=int(start), first=int(sequences.first))
-        async with aclosing(self._live_entries(live, end)) as parts:
-            async for entries in parts:
-                for entry in entries:
+        async with aclosing(self._records_for(live, end)) as lists:
+            async for records in lists:
+                for entry in live.entries(records, WalEntry):
                     if entry.sequence > last:
                         return
                     if entry.sequence >= sequences.first:
@@ -124,11 +125,15 @@ class RegionReader(Generic[Payload]):
 
     async def scan_fetches(self, tables: Collection[int] | None) -> AsyncGenerator[list[WalEntry[Payload]], None]:
         """Yield the entries of `scan` in one list for each fetch. An error follows the entries before it."""
-        async with aclosing(self._scanned(self._new_scan(tables, None))) as parts:
-            async for entries in parts:
+        scan = self._new_scan(tables, None)
+        async with aclosing(self._records_for(scan.live, scan.end)) as lists:
+            async for records in lists:
                 found: list[WalEntry[Payload]] = []
                 try:
-                    found.extend(entries)
+                    if self._is_raw:
+                        scan.live.collect(records, WalEntry, cast("list[WalEntry[bytes]]", found))
+                    else:
+                        found.extend(map(self._decoded, scan.live.entries(records, WalEntry)))
                 except Exception:
                     yield found
                     raise
@@ -143,18 +148,18 @@ class RegionReader(Generic[Payload]):
         return _Scan(EntryScan(meta, due, offset=meta.safe_delete_offset), meta.high_watermark, on_progress)
 
     async def _scanned(self, scan: _Scan) -> AsyncGenerator[Iterator[WalEntry[Payload]], None]:
-        is_raw = type(cast("object", self._codec)) is BytesCodec
-        async with aclosing(self._live_entries(scan.live, scan.end)) as parts:
-            async for entries in parts:
-                yield cast("Iterator[WalEntry[Payload]]", entries) if is_raw else map(self._decoded, entries)
+        async with aclosing(self._records_for(scan.live, scan.end)) as lists:
+            async for records in lists:
+                entries = scan.live.entries(records, WalEntry)
+                yield cast("Iterator[WalEntry[Payload]]", entries) if self._is_raw else map(self._decoded, entries)
 
-    async def _live_entries(self, live: EntryScan, end: int) -> AsyncGenerator[Iterator[WalEntry[bytes]], None]:
-        """Yield the entries that `live` accepts, as lazy iterators. Exhaust each one before requesting the next."""
+    async def _records_for(self, live: EntryScan, end: int) -> AsyncGenerator[Sequence[StoredRecord | Record], None]:
+        """Yield the records of a read. Pass all of each list through `live` before requesting the next."""
         self._open_reads.add(live)
         try:
             async with aclosing(self._verified_records(live.offset, end)) as lists:
                 async for records in lists:
-                    yield live.entries(records, WalEntry)
+                    yield records
             live.check_is_complete(end)
         except OffsetOutOfRangeError as error:
             raise trimmed(self._topics.region, error) from error

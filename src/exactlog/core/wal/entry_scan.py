@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _KEY_BYTES: Final[int] = KEY.size
+_LOWEST_BYTE: Final = 24  # of the sequence in a key
 
 
 def split_log_record(region: int, offset: int, key: bytes | None, value: bytes | None) -> tuple[int, int, bytes]:
@@ -65,6 +66,11 @@ class EntryScan:
         self._due = due
         self._first = first
         self._last_seen = dict.fromkeys(due, 0)
+        self._region = meta.region
+        self._tables = meta.tables
+        self._skipped = meta.skipped_offsets
+        self._table = -1  # of the last record
+        self._is_in_run = False  # whether the record before it had that table too
 
     def entries(self, records: Sequence[KeyedRecord], build: Callable[[int, int, bytes, int], T]) -> Iterator[T]:
         """Yield `build(table, sequence, payload, offset)` for each wanted entry in the next records.
@@ -72,24 +78,77 @@ class EntryScan:
         Raises:
             UnreadableRecordError: a record is not an entry of this region, or an entry before it is missing.
         """
-        region, tables, skipped = self._meta.region, self._meta.tables, self._meta.skipped_offsets
         for record in records:
-            offset = self.offset = record.offset
-            if offset in skipped:
+            entry = self._entry_of(record, build)
+            if entry is not None:
+                yield entry
+
+    def collect(
+        self, records: Sequence[KeyedRecord], build: Callable[[int, int, bytes, int], T], found: list[T]
+    ) -> None:
+        """Append the results of `entries` to a list, which keeps the entries before an error.
+
+        This is faster, because no mark can change meanwhile. So the successor of a wanted entry is wanted too.
+        """
+        position = 0
+        while position < len(records):
+            record = records[position]
+            position += 1
+            entry = self._entry_of(record, build)
+            if entry is None:
                 continue
-            table, sequence, payload = split_log_record(region, offset, record.key, record.value)
-            last_seen = self._last_seen.get(table)
-            if last_seen is None:
-                continue
-            if sequence <= last_seen:
-                self.duplicate_count += 1
-                self.last_duplicate_offset = offset
-                continue
-            if sequence > last_seen + 1:
-                self._check_reached(table, sequence - 1, offset)
-            self._last_seen[table] = sequence
-            if sequence >= tables[table].latest_mark_deleted:
-                yield build(table, sequence, payload, offset)
+            found.append(entry)
+            if self._is_in_run and not self._skipped:
+                position = self._collect_run(records, position, build, found)
+
+    def _collect_run(
+        self, records: Sequence[KeyedRecord], position: int, build: Callable[[int, int, bytes, int], T], found: list[T]
+    ) -> int:
+        """Append the successors of the entry before `position`, and return the position after them.
+
+        Their keys differ only in the sequence's lowest byte, so they are not decoded. A carry ends the run.
+        """
+        prefix = (records[position - 1].key or b"")[:_LOWEST_BYTE]
+        table = self._table
+        sequence = self._last_seen[table]
+        count = len(records)
+        while position < count:
+            record = records[position]
+            key = record.key
+            value = record.value
+            if key is None or len(key) != _KEY_BYTES or not key.startswith(prefix):
+                break
+            if key[_LOWEST_BYTE] != (sequence & 0xFF) + 1 or key[25] != KEY_VERSION:
+                break
+            if value is None or len(value) == 0 or value[0] != VALUE_VERSION:
+                break
+            sequence += 1
+            position += 1
+            found.append(build(table, sequence, value[1:], record.offset))
+        self._last_seen[table] = sequence
+        self.offset = records[position - 1].offset
+        return position
+
+    def _entry_of(self, record: KeyedRecord, build: Callable[[int, int, bytes, int], T]) -> T | None:
+        offset = self.offset = record.offset
+        if offset in self._skipped:
+            return None
+        table, sequence, payload = split_log_record(self._region, offset, record.key, record.value)
+        self._is_in_run = table == self._table
+        self._table = table
+        last_seen = self._last_seen.get(table)
+        if last_seen is None:
+            return None
+        if sequence <= last_seen:
+            self.duplicate_count += 1
+            self.last_duplicate_offset = offset
+            return None
+        if sequence > last_seen + 1:
+            self._check_reached(table, sequence - 1, offset)
+        self._last_seen[table] = sequence
+        if sequence < self._tables[table].latest_mark_deleted:
+            return None
+        return build(table, sequence, payload, offset)
 
     def check_is_complete(self, end: int) -> None:
         """Raise `UnreadableRecordError` if a table lacks entries after the read has reached offset `end`."""

@@ -1,18 +1,53 @@
-"""The fast reader of a log record agrees with the format's encoder for ids of every size."""
+"""`EntryScan.collect` returns the entries and the errors of `entries`, although it decodes few keys."""
 
-from hypothesis import example, given
-from hypothesis import strategies as st
+from types import SimpleNamespace
 
-from exactlog.core.wal.entry_scan import split_log_record
-from exactlog.core.wal.log_entry_format import LogKey, encode_log_key
+import pytest
 
-uint64 = st.integers(0, 2**64 - 1)
+from exactlog.core.wal.entry_scan import EntryScan
+from exactlog.core.wal.errors import UnreadableRecordError
+from exactlog.core.wal.log_entry_format import VALUE_VERSION, LogKey, encode_log_key
+from exactlog.core.wal.region_meta import RegionMeta
+from exactlog.wal import WalEntry
+
+REGION = 7
+ENTRIES = [*((1, each) for each in range(250, 262)), *((2, each) for each in range(262, 266)), (1, 261), (1, 262)]
+CHANGED = 9
+KEY = encode_log_key(LogKey(REGION, *ENTRIES[CHANGED]))
+CHANGES = [
+    {},
+    *({"key": KEY[:index] + bytes([KEY[index] ^ 1]) + KEY[index + 1 :]} for index in range(len(KEY))),
+    *({"key": key} for key in (None, KEY[:-1], KEY + b"x")),
+    *({"value": value} for value in (None, b"", b"\xff")),
+]
 
 
-@given(uint64, uint64, uint64.filter(bool), st.binary())
-@example(2**63 - 1, 2**63, 2**62, b"")
-@example(2**64 - 1, 2**63 - 1, 2**63, b"payload")
-def test_record_splits_into_its_table_sequence_and_payload(region, table, sequence, payload):
-    key = encode_log_key(LogKey(region, table, sequence))
+def outcome(read, change, skipped, size):
+    meta = RegionMeta(REGION)
+    records = []
+    for offset, entry in enumerate(ENTRIES):
+        meta.replay(*entry, offset)
+        fields = {"key": encode_log_key(LogKey(REGION, *entry)), "value": bytes([VALUE_VERSION, offset])}
+        records.append(SimpleNamespace(offset=offset, **(fields | change if offset == CHANGED else fields)))
+    meta.replay_mark(1, 252)
+    meta.skipped_offsets = skipped
+    scan = EntryScan(meta, {1: 262, 2: 265}, offset=0)
+    found = []
+    try:
+        for start in range(0, len(records), size):
+            read(scan, records[start : start + size], WalEntry, found)
+    except UnreadableRecordError as error:
+        found.append(str(error))
+    return found, scan.offset, scan.duplicate_count
 
-    assert split_log_record(region, 0, key, b"\x00" + payload) == (table, sequence, payload)
+
+def one_by_one(scan, records, build, found):
+    found.extend(scan.entries(records, build))
+
+
+@pytest.mark.parametrize("size", [1, 4, len(ENTRIES)])
+@pytest.mark.parametrize("skipped", [set(), {CHANGED}])
+def test_collect_agrees_with_entries_whatever_interrupts_a_run(skipped, size):
+    assert len(outcome(EntryScan.collect, {}, skipped, size)[0]) == 15 - len(skipped)
+    for change in CHANGES:
+        assert outcome(EntryScan.collect, change, skipped, size) == outcome(one_by_one, change, skipped, size)
