@@ -79,6 +79,7 @@ class OpenJournals:
                 yield transaction
         finally:
             transaction.close()
+        transaction.check_updates_ended()
         if transaction.appends:
             can_double = not all(pending.draft.is_idempotent for pending in transaction.appends)
             warn_if_in_transaction(self.parts, can_double=can_double)
@@ -95,6 +96,7 @@ class OpenJournals:
             raise JournalInputError("the transaction is already committed", hint="collect new writes in a new one")
         if isinstance(transaction, JournalTransaction):
             transaction.close()
+            transaction.check_updates_ended()
         await self._transactor.execute(transaction, transactional_id)
 
     def ids(self, topic: str) -> AsyncIterator[str]:

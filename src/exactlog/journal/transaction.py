@@ -1,6 +1,7 @@
 """The transaction that an application fills with appends and consumer offsets."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+import inspect
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from typing import Any, TypeVar, Unpack, cast
 
@@ -32,6 +33,7 @@ class JournalTransaction(Transaction):
         self._is_closed = False
         self._entities: list[tuple[Entity[Any], PendingAppend]] = []
         self._due_snapshots: dict[JournalKey, Update] = {}
+        self._updates: list[Coroutine[Any, Any, object]] = []
 
     @property
     def has_block(self) -> bool:
@@ -87,14 +89,14 @@ class JournalTransaction(Transaction):
         with await self.begin_writing(journal, Fold(initial, evolve, allow_deleted, revision)) as entity:
             yield entity
 
-    async def update(
+    def update(
         self,
         journal: Journal,
         initial: Callable[[], State],
         evolve: Callable[[State, object], State],
         decide: Callable[[State], Decision | Awaitable[Decision]],
         **options: Unpack[UpdateOptions],
-    ) -> Entity[State]:
+    ) -> Coroutine[Any, Any, Entity[State]]:
         """Run a command as `Journal.update` does, and add its events to this transaction.
 
         The state includes the events that the transaction has queued. `decide` runs at most once, so the commit raises
@@ -104,6 +106,27 @@ class JournalTransaction(Transaction):
             The entity with the command's events. It gets `appended` at the commit, or immediately if an earlier append
             has the `idempotency_key`. A block's other writes then need keys or event ids too.
         """
+        update = self._update(journal, initial, evolve, decide, options)
+        self._updates.append(update)
+        return update
+
+    def check_updates_ended(self) -> None:
+        """Raise `JournalInputError` if a commit would lack an `update`. This is internal to the library."""
+        self._updates = [each for each in self._updates if inspect.getcoroutinestate(each) != inspect.CORO_CLOSED]
+        if self._updates:
+            raise JournalInputError(
+                "cannot commit the transaction, because one of its updates was not awaited",
+                hint="write `await transaction.update(...)`",
+            )
+
+    async def _update(
+        self,
+        journal: Journal,
+        initial: Callable[[], State],
+        evolve: Callable[[State, object], State],
+        decide: Callable[[State], Decision | Awaitable[Decision]],
+        options: UpdateOptions,
+    ) -> Entity[State]:
         entity, queue = await self.begin_update(journal, initial, evolve, decide, options)
         if queue is not None:
             events = decide(entity.state)

@@ -43,7 +43,8 @@ from exactlog.journal.commit.transactor import Transaction, Transactor
 from exactlog.journal.parts import Parts
 from exactlog.journal.projections.log_changes import deleted, positions_lost
 from exactlog.journal.projections.projection_transaction import ProjectionTransaction
-from exactlog.journal.projections.target import Call, HandlerThread, RejectedError, checked_header, is_outage
+from exactlog.journal.projections.target import Call, Handler, HandlerThread, RejectedError, checked_header, is_outage
+from exactlog.journal.scans.event_feed import SubscribedEvent
 
 _RETRY: Final = "retry"
 _CONFIGS: Final = {"cleanup.policy": "compact", "segment.bytes": str(1024 * 1024)}
@@ -254,9 +255,13 @@ class _TopicClaim:
         """Commit the effects of `apply` together with the entries that it returns."""
         transaction = ProjectionTransaction(self._parts)
 
+        def call(handler: Handler, event: SubscribedEvent) -> None:
+            self._thread.finish(handler(event, transaction))
+            transaction.check_updates_ended()
+
         def run() -> Mapping[str, str | None]:
             try:
-                return apply(lambda handler, event: self._thread.finish(handler(event, transaction)))
+                return apply(call)
             except Exception as error:
                 if is_outage(error):
                     raise

@@ -4,7 +4,7 @@ from operator import add
 
 import pytest
 
-from exactlog.journal import NO_STREAM, Appended, JournalInputError, Journals
+from exactlog.journal import NO_STREAM, Appended, JournalInputError, Journals, ProjectionFailed
 from exactlog.journal.projections import partition_worker
 
 
@@ -108,3 +108,21 @@ async def test_wait_for_rejects_an_append_to_another_topic(journals, journal, to
             await projection.wait_for(write.appended)
     assert appended == Appended(1, 0, 0)
     await projection.wait_for(Appended(1, 0, 0))
+
+
+async def test_update_without_await_fails_the_block_and_the_handler(journals, journal, topic):
+    async def pay(_, transaction):
+        forgotten.append(transaction.update(journal, int, add, lambda _: [-1]))
+        transaction.append(payee, [1])
+
+    forgotten = []
+    payee = journals[f"payees-{topic}", "ben"]
+    await journal.append([1])
+    with pytest.raises(JournalInputError):
+        async with journals.transaction() as transaction:
+            await pay(None, transaction)
+    with pytest.raises(ProjectionFailed):
+        await journals.projection(topic, topic, pay, attempts=1).run(follow=False)
+    for update in forgotten:
+        update.close()
+    assert await payee.pointer() is None
