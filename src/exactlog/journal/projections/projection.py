@@ -318,6 +318,8 @@ def database_at(location: object) -> Database:
         return engine_database(location)
     url = check_text("database, which is a URL,", location)
     scheme, _, rest = url.partition(":")
+    scheme = scheme.partition("+")[0]  # an engine's URL also names a driver
+    url = f"{scheme}:{rest}"
     if scheme == "sqlite" and ":memory:" not in rest:
         return SqliteDatabase(sqlite_path(url, rest))
     if scheme not in POSTGRES_SCHEMES:
