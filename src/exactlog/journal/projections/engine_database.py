@@ -1,9 +1,12 @@
 """A projection's connection from an application's SQLAlchemy engine, to SQLite or PostgreSQL."""
 
+import re
 import sqlite3
+import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,6 +18,10 @@ from exactlog.journal.projections.sql_target import TABLE, Database
 from exactlog.journal.projections.target import HandlerRunner, HandlerThread, RejectedError
 
 _HINT: Final = "pass an engine for a SQLite file, or for PostgreSQL with psycopg, psycopg2 or asyncpg"
+_WRITE: Final = re.compile(r"\s*(INSERT|UPDATE|DELETE|MERGE|REPLACE)\b", re.IGNORECASE)
+
+_lent: Final[ContextVar[Sequence[Connection]]] = ContextVar("exactlog_lent_connection", default=())
+"""The connection of the running handler. The list is emptied afterwards, because a task may have inherited it."""
 
 
 def engine_database(engine: object) -> Database:
@@ -35,7 +42,21 @@ def for_driver(engine: Engine, classes: Mapping[str, Callable[[Engine], Database
         raise JournalInputError(
             "a projection needs a connection of its own, which an in-memory database or a StaticPool lacks", hint=_HINT
         )
+    if not event.contains(engine, "before_cursor_execute", _warn_if_bypassing):
+        event.listen(engine, "before_cursor_execute", _warn_if_bypassing)
     return classes[engine.driver](engine)
+
+
+def _warn_if_bypassing(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
+    """Issue a `RuntimeWarning` if a handler writes through another connection of its projection's engine."""
+    for lent in _lent.get():
+        if connection is not lent and connection.engine is lent.engine and _WRITE.match(statement):
+            warnings.warn(
+                "a projection's handler writes through a connection of its own, so the write is applied again if the "
+                "batch is repeated; use Session(db), or pass bind=db to your sessionmaker's call",
+                RuntimeWarning,
+                stacklevel=1,
+            )
 
 
 class EngineDatabase(ABC):
@@ -60,6 +81,11 @@ class EngineDatabase(ABC):
                 return borrowed.exec_driver_sql(statement, tuple(parameters)).freeze()()
         if self._connection.in_transaction():
             return self._connection.exec_driver_sql(statement, tuple(parameters))
+        if self._is_lent and not self._connection.invalidated:
+            raise RuntimeError(
+                "the handler or its failed Session has rolled back the projection's transaction; to continue after "
+                "an error, put the statements in `with session.begin_nested():`"
+            )
         with self._connection.begin():
             return self._connection.exec_driver_sql(statement, tuple(parameters)).freeze()()
 
@@ -85,10 +111,13 @@ class EngineDatabase(ABC):
 
     @contextmanager
     def lent(self) -> Iterator[Any]:
+        lent = [self._own_connection()]
+        _lent.set(lent)
         self._is_lent = True
         try:
-            yield self._own_connection()
+            yield lent[0]
         finally:
+            lent.clear()
             self._is_lent = False
 
     def sqlstate(self, error: BaseException) -> str:

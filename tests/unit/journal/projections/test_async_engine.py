@@ -88,3 +88,21 @@ async def test_lost_connection_is_not_blamed_on_the_event(define, journal, view)
 async def test_plain_handler_is_rejected(define):
     with pytest.raises(JournalInputError):
         define(lambda *_: None)
+
+
+@pytest.mark.filterwarnings("error::RuntimeWarning")
+async def test_write_through_another_connection_warns(define, journal):
+    async def handle(event, db):
+        await add(event, db.engine)
+
+    await journal.append(["a"])
+    with pytest.raises(ProjectionFailed) as failed:
+        await define(handle).run(follow=False)
+    assert failed.value.event.error == "RuntimeWarning"
+
+
+async def test_url_of_the_engine_names_the_same_database(define, journal, view, driver):
+    await journal.append(["a"])
+    await define(add).run(follow=False)
+    url = f"{driver}:{view.url.partition(':')[2]}"
+    assert await define(add, database=url).status() == await define(add).status()

@@ -108,3 +108,27 @@ async def test_database_in_memory_and_a_session_are_rejected(journals):
     for database in (create_engine("sqlite://"), Session()):
         with pytest.raises(JournalInputError):
             journals.projection("view", "accounts", add, database=database)
+
+
+@pytest.mark.filterwarnings("error::RuntimeWarning")
+async def test_only_a_write_through_another_connection_warns(define, journal, sql_view):
+    def handle(event, db):
+        with Session(db.engine) as session, session.begin():
+            session.get(Seen, "a")
+        add(event, db.engine if event.record.event == "bypass" else db)
+
+    await journal.append(["a", "bypass"])
+    with pytest.raises(ProjectionFailed) as failed:
+        await define(handle).run(follow=False)
+    assert failed.value.event.error == "RuntimeWarning"
+    assert await sql_view.events() == ["a"]
+
+
+async def test_caught_error_of_a_session_is_reported_as_a_rollback(define, journal):
+    def add_if_new(event, db):
+        with suppress(exc.IntegrityError):
+            add(event, db)
+
+    await journal.append(["a", "a"])
+    with pytest.raises(ProjectionFailed, match="rolled back"):
+        await define(add_if_new).run(follow=False)
