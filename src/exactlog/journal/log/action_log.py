@@ -10,13 +10,13 @@ from typing import Final, Protocol
 from exactlog.client.ports import EARLIEST, LATEST, Client, ConsumedRecord
 from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.client.wire.partitioner import partition_of_key
-from exactlog.core.journal.actions import Action, ActionRecord
+from exactlog.core.journal.actions import Action, ActionRecord, Append
 from exactlog.core.journal.errors import COPY_HINT, HeadLost, Repartitioned, Retriable
 from exactlog.core.journal.event_journal_format import ACTION_HEADER, decode_action, encode_action
 from exactlog.core.journal.keys import JournalKey, LogPosition
 from exactlog.core.journal.read_plan import IndexedRange, OffsetRange, head_lost
 from exactlog.core.model.clock import Clock
-from exactlog.core.model.errors import OffsetOutOfRangeError, UnavailableError
+from exactlog.core.model.errors import DecodeError, OffsetOutOfRangeError, UnavailableError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.control_record_format import decode_marker
@@ -149,6 +149,15 @@ class ActionLog:
             if records := await self._first_records(TopicPartition(topic, partition)):
                 return all(map(_has_action_header, records))
         return None
+
+    async def is_copy(self, topic_partition: TopicPartition) -> bool:
+        """Return whether `Journals.copy` wrote a partition's first records. Only it stores incarnation ids."""
+        for record in await self._first_records(topic_partition):
+            with suppress(DecodeError):  # the partition's reader reports it
+                found = decode_action(topic_partition, record)
+                if found is not None and isinstance(found.action, Append):
+                    return found.action.starts is not None
+        return False
 
     async def has_keys(self, topic_partition: TopicPartition, offsets: OffsetRange, key_ids: Collection[str]) -> bool:
         """Return whether a range has a record of one of these journals, committed or not."""

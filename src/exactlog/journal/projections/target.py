@@ -183,6 +183,7 @@ def checked_header(text: str, *, name: str, topic: str) -> Header:
     if header.topic != topic:
         raise JournalInputError(
             f"projection {name} has read topic {header.topic}, so it cannot continue with topic {topic}",
-            hint="give each projection its own name, or rebuild this one",
+            hint="give each projection its own name. On a copy of the topic, rebuild a SQL view, and run a saga or an "
+            'outbox under a new name with start="latest", or it writes everything again',
         )
     return header

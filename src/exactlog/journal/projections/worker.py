@@ -23,7 +23,7 @@ from exactlog.client.ports import (
     LogTruncatedError,
 )
 from exactlog.client.tasks import all_of, stop_task
-from exactlog.core.journal.projection_format import decode_progress, partitions_of, position_key
+from exactlog.core.journal.projection_format import HEADER_KEY, decode_progress, partitions_of, position_key
 from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, FencedError, KafkaError, NotFoundError, OffsetOutOfRangeError
@@ -35,6 +35,7 @@ from exactlog.journal.projections.log_changes import check_store, deleted, other
 from exactlog.journal.projections.partition_feed import PartitionFeed
 from exactlog.journal.projections.partition_worker import PartitionWorker
 from exactlog.journal.projections.target import Target, is_outage
+from exactlog.journal.projections.topic_target import TopicTarget
 
 _log = logging.getLogger(__name__)
 
@@ -211,11 +212,29 @@ class Worker:
             ends = await self._ends(every, IsolationLevel.READ_COMMITTED)
             histories = await self._client.describe_histories(every)
             new = replace(new, starts=tuple(histories[each].begin(ends[each]) for each in every))
+        elif isinstance(self._target, TopicTarget):
+            await self._warn_if_new_on_a_copy()
         await self._target.open(new, partial(definition.updated_header, accepts_loss=self._accepts_loss))
         group = await self._target.group()
         if group is None:
             raise deleted(definition.name)
         return group
+
+    async def _warn_if_new_on_a_copy(self) -> None:
+        """Warn instead of failing, because a projection that never ran on the source needs the copied events."""
+        topic = self._definition.topic
+        if HEADER_KEY in await self._target.entries() or not await self._parts.topics.exists(topic):
+            return
+        for topic_partition in await self._partitions():
+            if await self._parts.log.is_copy(topic_partition):
+                _log.warning(
+                    "projection %s starts at the first event of topic %s, which is a copy; if its handler has run on "
+                    "the source, it repeats each write that has no idempotency key; to skip the copied events, use a "
+                    'new name and start="latest"',
+                    self._definition.name,
+                    topic,
+                )
+                return
 
     async def _partitions(self) -> list[TopicPartition]:
         topic = self._definition.topic

@@ -38,6 +38,21 @@ async def test_view_is_rebuilt_and_outbox_repeats_nothing(journals, topic, sqlit
     assert await sqlite_view.events() == await topic_view.events() == ["a1", "a2", "b1", "b2"]
 
 
+async def test_only_a_new_outbox_at_the_start_of_a_copy_warns(journals, topic, topic_view, caplog):
+    async def warns(name, source, **options):
+        caplog.clear()
+        await journals.projection(name, source, topic_view.handle, **options).run(follow=False)
+        return "is a copy" in caplog.text
+
+    copy = f"{topic}-copy"
+    await write(journals, topic, "1")
+    await journals.copy(topic, copy, partitions=2)
+    assert not await warns(topic, topic)
+    assert not await warns(f"{copy}-latest", copy, start="latest")
+    assert await warns(copy, copy)
+    assert not await warns(copy, copy)
+
+
 async def test_subscription_rejects_its_old_cursor_and_continues_at_the_end_of_the_copy(journals, topic):
     copy = f"{topic}-copy"
     for event in "12":
