@@ -81,7 +81,7 @@ class Snapshot(Struct, frozen=True, kw_only=True):
     revision: int | None = None
 
 
-def event_record_of(
+def event_of(
     key: JournalKey,
     row: EventRow,
     codec: EventCodec,
@@ -89,8 +89,8 @@ def event_record_of(
     is_strict: bool = False,
     wanted: tuple[type, ...] = (),
     state: object = None,
-) -> EventRecord:
-    """Decode a row into an `EventRecord`.
+) -> object:
+    """Decode the event of a row.
 
     Args:
         is_strict: whether to reject an event whose class seems renamed. Only callers that build state do, because
@@ -119,6 +119,14 @@ def event_record_of(
             key_id=key.id,
             seq_nr=row.seq_nr,
         ) from error
+    return event
+
+
+def event_record_of(
+    key: JournalKey, row: EventRow, codec: EventCodec, *, is_strict: bool = False, wanted: tuple[type, ...] = ()
+) -> EventRecord:
+    """Decode a row into an `EventRecord`. Arguments and errors are those of `event_of`."""
+    event = event_of(key, row, codec, is_strict=is_strict, wanted=wanted)
     header_data = row.metadata.header_data
     return EventRecord(
         seq_nr=row.seq_nr,

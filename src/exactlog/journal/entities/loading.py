@@ -23,7 +23,7 @@ from exactlog.core.journal.state import JournalState
 from exactlog.core.model.errors import DecodeError
 from exactlog.journal.encoding.state_shape import shape_of
 from exactlog.journal.encoding.typed_events import EventCodec, TypedEvents
-from exactlog.journal.event_record import Snapshot, event_record_of
+from exactlog.journal.event_record import Snapshot, event_of
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Fold, Parts
 from exactlog.journal.read.view import JournalView
@@ -102,7 +102,7 @@ async def replay(
     yield seq_nr, state
     if seq_nr < last:
         async for row in parts.reader.read_view(key, view, SeqRange(SeqNr(seq_nr + 1), SeqNr(to_seq_nr))):
-            event = event_record_of(key, row, parts.codec, is_strict=True, state=state).event
+            event = event_of(key, row, parts.codec, is_strict=True, state=state)
             if (name := _unlisted_name_of(event, parts.codec)) is not None:
                 parts.remember_unlisted(key, name)
             state = fold.evolve(state, event)
