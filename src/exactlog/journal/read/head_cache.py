@@ -229,7 +229,7 @@ class _Follower:
             _log.warning(
                 "%s: the head cache has stopped, so reads will scan the log: %s",
                 self._topic_partition,
-                errors.exceptions,
+                "; ".join(map(str, errors.exceptions)),
             )
         finally:
             self.cache = None
