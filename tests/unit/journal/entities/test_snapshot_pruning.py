@@ -1,5 +1,6 @@
 """`snapshot_every` removes only the snapshots that its new one replaces."""
 
+import asyncio
 from dataclasses import dataclass
 from operator import add
 
@@ -54,3 +55,16 @@ async def test_load_survives_the_replacement_of_its_snapshot(journal, store, mon
     monkeypatch.setattr(store, "latest_snapshot", after_another_update)
     async with journal.for_writing(int, add, allow_deleted=allow_deleted) as entity:
         assert entity.state == 2
+
+
+async def test_manual_snapshot_that_replaces_an_automatic_one_during_the_pruning_stays(journal, store, monkeypatch):
+    async def after_a_manual_snapshot(*arguments, **options):
+        monkeypatch.undo()
+        await asyncio.sleep(0.002)  # a snapshot's time is in milliseconds
+        await journal.snapshot(1, seq_nr=1)
+        await store.delete_snapshots(*arguments, **options)
+
+    await count(journal)
+    monkeypatch.setattr(store, "delete_snapshots", after_a_manual_snapshot)
+    await count(journal)
+    assert await numbers(journal) == [1, 2]

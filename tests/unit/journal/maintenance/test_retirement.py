@@ -1,14 +1,17 @@
 """`exactlog journal retire`, and the settings of a copied topic."""
 
 import asyncio
+import os
 import sqlite3
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
 from exactlog.cli.main import main
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.errors import ExactlogError, UnsupportedError
 from exactlog.journal import Journals
+from exactlog.journal.maintenance import retirement
 from exactlog.journal.stores import sql_tables
 from exactlog.journal.stores.store_url import journal_store
 from tests.support.waiting import async_wait_until
@@ -105,3 +108,43 @@ async def test_copy_keeps_the_settings_except_retention(journals, journal, topic
     await journals.copy(topic, f"copy-of-{topic}", partitions=2)
     settings = {entry.name: entry.value for entry in (await client.describe_topic(f"copy-of-{topic}")).configs}
     assert settings.items() >= (kept | {"retention.ms": "-1"}).items()
+
+
+@pytest.mark.parametrize("rows_max", [1, sql_tables.DROPPED_ROWS_MAX])
+async def test_topic_with_a_longer_name_keeps_its_rows(
+    *, journals, log_url, store, topic, retire, tmp_path, monkeypatch, rows_max
+):
+    def rows_of_kept():
+        with closing(sqlite3.connect(tmp_path / "store.db")) as db:
+            return [line for line in db.iterdump() if kept in line]
+
+    monkeypatch.setattr(sql_tables, "DROPPED_ROWS_MAX", rows_max)
+    kept = f"{topic}-2"
+    for name in (topic, kept):
+        await journals[name, "a"].append([1, 2])
+        await journals[name, "a"].snapshot(3)
+    async with replicating(log_url, store, topic):
+        for name in (topic, kept):
+            await pointer_at(store, name, 0)
+    before = rows_of_kept()
+    assert await retire("--yes") == 0
+    assert rows_of_kept() == before != []
+
+
+@pytest.mark.parametrize(("typed", "is_kept"), [(b"y\n", False), (b"n\n", True), (b"\n", True), (b"\x04", True)])
+async def test_prompt_on_a_terminal_deletes_only_after_a_yes(*, journal, retire, places, monkeypatch, typed, is_kept):
+    await journal.append([1])
+    await journal.snapshot(1)
+    primary, secondary = os.openpty()
+    with os.fdopen(primary, "wb", buffering=0) as keyboard, os.fdopen(secondary) as terminal:
+        monkeypatch.setattr("sys.stdin", terminal)
+        keyboard.write(typed)
+        assert bool(await retire()) == is_kept
+    assert await places() == (is_kept, is_kept)
+
+
+async def test_topic_is_kept_if_the_store_cannot_drop_it(journals, journal, topic):
+    await journal.append([1])
+    with pytest.raises(UnsupportedError):
+        await retirement.retire(SimpleNamespace(store=object(), client=journals.parts.client), topic)
+    assert await journal.pointer() == 1
