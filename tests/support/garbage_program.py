@@ -16,6 +16,7 @@ from exactlog.core.protocol.api_keys import APIS
 from exactlog.core.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from exactlog.testing import Broker
 from tests.support.raw_client import BY_ID, RawClient, batch_of, fetch_request, produce_request
+from tests.support.raw_groups import commit
 from tests.support.raw_shares import ShareMember, group_settings_request
 from tests.support.raw_transactions import TransactionalProducer
 from tests.support.watching import RequestCount
@@ -102,6 +103,16 @@ class Requests:
         with self._waiting(worker.fetch_request(max_wait_ms=LONG_MS), 2):
             pass
 
+    def audited_offset_commit(self):
+        """A consumer that assigns its own partitions sends these continuously."""
+        assert commit(self._raw, "replay", self._topic, 1) == 0
+
+    def audited_deletion_of_records(self):
+        assert self._raw.delete_records(self._topic, -1, partition=1).error_code == 0
+
+    def audited_rejection(self):
+        assert self._raw.delete_records(self._topic, 0, partition=PARTITIONS).error_code
+
     def _fetches_at_the_end(self):
         """Yield a plain request, one with an implicit session, and one that opens a session."""
         for count, epoch in ((1, -1), (PARTITIONS, -1), (PARTITIONS, 0)):
@@ -159,7 +170,8 @@ def _is_ours(value):
 
 def main(directory):
     names = [name for name in vars(Requests) if not name.startswith("_")]
-    with Broker(data_dir=directory) as broker, RawClient(broker.port) as raw:
+    config = {"audit.log.file": f"{directory}/audit.log"}
+    with Broker(data_dir=f"{directory}/data", config=config) as broker, RawClient(broker.port) as raw:
         requests = Requests(broker, raw)
         for name in names:  # the first request of an API generates its codecs
             getattr(requests, name)()

@@ -64,15 +64,14 @@ class _Report:
 
     def __init__(self, request: Message, context: RequestContext) -> None:
         self._request = request
-        self._context = context
-        self._is_written = False
+        self._context: RequestContext | None = context  # None once the changes are reported
         context.watch_response(self._write)
 
     def follow(self, response: Message | None) -> Message | None:
         """Take a handler's result. None means that the handler responds later."""
         if response is not None:
             self._write(response)
-        elif not self._is_written:
+        elif self._context is not None:
             self._context.when_abandoned(self._write)
         return response
 
@@ -84,8 +83,10 @@ class _Report:
             raise
 
     def _write(self, response: Message | None = None) -> None:
-        if not self._is_written:
-            self._is_written = True
-            self._context.forget_abandoned(self._write)
-            for change in CHANGES[self._context.api_key](self._request, response):
-                report_change(self._context, change)
+        context = self._context
+        if context is None:
+            return
+        self._context = None  # the context refers to this report, and a cycle would keep the request in memory
+        context.forget_abandoned(self._write)
+        for change in CHANGES[context.api_key](self._request, response):
+            report_change(context, change)
