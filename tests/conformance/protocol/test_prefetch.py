@@ -5,6 +5,7 @@ import pytest
 from exactlog.broker.state import prefetches
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.record.batch_builder import NewRecord, build_batch
+from exactlog.journal import Journals
 from exactlog.testing import Broker
 from tests.support.raw_client import RawClient, base_offsets, batch_of, offsets_and_values
 from tests.support.waiting import wait_until
@@ -110,3 +111,18 @@ def test_compacted_records_are_not_returned(broker, raw):
     wait_until(lambda: fetch(raw, topic, 0, 1) != [0])
 
     assert offsets_and_values(raw.fetch(topic, 2, partition_max_bytes=TWO_BATCHES).records) == [(7, VALUE)]
+
+
+def test_erased_events_are_not_returned(broker, raw):
+    topic = raw.create_topic("people", retention_ms=-1)
+    with Journals.open_sync(f"kafka://{broker.bootstrap_servers}", store="memory:", replicate=["people"]) as journals:
+        for name in ("bob", "bob", "ann", "bob", "bob", "bob"):
+            journals["people", name].append([f"{name}@example.org".ljust(len(VALUE))])
+        following = fetch(raw, topic, 0)[-1] + 1
+        assert held(broker) == TWO_BATCHES
+
+        assert journals["people", "ann"].erase() == 1
+
+    assert held(broker) == TWO_BATCHES
+    records = bytes(raw.fetch(topic, following, partition_max_bytes=TWO_BATCHES).records)
+    assert (records.count(b"ann@example.org"), records.count(b"bob@example.org")) == (0, 2)
