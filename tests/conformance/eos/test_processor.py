@@ -7,12 +7,13 @@ import time
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
+from itertools import count
 
 import pytest
 from confluent_kafka import Producer
 
 from exactlog.eos import FatalError, FencedError, Processor, RecordFailedError, transaction_sync
-from exactlog.eos.processing import clients
+from exactlog.eos.processing import backlog, clients, loop
 from exactlog.errors import ConfigError
 from exactlog.testing import Broker
 from tests.support.waiting import TIMEOUT_S, wait_until
@@ -79,6 +80,14 @@ def test_second_run_continues_after_the_first(broker, size, protocol):
     billing.run(follow=False)
 
     assert invoices(broker) == [*ORDERS, b"5"]
+
+
+def test_run_continues_while_the_backlog_is_partly_committed(broker, monkeypatch):
+    monkeypatch.setattr(backlog, "monotonic", count(step=60).__next__)  # a check is due after every batch
+
+    processor(broker, batch_records_max=1).run(follow=False)
+
+    assert invoices(broker) == ORDERS
 
 
 def test_run_ends_after_markers_and_skips_aborted_input(broker):
@@ -279,6 +288,28 @@ def test_named_processor_outlasts_a_timeout_but_yields_to_a_successor(broker, st
     assert isinstance(first.exception(TIMEOUT_S), FencedError)
     broker.produce("orders", "6")
     assert final_invoices(broker) == [*ORDERS, b"5", b"6"]
+
+
+def test_cooperative_rebalance_keeps_the_batch_of_the_remaining_partition(broker, start, monkeypatch):
+    monkeypatch.setattr(loop, "retry_pause_s", lambda _: 0.1)
+    broker.create_topic("wide", partitions=2)
+    for partition in (0, 1):
+        broker.produce("wide", str(partition), partition=partition)
+    cooperative = {"partition.assignment.strategy": "cooperative-sticky", "heartbeat.interval.ms": 100}
+    handled = []
+
+    def handle(order, transaction):
+        copy(order, transaction)
+        handled.append(order)
+
+    with broker.faults.fail("TxnOffsetCommit", "ILLEGAL_GENERATION"):
+        start(handle, cooperative, topics=["wide"])
+        wait_until(lambda: len(handled) == 2)
+        start(handle, cooperative, topics=["wide"])
+        wait_until(lambda: len(handled) > 2)  # the second processor has taken one partition
+
+    broker.wait_until_consumed("billing", "wide")
+    assert sorted(invoices(broker)) == [b"0", b"1"]
 
 
 def test_sigterm_commits_the_handled_records_and_restores_the_signal(broker):
