@@ -144,3 +144,14 @@ def test_compressed_records_fit_a_target_with_the_same_limit_at_about_the_same_s
             for broker in (source, target)
         ]
         assert 0.75 < sizes[1] / sizes[0] < 1.25
+
+
+def test_checkpoint_is_rejected_for_another_target_topic(copy, source, target):
+    write(source, 2)
+    copy(target_topic="all")
+
+    for other in ({}, {"target_topic": "orders", "txn_app_id": "other"}):
+        with pytest.raises(InvalidOptionError, match="topic all"):
+            copy(**other)
+
+    assert numbers(target, "all") == [[0, 1]] * 2

@@ -17,6 +17,7 @@ from exactlog.pipeline.capabilities import is_connect
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import explain, preserve_hints
 from exactlog.pipeline.exactly_once import exactly_once_sink
+from exactlog.pipeline.jobs.copy_target import check_target, record_target
 from exactlog.pipeline.jobs.kafka_source_positions import checked_batch
 from exactlog.pipeline.read.kafka_connector import KAFKA, Connector, require_broker, stream_of
 from exactlog.pipeline.read.lost_records import GuardedSource
@@ -28,7 +29,12 @@ from exactlog.pipeline.read.read_options import (
 )
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.schema import CODEC, COLUMNS, ddl_of
-from exactlog.pipeline.write.checkpoint_files import checkpoint_of_query, local_checkpoint
+from exactlog.pipeline.write.checkpoint_files import (
+    CheckpointFiles,
+    checkpoint_at,
+    checkpoint_of_query,
+    local_checkpoint,
+)
 from exactlog.pipeline.write.sink_transaction import QUERY_PROPERTY
 
 if TYPE_CHECKING:
@@ -117,6 +123,7 @@ def copy_topics(
 
     Raises:
         CopyLoopError: a topic would be copied into itself.
+        InvalidOptionError: the checkpoint belongs to a copy with another `target_topic`.
         UnsupportedError: a topic holds event journals, which `Journals.copy` moves.
         ExactlogError: any other failure, as `explain` reports it.
     """
@@ -129,10 +136,14 @@ def copy_topics(
     def write(batch: "DataFrame", batch_id: int) -> None:
         if is_stopping():
             raise _Stopped
-        with preserve_hints(), _checked(batch, batch_id, read, connector, str(checkpoint)):
+        files = _files(batch.sparkSession, str(checkpoint))
+        with preserve_hints(), _checked(files, batch_id, read, connector, str(checkpoint)):
+            check_target(files, target_topic)  # On Spark Connect, only the server may see the checkpoint.
             sink(batch, batch_id)
+            record_target(files, target_topic)
 
     try:
+        check_target(_files(spark, str(checkpoint)), target_topic)
         rows = _stream(spark, read, found, connector, bytes_per_batch).where(_REJECT_JOURNALS)
         columns = [*_COPIED, *(["partition"] if keep_partitions else []), *(["topic"] if target_topic is None else [])]
         writer = rows.select(*columns).writeStream.foreachBatch(write).option("checkpointLocation", str(checkpoint))
@@ -147,15 +158,20 @@ def copy_topics(
         raise explain(error) from error
 
 
+def _files(spark: "SparkSession", checkpoint: str) -> CheckpointFiles | None:
+    """Return the files of the checkpoint, before or inside the query. Spark Connect reaches only a local directory."""
+    if is_connect(spark):
+        return local_checkpoint(checkpoint)
+    query = spark.sparkContext.getLocalProperty(QUERY_PROPERTY)
+    return checkpoint_at(spark, checkpoint) if query is None else checkpoint_of_query(spark, query)
+
+
 def _checked(
-    batch: "DataFrame", batch_id: int, read: Mapping[str, str], connector: Connector, checkpoint: str
+    files: CheckpointFiles | None, batch_id: int, read: Mapping[str, str], connector: Connector, checkpoint: str
 ) -> AbstractContextManager[None]:
     """Check the positions of Spark's Kafka source. exactlog's source checks its own."""
     if connector != KAFKA:
         return nullcontext()
-    spark = batch.sparkSession
-    query = None if is_connect(spark) else spark.sparkContext.getLocalProperty(QUERY_PROPERTY)
-    files = local_checkpoint(checkpoint) if query is None else checkpoint_of_query(spark, query)
     if files is None:
         raise InvalidOptionError(
             f"a copy through Spark's Kafka source cannot check its positions in {checkpoint} on Spark Connect",

@@ -46,7 +46,7 @@ def running_query(spark: "SparkSession", query_id: str) -> Any:  # noqa: ANN401 
 
 
 def checkpoint_at(spark: "SparkSession", url: str) -> CheckpointFiles:
-    """Return the files of a checkpoint whose location is a URL."""
+    """Return the files of a checkpoint whose location is a URL, or a path on Spark's default file system."""
     jvm: Any = spark._jvm  # noqa: SLF001  no public API exposes Spark's checkpoint file manager
     root = getattr(jvm, "org.apache.hadoop.fs.Path")(url)
     uri = root.toUri()
