@@ -64,7 +64,10 @@ COLUMNS: Final = (
 COLUMN_NAMES: Final = tuple(column.name for column in COLUMNS)
 
 CODEC: Final = Column("__exactlog_codec", "int")
-"""The compression codec of a record's batch. It is internal: a copy reads it, and the sink then keeps that codec."""
+"""The compression codec of a record's batch. It is internal, and only a copy reads it.
+
+The sink then keeps that codec, and also a missing or negative timestamp.
+"""
 
 VERSION_COLUMNS: Final = frozenset({"delta_version", "origin_id"})
 """The columns that require reading the delta commit of each version."""

@@ -11,7 +11,7 @@ import msgspec
 
 from exactlog.core.codec.compression import Compression, compress
 from exactlog.core.model.errors import ExactlogError
-from exactlog.core.model.ids import LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs
+from exactlog.core.model.ids import NO_TIMESTAMP, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs
 from exactlog.core.record.batch_format import (
     ATTRIBUTES_POSITION,
     BATCH_OVERHEAD,
@@ -127,20 +127,21 @@ def concatenate(pieces: Sequence[RecordRows]) -> RecordRows:
 
 
 def to_record_rows(batch: "pa.RecordBatch", *, now_ms: int) -> RecordRows:
-    """Convert an Arrow batch of writable columns. Rows without a timestamp get `now_ms`.
+    """Convert an Arrow batch of writable columns. Rows without a timestamp get `now_ms`, except in a copy.
 
     Raises:
-        InvalidRowError: a header has no name, or a timestamp is before 1970.
+        InvalidRowError: a header has no name, or a timestamp outside a copy is before 1970.
     """
     import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     columns = dict(zip(batch.schema.names, batch.columns, strict=True))
+    is_copy = CODEC.name in columns
     nulls = pa.nulls(batch.num_rows, pa.binary())
     return RecordRows(
         keys=columns["key"].cast(pa.binary()) if "key" in columns else nulls,
         values=columns["value"].cast(pa.binary()),
         headers=_encode_headers(columns.get("headers"), batch.num_rows),
-        timestamps_ms=_milliseconds(columns.get("timestamp"), batch.num_rows, now_ms=now_ms),
+        timestamps_ms=_milliseconds(columns.get("timestamp"), batch.num_rows, now_ms=now_ms, is_copy=is_copy),
         codecs=columns.get(CODEC.name),
     )
 
@@ -212,15 +213,16 @@ def _encode_headers(column: "pa.Array | None", row_count: int) -> "pa.Array":
     return _joined(_varints(counts), pc.binary_join(pa.ListArray.from_arrays(offsets, encoded), b""))
 
 
-def _milliseconds(column: "pa.Array | None", row_count: int, *, now_ms: int) -> "Int64s":
+def _milliseconds(column: "pa.Array | None", row_count: int, *, now_ms: int, is_copy: bool) -> "Int64s":
     import numpy as np  # noqa: PLC0415  optional dependency
     import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     if column is None:
         return np.full(row_count, now_ms, dtype=np.int64)
     micros = column.cast(pa.timestamp("us", column.type.tz)).cast(pa.int64())
-    filled: Int64s = micros.fill_null(now_ms * _MICROS_PER_MS).to_numpy(zero_copy_only=False) // _MICROS_PER_MS
-    if row_count and int(filled.min(axis=0)) < 0:
+    null_ms = NO_TIMESTAMP if is_copy else now_ms
+    filled: Int64s = micros.fill_null(null_ms * _MICROS_PER_MS).to_numpy(zero_copy_only=False) // _MICROS_PER_MS
+    if row_count and not is_copy and int(filled.min(axis=0)) < 0:
         raise InvalidRowError(
             f"a row has a timestamp {-int(filled.min(axis=0))} ms before 1970, which a record cannot have",
             hint="write it into the value, or leave the column NULL",
