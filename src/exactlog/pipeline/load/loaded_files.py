@@ -34,6 +34,7 @@ from exactlog.pipeline.load.file_records import (
     name_group,
     namesakes,
 )
+from exactlog.pipeline.load.part_files import PartDirectory, directory_group
 from exactlog.pipeline.write.batch_input import fingerprint
 from exactlog.pipeline.write.batch_record import parse_records
 from exactlog.pipeline.write.client_thread import ClientThread
@@ -73,6 +74,7 @@ def load_records(
     file: FileIdentity,
     contents: str,
     warn: Callable[[str], None],
+    directory: PartDirectory | None = None,
     is_new: bool = False,
     by_path: bool = False,
     compression: Compression = Compression.NONE,
@@ -84,7 +86,8 @@ def load_records(
     Args:
         rows: batches with columns from `write_options.COLUMN_TYPES`. An error while reading them aborts the load.
         contents: any text that identifies the file's contents and how they are read.
-        warn: receives the warning about a known name at another address.
+        warn: receives the warning about a known name at another address, or about an overwritten directory.
+        directory: the state of the file's directory, if it is one of Spark's part files.
         is_new: whether to load contents that differ from those loaded from this address.
         by_path: whether to ignore the files of the same name at other addresses.
         is_repeated_task: whether an earlier attempt of the same Spark task may still be writing the file.
@@ -107,11 +110,14 @@ def load_records(
     transaction = begin(options, group_id)
     with ClientThread(connection, CONTACT_SETTINGS) as thread:
         history = thread.run(partial(_history, topic=topic, file=file, contents=own.contents, by_path=by_path))
-    decision = decide(own, history, topic=topic, is_new=is_new, by_path=by_path)
+        decision = decide(own, history, topic=topic, is_new=is_new, by_path=by_path)
+        if directory is not None and not is_new:
+            parts = thread.run(partial(_read_loads, group_id=directory_group(topic, file.address), topic=topic))
+            decision = directory.revise(decision, own, parts, by_path=by_path)
     # A skipped file commits its records too. Apache Kafka would otherwise expire them, and a regular load of a
     # directory would then write the file again.
     written = () if decision.is_skipped or first is None else chain([first], batches)
-    records = partial(_new_records, topic=topic, file=file, decision=decision)
+    records = partial(_new_records, topic=topic, file=file, decision=decision, own=own, directory=directory)
     outcome = write_alone(options, transaction, written, own_records=records)
     if decision.warning is not None:
         warn(decision.warning)
@@ -136,13 +142,19 @@ async def _history(client: Client, *, topic: str, file: FileIdentity, contents: 
     return History(list(by_contents.values()), [*old.elsewhere, *namesakes(file, current)])
 
 
-async def _new_records(client: Client, *, topic: str, file: FileIdentity, decision: Decision) -> dict[str, str]:
-    """Encode the file's records. That of the name is read only now, because loads of other addresses change it too."""
+async def _new_records(
+    client: Client, *, topic: str, file: FileIdentity, decision: Decision, own: Loaded, directory: PartDirectory | None
+) -> dict[str, str]:
+    """Encode the file's records. The shared ones are read only now, because loads of other files change them too."""
     group_id = name_group(topic, file.name)
     earlier = [each for each in await _read_loads(client, group_id, topic) if each != decision.under_name]
     records = {group_id: encode_loads([*earlier, decision.under_name])}
     if decision.at_address:
         records[address_group(topic, file.address)] = encode_loads(decision.at_address)
+    if directory is not None:
+        group_id = directory_group(topic, file.address)
+        if parts := directory.next_record(await _read_loads(client, group_id, topic), own, decision):
+            records[group_id] = encode_loads(parts)
     return records
 
 

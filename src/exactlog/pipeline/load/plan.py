@@ -1,6 +1,6 @@
 """Plans a load, and loads one of its files. The command's own process and Spark's tasks both do it this way."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from pathlib import PurePosixPath
 from typing import Final, cast
@@ -16,6 +16,7 @@ from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.load.file_reader import AvroTarget, FileOptions, Progress, open_file
 from exactlog.pipeline.load.file_records import FileIdentity
 from exactlog.pipeline.load.loaded_files import LoadReport, load_records
+from exactlog.pipeline.load.part_files import PartDirectory, write_id
 from exactlog.pipeline.load.sources import SourceFile, find_files
 from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
 
@@ -64,6 +65,7 @@ class FileLoad(Struct, frozen=True):
 
     Attributes:
         is_alone: whether the load has no other file, so that messages need not name this one.
+        directory: the state of its directory, if it is one of Spark's part files.
     """
 
     source: SourceFile
@@ -71,6 +73,7 @@ class FileLoad(Struct, frozen=True):
     options: LoadOptions
     identity: FileIdentity
     is_alone: bool
+    directory: PartDirectory | None = None
 
     def run(
         self,
@@ -92,6 +95,7 @@ class FileLoad(Struct, frozen=True):
                 file=self.identity,
                 contents=opened.fingerprint(),
                 warn=warn,
+                directory=self.directory,
                 by_path=options.by_path,
                 is_new=options.is_new,
                 compression=options.compression,
@@ -105,20 +109,36 @@ class FileLoad(Struct, frozen=True):
             say(f"{name}: loaded {report.records} record(s)")
         is_csv = self.reading.text is not None and self.reading.text.format == "csv"
         is_typed = options.infers_numbers or options.infers_types or options.value_format.has_comma or options.avro
-        return FileOutcome(report.records, has_text_numbers=is_csv and not is_typed, advice=opened.advice())
+        has_text_numbers = is_csv and not is_typed and report.records > 0
+        return FileOutcome(report.records, has_text_numbers=has_text_numbers, advice=opened.advice())
 
 
 def plan_load(addresses: Sequence[str], options: LoadOptions) -> list[FileLoad]:
     """Find the files and check the options against their formats. Raises `InputError`, or as `find_files`."""
     files = find_files(addresses)
+    if not files:
+        return []
     formats = [options.file_format or _format_of(file.name) for file in files]
     _check_notation(options.value_format, formats, infers=options.infers_numbers or options.infers_types)
     readings = {name: _reading(name, _options_for(name, formats, options)) for name in sorted(set(formats))}
     names = {file.name for file in files}
     return [
-        FileLoad(file, readings[name], options, file.identity(names), is_alone=len(files) == 1)
-        for file, name in zip(files, formats, strict=True)
+        FileLoad(file, readings[name], options, file.identity(names), is_alone=len(files) == 1, directory=directory)
+        for file, name, directory in zip(files, formats, _part_directories(files), strict=True)
     ]
+
+
+def _part_directories(files: Sequence[SourceFile]) -> Iterator[PartDirectory | None]:
+    """Yield the directory of each part file. It is listed again, because the load may name only some of its files."""
+    listed: dict[str, PartDirectory] = {}
+    for file in files:
+        if write_id(file.name) is None:
+            yield None
+            continue
+        parent = replace(file.location, path=str(PurePosixPath(file.location.path).parent))
+        if parent.url not in listed:
+            listed[parent.url] = PartDirectory.of(each.path for each in parent.list_files(recursive=False))
+        yield listed[parent.url]
 
 
 def summarize(topic: str, outcomes: Sequence[FileOutcome], *, say: Callable[[str], None]) -> LoadReport:
@@ -138,7 +158,8 @@ def summarize(topic: str, outcomes: Sequence[FileOutcome], *, say: Callable[[str
         )
     records = sum(outcome.records for outcome in outcomes)
     skipped = sum(outcome.is_skipped for outcome in outcomes)
-    return LoadReport(topic, records, is_skipped=skipped == len(outcomes), files=len(outcomes), skipped_files=skipped)
+    is_skipped = 0 < skipped == len(outcomes)
+    return LoadReport(topic, records, is_skipped=is_skipped, files=len(outcomes), skipped_files=skipped)
 
 
 def _options_for(file_format: str, formats: Sequence[str], options: LoadOptions) -> LoadOptions:

@@ -1,6 +1,7 @@
 """Finds the files of a load in directories, patterns and buckets, and opens each as a local file."""
 
 import gzip
+import logging
 import posixpath
 import re
 import shutil
@@ -20,6 +21,8 @@ from pyarrow.fs import FileType
 from exactlog.core.text.decoding import InputError
 from exactlog.pipeline.load.file_records import FOLDERS_MAX, FileIdentity
 from exactlog.pipeline.locations import Location, parse_location
+
+_log = logging.getLogger("exactlog.pipeline")
 
 _WILDCARD: Final = re.compile(r"[*?\[]")
 _GZIP_MAGIC: Final = b"\x1f\x8b"
@@ -60,8 +63,10 @@ class SourceFile(Struct, frozen=True):
 def find_files(addresses: Sequence[str]) -> list[SourceFile]:
     """List the files that the addresses name, each once, in the order of their paths.
 
+    An empty directory is a day without data, so it only causes a warning.
+
     Raises:
-        InputError: an address names no file, a pipe, or the directory of a table.
+        InputError: an address is missing, matches none of a directory's files, or names a pipe or a table.
         InvalidOptionError, StorageError: an address is unsupported or cannot be read.
     """
     roots = []
@@ -71,15 +76,16 @@ def find_files(addresses: Sequence[str]) -> list[SourceFile]:
         if location.is_local:
             location = replace(location, path=posixpath.normpath(location.path))
         root, found = _expand(location)
+        roots.append(replace(location, path=root))
         if not found:
-            raise InputError(
-                f"{address} names no file", hint="Names that start with . or _ are skipped in directories and patterns."
-            )
-        roots.append(root)
+            hint = "Names that start with . or _ are skipped in directories and patterns."
+            if not _is_empty_directory(roots[-1]):
+                raise InputError(f"{address} names no file", hint=hint)
+            _log.warning("%s has no files to load. %s", roots[-1], hint)
         files |= {each.url: each for each in found}
-    if len({each.is_local for each in files.values()}) > 1:
+    if len({each.is_local for each in roots}) > 1:
         raise InputError("local files and objects of a bucket cannot be loaded together", hint="Run two loads.")
-    common = posixpath.commonpath(roots)
+    common = posixpath.commonpath([each.path for each in roots])
     return [
         SourceFile(each, _without_gz(each.path.removeprefix(common).lstrip("/"))) for _, each in sorted(files.items())
     ]
@@ -140,6 +146,10 @@ def _expand(location: Location) -> tuple[str, list[Location]]:
         raise InputError(f"{location} does not exist")
     root = replace(location, path="/".join(parts[:fixed]) or "/")
     return root.path, list(_matches(root, parts[fixed:]))
+
+
+def _is_empty_directory(location: Location) -> bool:
+    return location.info().type == FileType.Directory and next(_matches(location, []), None) is None
 
 
 def _matches(folder: Location, patterns: Sequence[str]) -> Iterator[Location]:

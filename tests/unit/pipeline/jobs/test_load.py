@@ -239,12 +239,11 @@ def test_partition_directories_become_fields(broker, topic, load, tmp_path):
     assert list(map(json.loads, values)) == [{"id": "1", "city": "Sète"}, {"id": 2, "city": None}]
 
 
-@pytest.mark.parametrize("source", ["missing.csv", "*.tsv", "empty", "mixed", "delta", "dbfs:/a.csv"])
+@pytest.mark.parametrize("source", ["missing.csv", "*.tsv", "mixed/*.tsv", "mixed", "delta", "dbfs:/a.csv"])
 def test_source_that_names_no_loadable_files_writes_nothing(broker, topic, load, tmp_path, monkeypatch, *, source):
     write_tree(
         tmp_path, {"mixed/a.csv": "a\n1", "mixed/notes.txt": "", "delta/_delta_log/0.json": "", "delta/a.json": "1"}
     )
-    (tmp_path / "empty").mkdir()
     monkeypatch.chdir(tmp_path)
 
     assert load(source)["code"] in {"usage", "invalid-option"}
@@ -366,3 +365,63 @@ def test_parquet_column_that_only_spark_can_read_is_rejected_by_name(load, tmp_p
     pq.write_table(pa.table({"waits": [[86_400_000_000]]}, metadata=notes), tmp_path / "a.parquet")
 
     assert "column waits " in load(tmp_path)["message"]
+
+
+def test_file_that_was_empty_once_is_rejected_when_its_loaded_rows_change(load, tmp_path):
+    file = tmp_path / "a.csv"
+    for count in (0, 1):
+        file.write_text("n\n" + "1\n" * count)
+        assert load(file)["records"] == count
+    file.write_text("n\n1\n2\n")
+
+    assert load(file)["code"] == "input-changed"
+
+
+@pytest.mark.parametrize("pattern", ["", "*.csv"])
+def test_empty_directory_loads_nothing_with_a_warning(load, tmp_path, caplog, pattern):
+    (tmp_path / "_SUCCESS").touch()
+
+    report = load(tmp_path / pattern, "--infer-types")
+
+    assert (report["files"], report["records"], report["is_skipped"]) == (0, 0, False)
+    assert str(tmp_path) in caplog.text
+    assert load(tmp_path / "missing" / pattern)["code"] == "usage"
+
+
+def test_empty_day_does_not_stop_a_backfill(broker, topic, tmp_path):
+    days = [tmp_path / "day=1", tmp_path / "day=2"]
+    for day in days:
+        day.mkdir()
+    (days[1] / "a.csv").write_text("n\n1\n")
+
+    assert main(["-b", broker.bootstrap_servers, "pipeline", "load", *map(str, days), topic]) == 0
+
+    assert committed_values(broker.bootstrap_servers, topic) == [b'{"n":"1","day":"2"}']
+
+
+def write_parts(directory, *parts, mode="overwrite"):
+    """Write one file for each text, with a row for each character, under Spark's names. Return their pattern."""
+    if mode == "overwrite":
+        for file in directory.iterdir():
+            file.unlink()
+    write_id = uuid.uuid4()
+    for number, rows in enumerate(parts):
+        (directory / f"part-{number:05d}-{write_id}-c000.csv").write_text("\n".join(["n", *rows, ""]))
+    return directory / f"*{write_id}*"
+
+
+def test_directory_that_spark_overwrote_is_skipped_if_equal_and_rejected_otherwise(load, tmp_path):
+    assert load(write_parts(tmp_path, ""), "--by-path")["records"] == 0
+    assert load(write_parts(tmp_path, "12", "3"), "--by-path")["records"] == 3
+    assert load(write_parts(tmp_path, "12", "3"), "--by-path")["is_skipped"]
+    assert load(write_parts(tmp_path, "", "1", "23"), "--by-path")["code"] == "input-changed"
+    assert load(tmp_path, "--by-path", "--new")["records"] == 3
+    assert load(write_parts(tmp_path, "1", mode="append"), "--by-path")["records"] == 1
+    assert load(tmp_path, "--by-path")["is_skipped"]
+
+
+def test_directory_that_spark_overwrote_is_loaded_with_one_warning_unless_by_path(load, tmp_path, caplog):
+    for _ in range(2):
+        assert load(write_parts(tmp_path, "12", "3"))["records"] == 3
+
+    assert sum(str(tmp_path) in message for message in caplog.messages) == 1

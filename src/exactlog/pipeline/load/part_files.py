@@ -1,0 +1,72 @@
+"""Notices that Spark has overwritten a directory whose files are loaded.
+
+Spark puts a random id of the write into the names of its files, so a retried export has the same rows at new addresses.
+A directory's record lists the part files that were loaded from it. An append leaves those in place, and an overwrite
+deletes them.
+"""
+
+import posixpath
+import re
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from exactlog.pipeline.load.file_records import Decision, Loaded, name_group
+from exactlog.pipeline.write.batch_record import InputChangedError
+
+_PART_FILE: Final = re.compile(r"part-\d+-(?:tid-\d+-)?([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})")
+
+
+def write_id(path: str) -> str | None:
+    """Return the id of the Spark write that created a file, or None if it is not a part file."""
+    found = _PART_FILE.match(posixpath.basename(path))
+    return None if found is None else found[1]
+
+
+def directory_group(topic: str, address: str) -> str:
+    """Return the group that records a file's directory. No file's name ends with a slash, so it cannot collide."""
+    return name_group(topic, f"{posixpath.dirname(address)}/")
+
+
+class PartDirectory(Struct, frozen=True):
+    """The ids of the Spark writes whose files a directory has now."""
+
+    write_ids: frozenset[str]
+
+    @classmethod
+    def of(cls, paths: Iterable[str]) -> "PartDirectory":
+        return cls(frozenset(filter(None, map(write_id, paths))))
+
+    def revise(self, decision: Decision, file: Loaded, earlier: Sequence[Loaded], *, by_path: bool) -> Decision:
+        """Revise the decision to load a part file, if it replaces loaded ones.
+
+        Raises:
+            InputChangedError: it does, its contents are new, and `by_path` is set.
+        """
+        missing = next(filter(self._is_missing, earlier), None)
+        if missing is None or decision.is_skipped or file.is_empty:
+            return decision
+        problem = f"Spark seems to have overwritten its directory, because the loaded file {missing.address} is missing"
+        if not by_path:  # Earlier releases load every new name, and jobs that move their loaded files away rely on it.
+            warning = (
+                f"loaded {file.address}, although {problem}. The rows that both writes have are now in the topic "
+                "twice. --by-path (by_path=True) prevents that. If the rows are new, --new omits this warning."
+            )
+            return replace(decision, warning=warning)
+        if any(each.contents == file.contents for each in earlier):
+            return replace(decision, is_skipped=True)
+        raise InputChangedError(
+            f"{file.address} may repeat loaded rows: {problem}; nothing was written now",
+            hint="To add all records of the new files to those loaded earlier, pass --new.",
+        )
+
+    def next_record(self, earlier: Sequence[Loaded], file: Loaded, decision: Decision) -> list[Loaded]:
+        """Return the directory's record after a file. Loading its rows accepts that the earlier files are missing."""
+        if decision.is_skipped or file.is_empty:
+            return list(earlier)
+        return [*(each for each in earlier if not self._is_missing(each)), file]
+
+    def _is_missing(self, loaded: Loaded) -> bool:
+        return loaded.address is not None and write_id(loaded.address) not in self.write_ids
