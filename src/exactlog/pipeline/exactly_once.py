@@ -225,6 +225,7 @@ class _Writer(Struct, frozen=True):
         from exactlog.pipeline.write.routing import Routing  # noqa: PLC0415  needs Spark
 
         options = parse_write_options(self.options(version))
+        assert options.txn_version is not None, "it is parsed from `version`, which a scheduler may pass as text"
         _check_arguments(self.txn_app_id, order_by, tasks_max)
         check_input_schema(df.schema, options)
         spark = df.sparkSession
@@ -232,7 +233,7 @@ class _Writer(Struct, frozen=True):
         check_attempt(attempt_number=0, is_speculative=speculation.lower() == "true")
         counts, records = _look_up(options)
         try:
-            batch, checkpoint = _identify(df, version, is_micro_batch=is_micro_batch)
+            batch, checkpoint = _identify(df, options.txn_version, is_micro_batch=is_micro_batch)
             target = None if checkpoint is None else TargetPositions(checkpoint, options)
             if target is not None:
                 target.check()
