@@ -431,6 +431,34 @@ def test_second_frame_of_a_micro_batch_is_rejected_until_it_has_its_own_name(spa
     assert committed_values(broker.bootstrap_servers, name) == numbers(20)
 
 
+@pytest.mark.parametrize(("first_version", "more"), [(1, {}), (0, {"txnTrustReplay": "true"})])
+def test_second_plain_write_of_a_micro_batch_is_rejected(spark, broker, name, tmp_path, *, first_version, more):
+    write_files(tmp_path / "in", 1)
+
+    def run(second_name):
+        def publish(rows, number):
+            options = {"txnVersion": first_version + number, **more}
+            save(rows.where("int(value) < 5"), broker.bootstrap_servers, name, options)
+            save(rows.where("int(value) >= 5"), broker.bootstrap_servers, name, options | {"txnAppId": second_name})
+
+        writer = in_lines(tmp_path / "in", spark).writeStream.foreachBatch(publish)
+        run_available(writer.option("checkpointLocation", str(tmp_path / "checkpoint")))
+
+    for _ in range(2):
+        with pytest.raises(InputChangedError):
+            run(name)
+    assert committed_values(broker.bootstrap_servers, name) == numbers(5)
+    run(f"{name}-2")
+    assert committed_values(broker.bootstrap_servers, name) == numbers(20)
+
+
+def test_version_as_text_is_the_same_batch_as_its_number(spark, broker, name):
+    target = {"bootstrap": broker.bootstrap_servers, "topic": name, "txn_app_id": name}
+
+    assert write_exactly_once(numbered(spark, 3), **target, txn_version="20260105")
+    assert not write_exactly_once(numbered(spark, 3), **target, txn_version=20260105)
+
+
 def test_batch_is_repeated_after_a_worker_dies_with_its_rows_written(spark, broker, name, tmp_path, monkeypatch):
     def write_and_die_once(rows, **named):
         outcome = exactly_once._write_task(rows, **named)  # The worker's module is not patched.

@@ -16,6 +16,7 @@ from pyspark.sql.types import StructType
 from exactlog.pipeline.errors import InvalidOptionError, preserve_hints
 from exactlog.pipeline.write.batch_input import fingerprint
 from exactlog.pipeline.write.batch_record import BatchId
+from exactlog.pipeline.write.micro_batch_writes import MicroBatchWrites, running_execution
 from exactlog.pipeline.write.record_input import check_input_schema, record_columns, with_registered_schema
 from exactlog.pipeline.write.sink_transaction import (
     BATCH_PROPERTY,
@@ -42,8 +43,9 @@ class TaskResultMessage(WriterCommitMessage):
     attempt's error, which says that retries are not allowed.
     """
 
-    def __init__(self, outcome: TaskOutcome | TaskFailure) -> None:
+    def __init__(self, outcome: TaskOutcome | TaskFailure, execution: str | None = None) -> None:
         self.outcome = outcome
+        self.execution = execution
 
 
 class RunningTask(Struct, frozen=True):
@@ -134,12 +136,22 @@ class BatchWriter(DataSourceArrowWriter):
             )
             batch = BatchId(version, task.query or self._options.txn_query, is_micro_batch)
             rows = record_columns(iterator, self._options)
-            return TaskResultMessage(run_task(self._options, self._transaction, batch, rows, spread_from=task.number))
+            outcome = run_task(self._options, self._transaction, batch, rows, spread_from=task.number)
+            return TaskResultMessage(outcome, None if version is None else running_execution())
 
     def commit(self, messages: Sequence[WriterCommitMessage | None]) -> None:
+        if self._transaction is None:
+            return
+        ends = outcomes_of(messages)
+        skipped = {topic for end in ends if isinstance(end, TaskOutcome) for topic in end.skipped}
+        execution = next((each.execution for each in messages if isinstance(each, TaskResultMessage)), None)
         with preserve_hints():
-            if self._transaction is not None:
-                commit(self._options, outcomes_of(messages), fingerprint(self._options.txn_input))
+            writes = None if execution is None else MicroBatchWrites(self._options, execution)
+            if writes is not None:
+                writes.check(skipped)
+            recorded = commit(self._options, ends, fingerprint(self._options.txn_input))
+            if writes is not None:
+                writes.claim(recorded | skipped)
 
     def abort(self, messages: Sequence[WriterCommitMessage | None]) -> None:  # noqa: ARG002  Spark's signature
         if self._transaction is not None:

@@ -50,11 +50,16 @@ def claim_topics(df: "DataFrame", options: WriteOptions, batch: BatchId, topics:
     for topic in sorted(topics):
         first = execution.frames.setdefault((options.bootstrap, options.txn_app_id, batch.version, topic), df)
         if not _adds_nothing(df, first):
-            raise InputChangedError(
-                f"this micro-batch has already written another DataFrame to topic {topic} as batch {batch.version} of "
-                f"txnAppId {options.txn_app_id}; nothing was written now",
-                hint="Give the second DataFrame a txn_app_id of its own, and restart the query with its checkpoint.",
-            )
+            raise second_frame_error(options, topic)
+
+
+def second_frame_error(options: WriteOptions, topic: str) -> InputChangedError:
+    return InputChangedError(
+        f"this micro-batch has already written another DataFrame to topic {topic} as batch {options.txn_version} of "
+        f"txnAppId {options.txn_app_id}; nothing was written now",
+        hint="Give the second DataFrame a txnAppId (txn_app_id) of its own, and restart the query with its checkpoint. "
+        "Do not write their union instead, because this batch would be skipped.",
+    )
 
 
 def _adds_nothing(df: "DataFrame", first: "DataFrame") -> bool:
