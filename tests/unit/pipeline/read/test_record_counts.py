@@ -6,12 +6,16 @@ from itertools import combinations
 import pytest
 
 from exactlog.client.wire import record_counts
+from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.errors import ExactlogError
+from exactlog.log import compact_topics
 from exactlog.pipeline.read.broker_source import BrokerSource
 from exactlog.pipeline.read.read_options import parse_read_options
 from exactlog.pipeline.read.source import Slice
 from exactlog.storage.segments import record_count
 from exactlog.testing import Broker, ErrorCode
+from tests.support.partitions import FIRST_MS
+from tests.support.raw_client import RawClient
 from tests.support.stream_queries import StreamQuery
 from tests.support.transactions import BrokerWriter
 
@@ -61,3 +65,18 @@ def test_stream_plans_several_numbered_tasks_without_a_fetch(broker, monkeypatch
 
     assert query.read(start, end) == list(zip(VISIBLE["read_committed"], range(6), strict=True))
     query.reader.stop()
+
+
+def test_count_inside_a_compacted_batch_leaves_out_its_gaps(tmp_path):
+    with Broker(tmp_path) as running, RawClient(running.port) as raw:
+        topic = raw.create_topic("t", cleanup_policy="compact", segment_bytes=300)
+        for keys in ("abacad", "de", "fghijk"):
+            raw.produce(topic, build_batch([NewRecord(b"v" * 25, key.encode(), timestamp_ms=FIRST_MS) for key in keys]))
+    compact_topics(tmp_path)
+    kept = [1, 3, 4, 6, 7]
+
+    with Broker(tmp_path) as running, without_fetches(running):
+        options = parse_read_options({"bootstrap": running.bootstrap_servers})
+        with closing(BrokerSource(options)) as source:
+            for start, end in combinations(range(9), 2):
+                assert source.count_rows(Slice("t", 0, start, end)) == sum(start <= n < end for n in kept)
