@@ -365,7 +365,8 @@ def _reject_misplaced(given: Mapping[str, str], *, is_stream: bool) -> None:
                 hint="Use spark.read for a past version, or startingVersion to set where the stream starts.",
             )
         own, other = ("spark.read", "spark.readStream") if is_stream else ("spark.readStream", "spark.read")
-        raise InvalidOptionError(f"{name} is an option of {own}, not of {other}", hint="Remove the option.")
+        hint = "A stream from a broker takes startingTimestamp instead." if name == "since" else "Remove the option."
+        raise InvalidOptionError(f"{name} is an option of {own}, not of {other}", hint=hint)
 
 
 def _check_source(given: Mapping[str, str]) -> None:

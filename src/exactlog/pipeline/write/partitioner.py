@@ -106,7 +106,8 @@ class PartitionedRows:
         if len(wrong):
             raise InvalidRowError(
                 f"a row names partition {wrong[0]} of topic {topic}, which has {count} partitions",
-                hint="Partitions are numbered from 0. If the column is NULL, the key decides.",
+                hint="Partitions are numbered from 0. If the column is NULL, the key decides. For a copy, add "
+                "partitions to the target, or pass --by-key (keep_partitions=False).",
             )
         return partitions
 

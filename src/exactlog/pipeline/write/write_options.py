@@ -164,7 +164,10 @@ def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) 
     given, has_kafka_rules = rename_options(named, _KAFKA_NAMES), _KAFKA_BOOTSTRAP in named
     bootstrap = given.get("bootstrap", "").removeprefix("kafka://")
     if not bootstrap:
-        raise InvalidOptionError("the option bootstrap is missing", hint='Set option("bootstrap", "host:port").')
+        hint = 'Set option("bootstrap", "host:port").'
+        if not options:  # Spark does not pass a table's options to its writes.
+            hint += " A table in SQL is read-only, so use write_exactly_once instead of INSERT or CREATE TABLE AS."
+        raise InvalidOptionError("the option bootstrap is missing", hint=hint)
     bootstrap_addresses(f"kafka://{bootstrap}")
     if "topic" in given and (reason := reason_name_is_invalid(given["topic"])):
         raise InvalidOptionError(f"cannot write to topic {given['topic']!r}: {reason}")
