@@ -2,10 +2,11 @@
 
 import asyncio
 import threading
+from types import SimpleNamespace
 
 import pytest
 
-from exactlog.wal import MemoryBackend, RegionDataLostError, RegionFenced, Wal
+from exactlog.wal import MemoryBackend, RegionDataLostError, RegionFenced, UnreadableRecordError, Wal
 from tests.contract.wal_backends import new_namespace
 
 REGION = 7
@@ -145,3 +146,14 @@ async def test_table_without_entries_can_be_marked_at_its_sequence(old):
     await old.mark_deleted(empty, await old.sequence_num(empty), durable=True)
     assert await old.write(empty, [b"a"]) == 1
     assert await sequences(old) == [4, 1]
+
+
+def test_blocking_scan_returns_the_entries_before_an_unreadable_one_in_the_same_fetch(tmp_path):
+    codec = SimpleNamespace(encode=bytes, decode=int)
+    with Wal.open_sync(f"embedded:{tmp_path}", codec=codec) as wal:
+        region = wal.open_region(REGION, create=True)
+        region.write(TABLE, [b"1", b"text"])
+        entries = region.scan()
+        assert next(entries).payload == 1
+        with pytest.raises(UnreadableRecordError):
+            next(entries)
