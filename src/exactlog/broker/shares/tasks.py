@@ -3,21 +3,27 @@
 import asyncio
 import logging
 from functools import partial
+from itertools import takewhile
 from typing import Final
 from uuid import UUID
+from weakref import WeakKeyDictionary
 
+from exactlog.broker.handling.share_reads import read_for_share
 from exactlog.broker.handling.share_shard import ShareShard
-from exactlog.broker.handling.share_starts import start_window
+from exactlog.broker.handling.share_starts import deliverable_end, start_window
 from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.services import BrokerServices
 from exactlog.broker.shares.dead_letters import DeadLetterWriter
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.group.share.window import SharePartition, ShareWindow
 from exactlog.core.model.errors import ExactlogError, KafkaError
+from exactlog.storage.fs.cached_reads import when_cached
+from exactlog.storage.partition.partition_log import PartitionLog
 
 _logger = logging.getLogger(__name__)
 
 RETRY_MS: Final = 1_000
+_SKIP_BYTES_MAX: Final = 64 * 1024  # for each partition and check
 _WRITERS_MAX: Final = 16  # at a time; each holds about one batch in memory
 
 
@@ -31,6 +37,7 @@ class ShareTasks:
         self._slots = asyncio.Semaphore(_WRITERS_MAX)
         self._checking: asyncio.Task[None] | None = None
         self._is_stopped = False
+        self._inspected_ends: WeakKeyDictionary[ShareWindow, int] = WeakKeyDictionary()
 
     def stop(self) -> None:
         """Cancel all tasks for good. The stored intents make that safe at any point."""
@@ -116,6 +123,36 @@ class ShareTasks:
         elif window.start_offset < log.log_start_offset:
             fit = partial(ShareWindow.fit, log_start=log.log_start_offset, log_end=log.high_watermark)
             shard.decide(partial(shard.machine.change_window, key, fit))
+        else:
+            await self._skip_markers(shard, key, window, log)
+
+    async def _skip_markers(
+        self, shard: ShareShard, key: SharePartition, window: ShareWindow, log: PartitionLog
+    ) -> None:
+        """Finish the markers and aborted batches that follow a window, as the next fetch would.
+
+        Without workers there is no such fetch, and after their deletion these offsets would count as expired jobs.
+        """
+        config = shard.config()
+        offsets = range(window.end_offset, deliverable_end(log, config))
+        if not offsets or self._inspected_ends.get(window) == offsets.start:
+            return
+        self._inspected_ends[window] = offsets.start  # so that a waiting job is read only once
+
+        def find_end() -> int | None:
+            # This runs again after each wait for the disk, in which a fetch, a reset or a deletion may have happened.
+            is_current = shard.machine.window(key) is window and window.end_offset == offsets.start
+            if not is_current or log.failure is not None or offsets.start < log.log_start_offset:
+                return None
+            skips_aborted = config.share_isolation_level == "read_committed"
+            found = read_for_share(
+                log.committed, offsets, bytes_max=_SKIP_BYTES_MAX, is_first=True, skips_aborted=skips_aborted
+            )
+            skipped = takewhile(lambda batch: not batch.is_deliverable, found.batches)
+            return max((batch.end for batch in skipped), default=None)
+
+        if (end := await when_cached(find_end)) is not None:
+            shard.decide(partial(shard.machine.change_window, key, partial(ShareWindow.skip_undeliverable, end=end)))
 
 
 def _needs_writer(window: ShareWindow) -> bool:

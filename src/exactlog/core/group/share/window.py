@@ -280,6 +280,11 @@ class ShareWindow:
             if run.lock is lock
         ]
 
+    def skip_undeliverable(self, end: int) -> None:
+        """Finish the offsets from the end offset to `end`, which hold no record for the group."""
+        self._skip(self.end_offset, end)
+        self._tidy()
+
     def _skip(self, first: int, end: int) -> None:
         self._extend(end)
         for run in self._isolate(first, end):
