@@ -76,7 +76,7 @@ def start_waiting(broker, member, *acknowledgements):
     wait_until(lambda: count_waiting() > before)
 
 
-def test_test_clock_expires_a_lock_unless_it_was_renewed(broker, raw, topic, join):
+def test_test_clock_expires_a_lock_unless_it_was_renewed(broker, raw, topic, join, caplog):
     raw.produce(topic, jobs(2))
     slow, other = join(), join()
     assert slow.fetch() == [(0, 1, 1)]
@@ -87,6 +87,7 @@ def test_test_clock_expires_a_lock_unless_it_was_renewed(broker, raw, topic, joi
 
     assert acquired_in(other.raw.receive()) == [(1, 1, 2)]
     assert slow.acknowledge((0, 1, ACCEPT)) == NOT_HELD
+    assert caplog.text.count("share.record.lock.duration.ms") == 1
     assert slow.progress() == (0, 2)
     assert slow.acknowledge((0, 0, ACCEPT)) == 0
     assert slow.progress() == (1, 1)
@@ -301,6 +302,24 @@ async def test_rejected_and_expired_jobs_are_logged_without_a_fetch_and_counted_
     async with adapters.connect(f"kafka://{broker.bootstrap_servers}") as client:
         failed = (await client.describe_group(member.group)).failed_jobs
     assert (failed.rejected, failed.exhausted, failed.expired) == (1, 0, 3)
+
+
+@pytest.mark.parametrize(("level", "start"), [("read_committed", 4), ("read_uncommitted", 2)])
+def test_markers_after_the_last_finished_job_do_not_expire_as_jobs(broker, raw, topic, join, *, level, start):
+    producer = TransactionalProducer(raw, "writer")
+    producer.init()
+    for value in (b"done", b"aborted", b"waiting"):
+        producer.produce((topic, 0, value))
+        producer.end(value != b"aborted")
+    member = join(isolation_level=level)
+    assert member.fetch(max_records=1, share_acquire_mode=1) == [(0, 0, 1)]
+    member.acknowledge((0, 0, ACCEPT))
+    broker.clock.advance_ms(CHECK_INTERVAL_MS)
+    wait_until(lambda: member.progress()[0] == start)
+    raw.delete_records(topic, start)
+
+    assert member.fetch(max_records=1, share_acquire_mode=1) == [(start, start, 1)]
+    assert broker.metrics()["exactlog_share_expired_total"] == 0
 
 
 def test_added_partition_is_assigned_and_read_from_its_start(raw, topic, join):

@@ -79,6 +79,15 @@ class ShareFailures:
         message = f"share group {group_id!r} {action} {which} of {topic.name}-{index} {_REASONS[failed.cause]}"
         self._warnings.log(next(self._warning_keys), message)
 
+    def log_expired_lock(self, group_id: str) -> None:
+        """Log a slow attempt, because its job otherwise looks like one that a worker has failed."""
+        self._warnings.log(
+            group_id,
+            f"share group {group_id!r}: a lock expired before the worker acknowledged its jobs, which counts as a "
+            "failed attempt. For slow jobs, raise share.record.lock.duration.ms, or set "
+            "share.acquire.mode=record_limit and lower max.poll.records",
+        )
+
     def block(self, key: tuple[str, UUID, int], reason: str) -> None:
         """Report that dead letters cannot be written."""
         self.blocked[key] = reason

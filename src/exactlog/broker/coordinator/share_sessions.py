@@ -76,6 +76,8 @@ class ShareSessions:
         self._wake(effect.share_partition)
         if effect.failed:
             self.failures.report(effect)
+        if effect.has_expired_lock:
+            self.failures.log_expired_lock(effect.share_partition[0])
 
     def wake_all(self) -> None:
         """Wake the fetches, so that they notice that the coordinator has stopped."""

@@ -203,6 +203,8 @@ class ShareMachine(ShareState):
         draft = ShareDraft()
         if isinstance(key, RecordLock):
             self._release(key.share_partition, lambda lock: lock is key, draft)
+            if draft.effects:  # the lock still held records
+                draft.effects.append(WindowChanged(key.share_partition, has_expired_lock=True))
         elif isinstance(key, _RetryTimer) and (window := self.window(key.share_partition)) is not None:
             window.end_delay(key.delay)
             draft.effects.append(WindowChanged(key.share_partition))
