@@ -92,6 +92,7 @@ async def test_denied_redrive_skips_no_letter(queue):
         async with adapters.connect(f"kafka://{queue.broker.bootstrap_servers}", settings) as client:
             await Redrive(client, await plan_redrive(client, queue.group), pytest.fail).apply()
 
+    queue.configure({"share.isolation.level": "read_committed"})  # so that an aborted attempt needs no report
     queue.fail(b"job")
     queue.raw.add_acls(
         acl("alice", "READ", "GROUP", queue.group, prefixed=True),

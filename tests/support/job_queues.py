@@ -1,6 +1,7 @@
 """A topic with a share group and a dead-letter topic, driven by single requests."""
 
 from exactlog.core.group.share.dead_letter_format import decode_dead_letter
+from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest
 from exactlog.core.protocol.messages.describe_share_group_offsets import DescribeShareGroupOffsetsRequest, RequestGroup
 from exactlog.core.protocol.messages.incremental_alter_configs import (
     AlterableConfig,
@@ -44,6 +45,16 @@ class JobQueue(ShareMember):
     def add(self, *values, headers=(("trace", b"7"),), **options):
         batch = build_batch([NewRecord(value, b"key", headers, 1) for value in values], **options)
         assert self.raw.produce(self.topic, batch).error_code == 0
+
+    def recreate_topic(self):
+        assert (
+            self.raw.ask(DeleteTopicsRequest(topic_names=(self.topic.name,), timeout_ms=30_000), 5)
+            .responses[0]
+            .error_code
+            == 0
+        )
+        super().__init__(self.raw, self.raw.create_topic(self.topic.name, retention_ms=-1), group=self.group)
+        assert self.raw.ask(alter_share_offsets(self.group, self.topic, 0), 0).error_code == 0
 
     def reject_all(self):
         assert self.acknowledge(*[(first, last, REJECT) for first, last, _ in self.fetch()]) == 0

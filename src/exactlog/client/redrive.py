@@ -4,16 +4,17 @@ The progress is a consumer group's offsets in the dead-letter topic. They commit
 jobs, so a repeated run continues after them. The transactional id is fixed, so a second run fences the first.
 """
 
+import shlex
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from msgspec import Struct
 
 from exactlog.client.offset_reset import offsets_of
 from exactlog.client.ports import EARLIEST, LATEST, Client, IsolationLevel
-from exactlog.client.transactions import TransactionalProducer
+from exactlog.client.transactions import OPEN_STATES, PREPARE_COMMIT, TransactionalProducer
 from exactlog.core.codec.compression import Compression
 from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
 from exactlog.core.group.limits import REDRIVE_SUFFIX
@@ -27,6 +28,8 @@ from exactlog.core.record.record_format import Record
 
 JOBS_PER_TRANSACTION_MAX = 100
 """It also bounds the jobs that a read_uncommitted group gets twice after an interrupted run."""
+_UNCOMMITTED_STATES: Final = (OPEN_STATES - {PREPARE_COMMIT}) | {"CompleteAbort"}
+_PROGRESS_DENIALS: Final = (ErrorCode.GROUP_AUTHORIZATION_FAILED, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
 _COMMITTED: Final = IsolationLevel.READ_COMMITTED
 
 
@@ -36,12 +39,14 @@ class RedrivePlan(Struct, frozen=True, kw_only=True):
     Attributes:
         topic: the dead-letter topic.
         sources: the partitions that the group reads. A letter is only a record, so it may not name any other.
+        reads_aborted: whether the workers also get the jobs of aborted transactions.
     """
 
     group_id: str
     topic: str
     ends: Mapping[TopicPartition, Offset]
     sources: frozenset[TopicPartition]
+    reads_aborted: bool
 
 
 class RedriveCounts(Struct):
@@ -62,14 +67,18 @@ async def plan_redrive(client: Client, group_id: str) -> RedrivePlan:
     offsets = (await client.describe_group(group_id)).share_offsets
     if offsets is None:
         raise ConfigError(f"{group_id} is a consumer group, and only share groups have dead letters")
-    topic = (await client.describe_group_configs(group_id)).get(DEAD_LETTER_TOPIC_KEY)
+    settings = await client.describe_group_configs(group_id)
+    topic = settings.get(DEAD_LETTER_TOPIC_KEY)
     if not topic:
         hint = f"Set {DEAD_LETTER_TOPIC_KEY} with `exactlog group config`. The broker's log names earlier failures."
         raise ConfigError(f"share group {group_id} has no dead-letter topic", hint=hint)
     described = await client.describe_topic(topic, configs="none")
     partitions = [TopicPartition(topic, each.partition) for each in described.partitions]
     ends = await _offsets_at(client, partitions, LATEST, _COMMITTED)
-    return RedrivePlan(group_id=group_id, topic=topic, ends=ends, sources=frozenset(offsets))
+    reads_aborted = settings.get("share.isolation.level") != "read_committed"
+    return RedrivePlan(
+        group_id=group_id, topic=topic, ends=ends, sources=frozenset(offsets), reads_aborted=reads_aborted
+    )
 
 
 async def other_readers(client: Client, plan: RedrivePlan) -> list[str]:
@@ -95,7 +104,7 @@ async def other_readers(client: Client, plan: RedrivePlan) -> list[str]:
 
 
 class Redrive:
-    """One run. `report` gets a sentence for each job that cannot be resent.
+    """One run. `report` gets a sentence for each job that cannot be resent, and one if jobs may run twice.
 
     Attributes:
         counts: the totals of the transactions that are known to be committed, also after an error.
@@ -110,13 +119,47 @@ class Redrive:
 
     async def preview(self) -> None:
         """Count and report, and write nothing."""
-        await self._run(None)
+        with self._explaining_denials():
+            await self._report_interruption()
+            await self._run(None)
 
     async def apply(self) -> None:
         """Resend the jobs."""
-        async with self._client.transactional_producer(self._progress_id) as producer:
-            await producer.init()  # before the progress is read, because this ends an earlier run's transaction
-            await self._run(producer)
+        with self._explaining_denials():
+            await self._report_interruption()
+            async with self._client.transactional_producer(self._progress_id) as producer:
+                await producer.init()  # before the progress is read, because this ends an earlier run's transaction
+                await self._run(producer)
+
+    @contextmanager
+    def _explaining_denials(self) -> Iterator[None]:
+        """Name both rights that the progress needs. The broker would ask for them one at a time."""
+        try:
+            yield
+        except KafkaError as error:
+            if error.kafka_error in _PROGRESS_DENIALS:
+                name = shlex.quote(self._progress_id)
+                error.hint = (
+                    "An administrator can allow redrives with `exactlog acl add --principal User:NAME --operation read "
+                    f"--operation write --group {name} --transactional-id {name}`."
+                )
+            raise
+
+    async def _report_interruption(self) -> None:
+        """Report an earlier run's uncommitted transaction. The coordinator knows it even if that run was killed."""
+        if not self._plan.reads_aborted:
+            return
+        try:
+            last = (await self._client.describe_transactions([self._progress_id])).get(self._progress_id)
+        except KafkaError as error:
+            if error.kafka_error is ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED:
+                return  # this user can only preview
+            raise
+        if last is not None and last.state in _UNCOMMITTED_STATES:
+            self._report(
+                f"an earlier redrive did not finish, so the workers may get up to {JOBS_PER_TRANSACTION_MAX} of its "
+                "jobs twice; the group setting share.isolation.level=read_committed prevents that in future"
+            )
 
     async def _run(self, producer: TransactionalProducer | None) -> None:
         starts = await self._starts(is_stable=producer is not None)
@@ -167,11 +210,17 @@ class Redrive:
         self._report(f"the job at offset {letter.offset} of {letter.source} is skipped: the group does not read there")
 
     async def _jobs_of(self, source: TopicPartition, letters: Sequence[DeadLetter]) -> list[NewRecord]:
+        topic_id = (await self._client.describe_topic(source.topic, configs="none")).topic_id
         originals = await self._read(source, {letter.offset for letter in letters if letter.copy is None})
         jobs = []
         for letter in letters:
             job = letter.copy or originals.get(letter.offset)
-            if job is None:
+            if letter.copy is None and not letter.may_be_from(topic_id):
+                self._report(
+                    f"the job at offset {letter.offset} of {source} has expired: its letter has no copy, and the "
+                    "topic has since been recreated or moved"
+                )
+            elif job is None:
                 self._report(f"the job at offset {letter.offset} of {source} has expired, and its letter has no copy")
             else:
                 jobs.append(job)

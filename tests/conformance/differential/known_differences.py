@@ -89,6 +89,7 @@ SYNONYMS = "a default's synonym is the topic key if the broker has no such key"
 UNKNOWN_VERSION = "ApiVersions in an unknown version lists all APIs"
 VALIDATED_ID = "a validate-only CreateTopics returns no topic id"
 ASSIGNED_AT_JOIN = "a share consumer's first heartbeat has its partitions"
+LETTER_TOPIC_ID = "a dead letter without a copy has its topic's id"
 OWN_HEADERS = "a copied dead letter keeps its record's own headers"
 NOT_ACQUIRED = "an acknowledgement of offsets that were never acquired gets INVALID_RECORD_STATE"
 BAD_OFFSETS = "share groups reject negative offsets and repeated acknowledgements"
@@ -215,6 +216,7 @@ CONFIGS = (
 
 SHARE_GROUPS = (
     _known("ShareGroupHeartbeat", OWN_HEADERS, "*copy=true*", "*/trace", theirs="missing"),
+    _known("ShareGroupHeartbeat", LETTER_TOPIC_ID, "*copy=false*", "*/exactlog.dlq.topic.id", theirs="missing"),
     *(
         _known(api, MESSAGES, "*", "*/error_message", theirs="None", ours="<text>")
         for api in ("ShareGroupHeartbeat", "ShareGroupDescribe", "ShareFetch", "ShareAcknowledge")

@@ -192,7 +192,7 @@ def _compare_dead_letters(peer, copy):
         peer.ask(member.acknowledge_request(acknowledgement))
     peer.until(lambda: len(read()) == 2)
     for letter in sorted(read(), key=lambda each: dict(each.headers)["__dlq.errors.offset"]):
-        order = " ".join(name for name, _ in letter.headers if name != "trace")
+        order = " ".join(name for name, _ in letter.headers if name.startswith("__dlq."))
         peer.take_down("letter", {"key": letter.key, "value": letter.value, "order": order, **dict(letter.headers)})
     peer.delete_topic(topic)
 

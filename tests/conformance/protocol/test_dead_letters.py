@@ -63,7 +63,9 @@ def test_letter_without_a_copy_has_only_the_origin(queue):
     queue.configure({COPY: "false"})
     queue.fail(b"secret")
     (letter,) = queue.letters()
-    assert (letter.key, letter.value, letter.headers) == (None, None, origin(queue, 0, 1, "Offset rejected by client."))
+    topic_id = ("exactlog.dlq.topic.id", str(queue.topic.topic_id).encode())
+    assert (letter.key, letter.value) == (None, None)
+    assert letter.headers == (*origin(queue, 0, 1, "Offset rejected by client."), topic_id)
 
 
 def test_job_that_is_itself_a_dead_letter_keeps_both_origins(queue):

@@ -142,6 +142,7 @@ class DeadLetterWriter:
                 delivery_count=each.delivery_count,
                 message=MESSAGES[each.cause],
                 copy=copies.get(offset),  # compaction may have removed the record
+                topic_id=self._source.topic_id,
             )
             for offset, each in failed.items()
             if offset < end

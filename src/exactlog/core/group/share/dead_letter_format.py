@@ -1,10 +1,11 @@
 """The records of a dead-letter topic (KIP-1191).
 
 A dead letter ends with six headers that name a failed record. A copy also has that record's key and value, and its
-headers in front of the six.
+headers in front of the six. A letter without a copy has a seventh header, with the id of the record's topic.
 """
 
 from typing import Final
+from uuid import UUID
 
 from msgspec import Struct
 
@@ -19,6 +20,7 @@ _OFFSET: Final = "__dlq.errors.offset"
 GROUP_HEADER: Final = "__dlq.errors.group"
 _DELIVERY_COUNT: Final = "__dlq.errors.delivery.count"
 _MESSAGE: Final = "__dlq.errors.message"
+_TOPIC_ID: Final = "exactlog.dlq.topic.id"
 
 MESSAGES: Final = {
     FailureCause.REJECTED: "Offset rejected by client.",
@@ -36,6 +38,11 @@ class DeadLetter(Struct, frozen=True, kw_only=True):
     delivery_count: int
     message: str
     copy: NewRecord | None
+    topic_id: UUID | None = None
+
+    def may_be_from(self, topic_id: UUID | None) -> bool:
+        """Return False if the topic was recreated or moved, so that `offset` names another record there."""
+        return self.topic_id is None or self.topic_id == topic_id  # Apache Kafka's letters have no id
 
 
 def copy_of(record: Record) -> NewRecord:
@@ -53,6 +60,8 @@ def encode_dead_letter(letter: DeadLetter, *, now_ms: TimestampMs) -> NewRecord:
         _MESSAGE: letter.message,
     }
     origin = [(name, str(value).encode()) for name, value in fields.items()]
+    if letter.copy is None and letter.topic_id is not None:
+        origin.append((_TOPIC_ID, str(letter.topic_id).encode()))
     copy = letter.copy or NewRecord(None)
     return NewRecord(copy.value, copy.key, (*copy.headers, *origin), now_ms)
 
@@ -73,6 +82,7 @@ def decode_dead_letter(record: Record) -> DeadLetter | None:
             delivery_count=int(fields.get(_DELIVERY_COUNT, 0)),
             message=fields.get(_MESSAGE, ""),
             copy=None if copy == NewRecord(None) else copy,
+            topic_id=UUID(fields[_TOPIC_ID]) if _TOPIC_ID in fields else None,
         )
     except (KeyError, ValueError):
         return None
