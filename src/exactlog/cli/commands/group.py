@@ -24,7 +24,9 @@ from exactlog.cli.unread import Unread, count_unread
 from exactlog.client import offset_reset
 from exactlog.client.groups import CommittedOffset, GroupDescription, GroupListing
 from exactlog.client.ports import Client, IsolationLevel
+from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
 from exactlog.core.group.limits import is_sink_record, purpose_note
+from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 
 _GROUP_COLUMNS: Final = ("group", "state", "protocol_type", "type")
@@ -147,10 +149,28 @@ def config(settings: Settings, /, *, group_id: str, assignments: tuple[str, ...]
     async def work(client: Client) -> dict[str, str | None]:
         if changes:
             await client.alter_group_configs(group_id, changes)
+        if (topic := changes.get(DEAD_LETTER_TOPIC_KEY)) and (problem := await _dead_letter_problem(client, topic)):
+            settings.say(problem)
         return await client.describe_group_configs(group_id)
 
     rows = [{"name": name, "value": value} for name, value in sorted(run_with_client(settings, work).items())]
     write_rows(rows, columns=("name", "value"), output=settings.output_of_list())
+
+
+async def _dead_letter_problem(client: Client, topic: str) -> str | None:
+    """Check the two common mistakes. The broker reports all of them, but only after the group has a worker."""
+    key = "errors.deadletterqueue.group.enable"
+    try:
+        described = await client.describe_topic(topic, configs="optional")
+    except NotFoundError:
+        return (
+            f"the dead-letter topic {topic} does not exist yet; unless the broker creates it, create it with {key}=true"
+        )
+    except ExactlogError as error:  # the settings are already stored, so the command has succeeded
+        return f"cannot check the dead-letter topic: {error}"
+    if any(each.name == key and each.value == "false" for each in described.configs):
+        return f"topic {topic} does not accept dead letters yet; set its {key}=true"
+    return None
 
 
 def _explain_purpose(settings: Settings, group_id: str) -> None:
