@@ -5,12 +5,14 @@ import pytest
 from exactlog.client.wire.transactional_producer import WireTransactionalProducer
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.errors import UnavailableError
+from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.testing import Broker
 from tests.support.broker_fixtures import NO_RETENTION
-from tests.support.job_queues import COPY, LETTER_TOPIC, JobQueue
+from tests.support.job_queues import COPY, ENABLE, LETTER_TOPIC, JobQueue
 from tests.support.raw_admin import create_partitions, growth
 from tests.support.raw_client import RawClient, batch_of
 from tests.support.raw_shares import ACCEPT, RELEASE, ShareMember
+from tests.support.raw_transactions import TransactionalProducer
 
 
 @pytest.fixture
@@ -70,6 +72,32 @@ def test_interrupted_redrive_continues_after_its_last_transaction(queue, redrive
         assert redrive().error["code"] == "partly-done"
     assert counts(redrive()) == [2, 0, 0]
     assert queue.jobs() == [b"a", b"b", b"c"] * 2
+
+
+@pytest.mark.parametrize("is_aborted", [False, True])
+def test_interrupted_redrive_is_reported_if_the_group_reads_aborted_jobs(queue, redrive, is_aborted):
+    queue.fail(b"job")
+    interrupted = TransactionalProducer(queue.raw, f"{queue.group}.exactlog-redrive")
+    interrupted.init()
+    interrupted.produce((queue.topic, 0, b"job"))
+    if is_aborted:
+        interrupted.end(False)
+    queue.configure({"share.isolation.level": "read_committed"})
+    assert redrive("--dry-run").err == ""
+    queue.configure({"share.isolation.level": "read_uncommitted"})
+    assert "twice" in redrive("--dry-run").err
+    assert "twice" in redrive().err
+    assert redrive().err == ""
+
+
+def test_redrive_takes_no_job_from_a_recreated_topic_for_an_old_letter(queue, redrive):
+    queue.fail(b"copied")
+    queue.configure({COPY: "false"})
+    queue.fail(b"old")
+    queue.recreate_topic()
+    queue.fail(b"a", b"b")
+    assert counts(redrive()) == [3, 1, 0]
+    assert queue.jobs() == [b"a", b"b", b"copied", b"a", b"b"]
 
 
 def test_redrive_remembers_its_progress_for_longer_than_offsets_are_retained(queue, redrive):
@@ -156,3 +184,33 @@ def test_copy_offsets_moves_a_share_group_with_its_settings_but_never_rewinds_it
         assert worker.fetch() == [(2, 3, 1)]
         worker.acknowledge((2, 3, ACCEPT))
         assert run(*command).error["code"] == "copy-differs"
+
+
+def test_copy_offsets_moves_the_progress_of_redrives_with_the_letters(run, queue, redrive):
+    def copy_topic(name):
+        records = [
+            NewRecord(each.value, each.key, each.headers, each.timestamp_ms) for each in queue.broker.records(name)
+        ]
+        raw.produce(raw.create_topic(name), build_batch(records))
+
+    queue.fail(b"a")
+    redrive()
+    queue.fail(b"b")
+    with Broker(config=NO_RETENTION) as target, RawClient(target.port) as raw:
+        command = ("group", "copy-offsets", queue.group, "--to", target.bootstrap_servers)
+        copy_topic(queue.topic.name)
+        without_letters = run(*command)
+        assert without_letters.code == 0
+        assert f"{queue.group}.exactlog-redrive" in without_letters.err
+        copy_topic(queue.letter_topic.name)
+        run(*command, "--dry-run")
+        assert counts(redrive("--dry-run", "-b", target.bootstrap_servers)) == [3, 0, 0]
+        run(*command)
+        assert counts(redrive("-b", target.bootstrap_servers)) == [2, 0, 0]
+
+
+def test_config_warns_of_an_unusable_dead_letter_topic_before_the_group_exists(run, queue):
+    queue.broker.create_topic("dlq.plain")
+    names = ("dlq.missing", "dlq.plain", queue.letter_topic.name)
+    results = [run("group", "config", "new", "-c", f"{LETTER_TOPIC}={name}") for name in names]
+    assert [(each.code, ENABLE in each.err) for each in results] == [(0, True), (0, True), (0, False)]

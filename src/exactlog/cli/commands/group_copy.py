@@ -13,6 +13,9 @@ from exactlog.cli.settings import Command, Settings
 from exactlog.client.groups import ShareOffset
 from exactlog.client.offset_translation import TranslatedOffset, translate_group
 from exactlog.client.ports import Client
+from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
+from exactlog.core.group.limits import REDRIVE_SUFFIX
+from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 
 _COLUMNS: Final = ("topic", "partition", "source_offset", "target_offset", "unread", "applied")
@@ -40,7 +43,7 @@ def copy_offsets(
 
     Stop the producers and the group, and finish the copy first. The command compares each unread record with its copy,
     and commits nothing if one differs. Without TOPIC, it translates all offsets of the group. A share group
-    also gets its settings.
+    also gets its settings and the progress of its redrives.
     """
 
     async def copy(source: Client) -> list[Row]:
@@ -51,6 +54,7 @@ def copy_offsets(
             if group.share_offsets is not None:
                 await _copy_settings(settings, source, target, group_id, is_applied=not dry_run)
                 _report_repeats(settings, group.share_offsets, translated)
+                await _copy_redrive_progress(settings, source, target, group_id, is_applied=not dry_run)
             if not offsets:
                 settings.say(f"group {group_id} has no offsets to copy")
             elif not dry_run:
@@ -79,6 +83,29 @@ async def _copy_settings(
     if is_applied:
         await target.alter_group_configs(group_id, copied)
     settings.say(f"{'copied' if is_applied else 'would copy'} the settings {', '.join(sorted(copied))}")
+
+
+async def _copy_redrive_progress(
+    settings: Settings, source: Client, target: Client, group_id: str, *, is_applied: bool
+) -> None:
+    """Keep a redrive on the target from resending the copies of letters that were redriven on the source."""
+    topic = (await source.describe_group_configs(group_id)).get(DEAD_LETTER_TOPIC_KEY)
+    if not topic:
+        return
+    progress_id = group_id + REDRIVE_SUFFIX
+    try:
+        if not any(each.topic == topic for each in await source.list_committed_offsets(progress_id)):
+            return
+        translated = await translate_group(source, target, await source.describe_group(progress_id), [topic])
+        if is_applied:
+            await target.commit_offsets(progress_id, {at: each.target for at, each in translated.items()})
+    except ExactlogError as error:  # a group may move without its dead letters
+        settings.say(
+            f"the progress of redrives is not copied: {error}. If you move the records of {topic}, also copy the "
+            f"offsets of group {progress_id}, or the next redrive runs finished jobs again"
+        )
+        return
+    settings.say(f"{'copied' if is_applied else 'would copy'} the progress of redrives in {topic}")
 
 
 def _report_repeats(
