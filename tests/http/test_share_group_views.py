@@ -11,8 +11,9 @@ from exactlog.testing import Broker
 from tests.http.support import commit_offset
 from tests.http.test_console import HOSTILE
 from tests.http.test_console_lists import text_of
+from tests.http.test_console_records import submit
 from tests.http.test_console_schemas import check_screen, press
-from tests.support.job_queues import LETTER_TOPIC, JobQueue
+from tests.support.job_queues import COPY, LETTER_TOPIC, JobQueue
 from tests.support.raw_client import RawClient, batch_of
 from tests.support.raw_shares import ACCEPT, ShareMember
 from tests.support.waiting import wait_until
@@ -50,12 +51,36 @@ def test_page_has_the_chart_settings_and_failed_jobs_and_redrives_them(broker, h
     broker.clock.advance_ms(INTERVAL_MS)
     wait_until(lambda: "Rejected 1 Exhausted 0 Expired 0 Offset lag 1 offsets" in text_of(http, path))
 
-    assert re.search(f"at 0 rejected 1 .* resize cat.png .* {LETTER_TOPIC} dlq\\S+ This group", text_of(http, path))
+    assert re.search(f"at 0 rejected 1 .* key resize cat.png .* {LETTER_TOPIC} dlq\\S+ This group", text_of(http, path))
     assert f'failed_total{{cause="rejected",consumergroup="{queue.group}"}} 1.0' in http.get("/metrics").body.decode()
     assert "To resend 1" in text_of(http, f"/group/redrive?id={queue.group}")
     assert [http.post(f"/group/redrive?id={queue.group}").status for _ in range(2)] == [303, 303]
     assert queue.jobs() == [b"resize cat.png", b"waiting", b"resize cat.png"]
     assert "rejected redriven" in text_of(http, path)
+
+
+@pytest.mark.parametrize("has_copies", ["true", "false"])
+def test_edited_dead_letter_is_sent_to_its_jobs_topic_without_the_letters_headers(http, queue, has_copies):
+    queue.configure({COPY: has_copies})
+    queue.fail(b"wide")
+    path = f"{queue.letter_topic.name}/resend?partition=0&offset=0"
+    form = text_of(http, f"/topics/{path}")
+    assert "wide Headers trace=7 Cancel" in form
+    submit(http, path, key="key", value="640", headers="trace=7")
+    _, job = queue.broker.records(queue.topic.name)
+    assert (job.key, job.value, job.headers) == (b"key", b"640", (("trace", b"7"),))
+    assert len(queue.letters()) == 1
+
+
+def test_dead_letter_is_not_resent_from_a_recreated_topic_or_to_an_unrelated_one(http, queue):
+    queue.configure({COPY: "false"})
+    queue.fail(b"old")
+    queue.recreate_topic()
+    queue.add(b"new")
+    headers = dict(queue.letters()[0].headers) | {"__dlq.errors.topic": queue.raw.create_topic().name}
+    queue.broker.produce(queue.letter_topic.name, "foreign", headers=headers)
+    path = f"/topics/{queue.letter_topic.name}/resend?partition=0&offset="
+    assert [http.get(f"{path}{offset}").status for offset in (0, 1)] == [404, 400]
 
 
 def test_unusable_dead_letter_topic_is_shown_before_any_job_fails(http, queue):
@@ -101,3 +126,11 @@ def test_browser_redrives_edits_and_deletes_a_job(queue, page, expect, tmp_path)
     press(page, "Write the tombstone")
     expect(page.get_by_role("status")).to_contain_text("was written")
     assert queue.jobs()[24:] == [b"corrected", None]
+
+    page.goto(f"/topics/{queue.letter_topic.name}/record?partition=0&offset=0")
+    press(page, "Edit and resend…", "link")
+    expect(page.locator(".notice.warning").last).to_contain_text(queue.topic.name)
+    check_screen(page, tmp_path / "letter")
+    press(page, "Resend")
+    expect(page.get_by_role("status")).to_contain_text("was written")
+    assert queue.jobs()[26:] == queue.jobs()[:1]

@@ -52,14 +52,13 @@ async def _produce(exchange: Exchange) -> Response:
         response = render(exchange, "produce", topic=topic, form=form, subjects=subjects, error=str(error))
         response.status_code = 400
         return response
-    return await write_and_show(exchange, record, partition, shown_partition=form.partition)
+    return await write_and_show(exchange, name, record, partition, shown_partition=form.partition)
 
 
 async def write_and_show(
-    exchange: Exchange, record: NewRecord, partition: int | None, *, shown_partition: int | None = None
+    exchange: Exchange, name: str, record: NewRecord, partition: int | None, *, shown_partition: int | None = None
 ) -> Response:
-    """Append a record to the request's topic, and send the browser to its records."""
-    name = topic_name(exchange)
+    """Append a record to a topic, and send the browser to its records."""
     (written,) = (await appends.append_records(exchange.caller, name, [record], partition=partition)).records
     return redirect(
         exchange, f"/topics/{name}", partition=shown_partition, written=written.offset, written_to=written.partition

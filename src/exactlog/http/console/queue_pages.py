@@ -34,6 +34,7 @@ class _LetterRow(Struct, frozen=True, kw_only=True):
     record: Record
     letter: DeadLetter
     cause: str
+    key: bytes | None
     value: bytes | None
     is_redriven: bool
 
@@ -105,6 +106,7 @@ async def _newest_letters(exchange: Exchange, group_id: str, topic: str, header:
             record=found.record,
             letter=letter,
             cause=_CAUSES.get(letter.message, "failed"),
+            key=formats.readable(found.record.key, parts.key),
             value=formats.readable(found.record.value, parts.value),
             is_redriven=position is not None and found.record.offset < position.offset,
         )

@@ -8,7 +8,9 @@ from typing import Final, Literal
 from msgspec.structs import asdict
 from starlette.responses import Response
 
+from exactlog.broker.topics.topic_registry import Topic
 from exactlog.client.transactions import ONGOING
+from exactlog.core.group.share.dead_letter_format import DeadLetter, decode_dead_letter
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.http.caller import Caller
@@ -182,6 +184,17 @@ async def find_record(caller: Caller, name: str, query: RecordQuery) -> Found:
     return page.found[0]
 
 
+def dead_letter_in(topic: Topic, found: Found) -> DeadLetter | None:
+    """Return None outside dead-letter topics, because a job can have a letter's headers too."""
+    return decode_dead_letter(found.record) if topic.config.errors_deadletterqueue_group_enable else None
+
+
+def _may_resend(caller: Caller, topic: Topic, found: Found) -> bool:
+    letter = dead_letter_in(topic, found)
+    target = topic if letter is None else caller.services.topics.by_name(letter.source.topic)
+    return target is not None and may_write(caller, target) and not found.batch.is_control
+
+
 async def _record(exchange: Exchange) -> Response:
     caller, name, query = exchange.caller, topic_name(exchange), exchange.query(RecordQuery)
     found = await find_record(caller, name, query)
@@ -200,6 +213,7 @@ async def _record(exchange: Exchange) -> Response:
         "record",
         topic=topic,
         may_write=may_write(caller, topic) and not found.batch.is_control,
+        may_resend=_may_resend(caller, topic, found),
         query=query,
         found=found,
         decoded=decoded,

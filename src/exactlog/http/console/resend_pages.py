@@ -13,19 +13,24 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from exactlog.broker.topics.topic_registry import Topic
-from exactlog.core.model.errors import EncodeError
+from exactlog.client.offset_reset import offsets_of
+from exactlog.core.group.share.dead_letter_format import DeadLetter
+from exactlog.core.model.authorization import Operation
+from exactlog.core.model.errors import EncodeError, NotFoundError
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_format import Record
 from exactlog.core.schemas.framing import KEY_ID_HEADER
+from exactlog.http.caller import Caller
 from exactlog.http.console import formats
 from exactlog.http.console.key_partitions import PartitionNeededError, partition_for
 from exactlog.http.console.produce_pages import headers_of, subjects_of, write_and_show
-from exactlog.http.console.record_pages import RecordQuery, find_record
+from exactlog.http.console.record_pages import RecordQuery, dead_letter_in, find_record
 from exactlog.http.console.rendering import render, topic_name
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.limits import MIB
 from exactlog.http.models import Input, PartitionIndex
 from exactlog.http.operations.appends import writable_topic
+from exactlog.http.operations.log_scan import Found
 from exactlog.http.operations.record_decoding import RecordDecoder
 from exactlog.http.operations.record_encoding import TypedPart, encode_parts
 from exactlog.http.problems import invalid
@@ -47,6 +52,7 @@ class _Original(Struct, frozen=True):
     Attributes:
         texts: the form's `key`, `value` and `headers`. A part that a form cannot hold is missing.
         subjects: the subjects of the parts that were decoded, and the topic's own for those that are null.
+        target: the topic that gets the new record. For a dead letter, this and the record are those of its job.
     """
 
     topic: Topic
@@ -54,14 +60,21 @@ class _Original(Struct, frozen=True):
     record: Record
     texts: dict[str, str]
     subjects: dict[str, str]
+    target: Topic
+    target_partition: int
 
 
-async def _load(exchange: Exchange) -> _Original:
+async def _load(exchange: Exchange, *, follows_letter: bool = True) -> _Original:
     caller, name, query = exchange.caller, topic_name(exchange), exchange.query(RecordQuery)
-    topic = writable_topic(caller, name)
+    topic = caller.topic(name, Operation.READ)
     found = await find_record(caller, name, query)
     if found.batch.is_control:
         raise invalid(f"offset {query.offset} holds a transaction marker, not a record")
+    partition = query.partition
+    if follows_letter and (letter := dead_letter_in(topic, found)):
+        found = await _job_of(caller, letter, found)
+        name, partition = letter.source
+    target = writable_topic(caller, name)
     decoder = RecordDecoder(caller)
     (decoded,) = await decoder.decode_page([found])
     texts = {
@@ -75,7 +88,22 @@ async def _load(exchange: Exchange) -> _Original:
         if (version := decoder.version_of(each, f"{name}-{part}")) is not None:
             subjects[part] = version.subject
     editable = {part: text for part, text in texts.items() if text is not None}
-    return _Original(topic, query, found.record, editable, subjects)
+    return _Original(topic, query, found.record, editable, subjects, target, partition)
+
+
+async def _job_of(caller: Caller, letter: DeadLetter, found: Found) -> Found:
+    """Return the failed job of the letter in `found`."""
+    source = letter.source
+    topic = writable_topic(caller, source.topic)
+    client = await caller.client()
+    # Any producer can write a letter's headers, so they must not direct the user's write to just any topic.
+    if source not in await offsets_of(client, await client.describe_group(letter.group_id)):
+        raise invalid(f"the dead letter names {source}, which group {letter.group_id} does not read")
+    if letter.copy is not None:
+        return replace(found, record=replace(found.record, headers=letter.copy.headers))
+    if not letter.may_be_from(topic.topic_id):
+        raise NotFoundError(f"the dead letter has no copy, and topic {topic.name} has since been recreated or moved")
+    return await find_record(caller, topic.name, RecordQuery(partition=source.partition, offset=letter.offset))
 
 
 def _text(content: bytes | None) -> str | None:
@@ -110,14 +138,14 @@ async def _resend(exchange: Exchange) -> Response:
     try:
         record = await _edited(exchange, original, form)
         if partition is None and record.key == original.record.key:
-            partition = original.query.partition
+            partition = original.target_partition
         elif partition is None:
-            partition = await partition_for(exchange, original.topic, record)
+            partition = await partition_for(exchange, original.target, record)
     except (EncodeError, PartitionNeededError) as error:
         response = render(exchange, "record_edit", original=original, form=form, error=str(error))
         response.status_code = 400
         return response
-    return await write_and_show(exchange, record, partition)
+    return await write_and_show(exchange, original.target.name, record, partition)
 
 
 async def _edited(exchange: Exchange, original: _Original, form: _EditForm) -> NewRecord:
@@ -139,7 +167,7 @@ async def _edited(exchange: Exchange, original: _Original, form: _EditForm) -> N
 
 
 async def _load_keyed(exchange: Exchange) -> _Original:
-    original = await _load(exchange)
+    original = await _load(exchange, follows_letter=False)
     if original.record.key is None:
         raise invalid("the record has no key, so a tombstone cannot delete it")
     return original
@@ -152,7 +180,9 @@ async def _confirm_tombstone(exchange: Exchange) -> Response:
 async def _write_tombstone(exchange: Exchange) -> Response:
     original = await _load_keyed(exchange)
     headers = tuple(each for each in original.record.headers if each[0] == KEY_ID_HEADER)  # it names the key's schema
-    return await write_and_show(exchange, NewRecord(None, original.record.key, headers), original.query.partition)
+    return await write_and_show(
+        exchange, original.target.name, NewRecord(None, original.record.key, headers), original.query.partition
+    )
 
 
 ROUTES: Final[Sequence[tuple[str, str, Handler]]] = (
