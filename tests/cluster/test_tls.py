@@ -6,6 +6,7 @@ import socket
 import ssl
 import struct
 import subprocess
+import threading
 import traceback
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
@@ -172,3 +173,20 @@ def test_each_member_reports_the_expiry_of_its_certificate_and_sees_a_renewal(tm
 
         issue(tmp_path, not_after=tomorrow + timedelta(days=90))
         assert expiries(2)["cluster.tls.cert"] == tomorrow.timestamp() + 90 * 86_400
+
+
+@pytest.mark.parametrize("finishes_handshake", [False, True])
+def test_etcd_with_a_slow_handshake_gets_only_one_connection_for_a_request(tmp_path, finishes_handshake):
+    tls = issue(tmp_path)
+    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as executor:
+        store = EtcdStateStore(f"https://127.0.0.1:{server.getsockname()[1]}", "default", timeout_s=2, tls=tls)
+        reading = executor.submit(store.read)
+        context = tls.context(is_server=True)
+        with context.wrap_socket(server.accept()[0], server_side=True, do_handshake_on_connect=False) as first:
+            if finishes_handshake:
+                threading.Event().wait(0.3)
+                first.do_handshake()
+            with pytest.raises(EtcdUnavailableError):
+                reading.result()
+
+        assert select.select([server], [], [], 0)[0] == []

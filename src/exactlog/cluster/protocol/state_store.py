@@ -6,6 +6,7 @@ etcd is reached through the JSON gateway of its v3 API, so no client library is 
 import base64
 import http.client
 import json
+import math
 import re
 import threading
 import time
@@ -28,6 +29,7 @@ _RESPONSE_BYTES_MAX: Final = 4 * 1024 * 1024
 _DEFAULT_PORT: Final = 2379
 _HEDGE_S: Final = 0.2
 _HEDGE_FRACTION: Final = 25  # so a long timeout does not multiply the requests to a slow etcd
+_PAUSE_PER_CONNECT_TIME: Final = 10
 _EXPIRED_TOKEN: Final = ("invalid auth token", "revision of auth store is old", "user name is empty")
 _LOGIN_HINT: Final = (
     "Set cluster.etcd.user and cluster.etcd.password, or pass --etcd-user and set $EXACTLOG_CLUSTER_ETCD_PASSWORD. "
@@ -108,6 +110,14 @@ class _RejectedError(ValueError):
     """etcd responded with an error. The message is etcd's."""
 
 
+class _Attempt:
+    """One try of a hedged request. `repeat_at` is the monotonic time from which its endpoint may get another."""
+
+    def __init__(self, endpoint: EtcdEndpoint) -> None:
+        self.endpoint = endpoint
+        self.repeat_at = math.inf
+
+
 class EtcdStateStore:
     """A `StateStore` in etcd 3.4 or later.
 
@@ -171,29 +181,36 @@ class EtcdStateStore:
         While no response arrives, the request goes to one endpoint after another, and the earlier attempts stay open.
         So a silent member of etcd costs a moment, and a slow etcd still gets the whole timeout. An endpoint is tried
         repeatedly, because it loses the requests that it has forwarded to a leader that then fails.
+
+        A TLS handshake costs etcd much more than a request, so repetitions could keep a busy etcd overloaded forever.
+        An endpoint therefore gets none during a handshake, or for a multiple of the time that the handshake took.
         """
         outcomes: SimpleQueue[tuple[EtcdEndpoint, dict[str, Any] | Exception]] = SimpleQueue()
 
-        def attempt(endpoint: EtcdEndpoint) -> None:
+        def run(attempt: _Attempt) -> None:
             try:
-                outcomes.put((endpoint, self._post_logged_in(endpoint, method, request)))
+                outcomes.put((attempt.endpoint, self._post_logged_in(attempt, method, request)))
             except Exception as error:  # noqa: BLE001  the calling thread raises it
-                outcomes.put((endpoint, error))
+                attempt.repeat_at = -math.inf
+                outcomes.put((attempt.endpoint, error))
 
+        attempts: list[_Attempt] = []
         endpoints = self._endpoints
         failures: dict[EtcdEndpoint, EtcdUnavailableError] = {}
         deadline = time.monotonic() + self._timeout_s
-        for attempts, target in enumerate(cycle(endpoints), start=1):
+        for target in cycle(endpoints):
             if failures.keys() == set(endpoints) or time.monotonic() >= deadline:
                 break
-            threading.Thread(target=attempt, args=(target,), name="exactlog-etcd", daemon=True).start()
+            if all(each.repeat_at <= time.monotonic() for each in attempts if each.endpoint == target):
+                attempts.append(_Attempt(target))
+                threading.Thread(target=run, args=(attempts[-1],), name="exactlog-etcd", daemon=True).start()
             try:
                 endpoint, outcome = outcomes.get(timeout=max(_HEDGE_S, self._timeout_s / _HEDGE_FRACTION))
             except Empty:
                 continue
             if isinstance(outcome, dict):
                 self._endpoints = [endpoint, *(each for each in endpoints if each != endpoint)]
-                return outcome, attempts
+                return outcome, len(attempts)
             if not isinstance(outcome, OSError | ValueError | http.client.HTTPException):
                 raise outcome
             failures[endpoint] = _explain(outcome, endpoint)
@@ -203,29 +220,32 @@ class EtcdStateStore:
         errors = [*failures.values(), *silent]
         raise EtcdUnavailableError("; ".join(map(str, errors)), hint=errors[0].hint)
 
-    def _post_logged_in(self, endpoint: EtcdEndpoint, method: str, request: object) -> dict[str, Any]:
+    def _post_logged_in(self, attempt: _Attempt, method: str, request: object) -> dict[str, Any]:
         """Log in first if that is necessary. A request whose token was rejected had no effect, so it is repeated."""
         login = self._login
         if login is None or self._token is not None:
             try:
-                return self._post(endpoint, method, request, token=self._token)
+                return self._post(attempt, method, request, token=self._token)
             except _RejectedError as error:
                 if login is None or not any(text in str(error) for text in _EXPIRED_TOKEN):
                     raise
         try:
             credentials = {"name": login.user, "password": login.password}
-            self._token = str(self._post(endpoint, "auth/authenticate", credentials).get("token", ""))
+            self._token = str(self._post(attempt, "auth/authenticate", credentials).get("token", ""))
         except _RejectedError as error:
             if "authentication is not enabled" not in str(error):
                 raise
             self._token = ""  # so the members can get their login before etcd starts to require it
-        return self._post(endpoint, method, request, token=self._token)
+        return self._post(attempt, method, request, token=self._token)
 
-    def _post(
-        self, endpoint: EtcdEndpoint, method: str, request: object, *, token: str | None = None
-    ) -> dict[str, Any]:
+    def _post(self, attempt: _Attempt, method: str, request: object, *, token: str | None = None) -> dict[str, Any]:
         headers = {"Content-Type": "application/json", **({"Authorization": token} if token else {})}
-        with closing(self._connect(endpoint)) as connection:
+        with closing(self._connect(attempt.endpoint)) as connection:
+            attempt.repeat_at = math.inf
+            began = time.monotonic()
+            connection.connect()
+            connected = time.monotonic()
+            attempt.repeat_at = connected + _PAUSE_PER_CONNECT_TIME * (connected - began)
             connection.request("POST", f"/v3/{method}", json.dumps(request), headers)
             response = connection.getresponse()
             return _parse_response(response.status, response.read(_RESPONSE_BYTES_MAX))
