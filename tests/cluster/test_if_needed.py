@@ -6,6 +6,8 @@ import pytest
 
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.main import main
+from exactlog.cluster.admin import is_registered
+from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.protocol.state_store import MemoryStateStore
 from exactlog.testing import Cluster
 
@@ -54,3 +56,41 @@ def test_lost_volume_wrong_volume_and_lost_etcd_are_still_errors(run, tmp_path):
         ):
             assert run(*arguments) == ExitCode.USAGE, arguments
         assert store.read().cluster.members == members
+
+
+class FailsAroundWrite(MemoryStateStore):
+    """After `is_armed` is set, the next write and the read after it time out."""
+
+    def __init__(self, applies_write):
+        super().__init__()
+        self.applies_write = applies_write
+        self.is_armed = False
+        self.is_down = False
+
+    def read(self):
+        if self.is_down:
+            self.is_down = False
+            raise EtcdUnavailableError("timed out")
+        return super().read()
+
+    def compare_and_set(self, revision, cluster):
+        if not self.is_armed:
+            return super().compare_and_set(revision, cluster)
+        if self.applies_write:
+            super().compare_and_set(revision, cluster)
+        self.is_armed = False
+        self.is_down = True
+        raise EtcdUnavailableError("timed out")
+
+
+@pytest.mark.parametrize("applies_write", [False, True])
+def test_registration_outlasts_an_outage_of_etcd_after_its_first_read(run, tmp_path, monkeypatch, applies_write):
+    monkeypatch.setattr("exactlog.cli.commands.cluster._RETRY_PAUSE_S", 0)
+    store = FailsAroundWrite(applies_write)
+    for command, node_id in (("init", 1), ("join", 2)):
+        directory = tmp_path / command
+        store.is_armed = True
+
+        assert run(store, command, directory, node_id, "--timeout", "1m") == 0
+        assert is_registered(directory, store.read().cluster, node_id=node_id)
+    assert [member.node_id for member in store.read().cluster.members] == [1, 2]

@@ -89,20 +89,6 @@ def update_state(store: StateStore, change: Callable[[ClusterState], ClusterStat
     raise EtcdUnavailableError(f"cannot confirm a change to the state of cluster {store.name!r}", hint="Try again.")
 
 
-def wait_for_state(store: StateStore, *, must_exist: bool, timeout_s: float) -> ClusterState | None:
-    """Read the cluster state, and wait for an etcd or a first member that is starting. Raises as `read_state`."""
-    deadline = time.monotonic() + timeout_s
-    while True:
-        try:
-            stored = read_state(store) if must_exist else store.read()
-        except (NotFoundError, EtcdUnavailableError):
-            if time.monotonic() >= deadline:
-                raise
-            time.sleep(_POLL_S)
-        else:
-            return None if stored is None else stored.cluster
-
-
 def is_registered(data_dir: Path, cluster: ClusterState, *, node_id: int | None) -> bool:
     """Return whether a directory is a member of this cluster. It may be running.
 

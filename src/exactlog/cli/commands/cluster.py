@@ -28,16 +28,17 @@ from exactlog.cluster.admin import (
     read_state,
     remove_member,
     upgrade_cluster,
-    wait_for_state,
 )
+from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.protocol.state_store import EtcdLogin, EtcdStateStore, split_login
 from exactlog.cluster.protocol.tls import ClusterTls, load_cluster_tls
 from exactlog.cluster.status import Report, ask_members, report_of_leader, report_of_state
 from exactlog.core.cluster.cluster_state_format import ClusterState
-from exactlog.core.model.errors import UnavailableError
+from exactlog.core.model.errors import NotFoundError, UnavailableError
 
 _ETCD_TIMEOUT_S: Final = 5.0
 _WAIT_MS: Final = 30_000
+_RETRY_PAUSE_S: Final = 0.5
 _STATUS_WAIT_MS: Final = 5_000  # a failover is no failure
 _STATUS_POLL_S: Final = 0.2
 _URLS_VARIABLE: Final = "EXACTLOG_CLUSTER_ETCD"
@@ -176,12 +177,17 @@ def init(
     """Create a cluster from an empty directory, or from that of a stopped single node, whose data it keeps."""
     if if_needed:
         _reject_at_each_start("--accept-loss", is_given=accept_loss)
-        state = wait_for_state(etcd.store(name), must_exist=False, timeout_s=_wait_s(settings))
-        if state is not None and is_registered(data_dir, state, node_id=node_id):
-            _show(state, settings)
+    store = etcd.store(name)
+
+    def register() -> None:
+        stored = store.read() if if_needed else None
+        if stored is not None and is_registered(data_dir, stored.cluster, node_id=node_id):
+            _show(stored.cluster, settings)
             return
-    _show(init_cluster(data_dir, etcd.store(name), node_id=node_id, replaces=accept_loss), settings)
-    _say_how_to_serve(settings, data_dir, etcd, name)
+        _show(init_cluster(data_dir, store, node_id=node_id, replaces=accept_loss), settings)
+        _say_how_to_serve(settings, data_dir, etcd, name)
+
+    _retry(register, settings, wait_s=_wait_s(settings) if if_needed else 0)
 
 
 @cluster.command()
@@ -214,14 +220,20 @@ def join(
     """Register a directory as a member. It copies the data from the leader when it is first served."""
     if if_needed:
         _reject_at_each_start("--discard", is_given=discard)
-        state = wait_for_state(etcd.store(name), must_exist=True, timeout_s=_wait_s(settings))
-        assert state is not None
-        if is_registered(data_dir, state, node_id=node_id):
-            _show(state, settings)
-            return
-        replace = replace or has_never_started(state, node_id)
-    _show(join_cluster(data_dir, etcd.store(name), node_id=node_id, replaces=replace, discards=discard), settings)
-    _say_how_to_serve(settings, data_dir, etcd, name)
+    store = etcd.store(name)
+
+    def register() -> None:
+        replaces = replace
+        if if_needed:
+            state = read_state(store).cluster
+            if is_registered(data_dir, state, node_id=node_id):
+                _show(state, settings)
+                return
+            replaces = replace or has_never_started(state, node_id)
+        _show(join_cluster(data_dir, store, node_id=node_id, replaces=replaces, discards=discard), settings)
+        _say_how_to_serve(settings, data_dir, etcd, name)
+
+    _retry(register, settings, wait_s=_wait_s(settings) if if_needed else 0)
 
 
 @cluster.command()
@@ -333,6 +345,22 @@ def force(settings: Settings, /, *, data_dir: Path, etcd: _Etcd, accept_loss: bo
 
 def _wait_s(settings: Settings) -> float:
     return (settings.timeout_ms or _WAIT_MS) / 1000
+
+
+def _retry(register: Callable[[], None], settings: Settings, *, wait_s: float) -> None:
+    """Repeat a registration while etcd fails or has no cluster yet. Report each reason once."""
+    deadline = time.monotonic() + wait_s
+    reported: set[str] = set()
+    while True:
+        try:
+            return register()
+        except (NotFoundError, EtcdUnavailableError) as error:
+            if time.monotonic() >= deadline:
+                raise
+            if str(error) not in reported:
+                reported.add(str(error))
+                settings.say(f"waiting: {error}")
+        time.sleep(_RETRY_PAUSE_S)
 
 
 def _reject_at_each_start(option: str, *, is_given: bool) -> None:
