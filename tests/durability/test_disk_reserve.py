@@ -12,7 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Consumer, KafkaException, Producer
+from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
 from demo.served_broker import EXACTLOG, ServedBroker
 from exactlog.cli.main import main
@@ -65,6 +66,29 @@ def test_producers_cannot_use_the_last_inodes(tmp_path, monkeypatch, total, free
         broker.create_topic("orders")
 
         assert write(broker.bootstrap_servers, ["orders"]) == {outcome}
+
+
+def test_failed_creation_of_partitions_frees_their_files_immediately(tmp_path, monkeypatch):
+    link = os.link
+
+    def fail_in_third_partition(source, target):
+        if "part=2" in target:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        link(source, target)
+
+    with Broker(tmp_path) as broker:
+        broker.create_topic("orders")
+        admin = AdminClient(broker.client_config())
+        monkeypatch.setattr(os, "link", fail_in_third_partition)
+
+        with pytest.raises(KafkaException, match="KAFKA_STORAGE_ERROR"):
+            admin.create_topics([NewTopic("more", 3)])["more"].result()
+        with pytest.raises(KafkaException, match="KAFKA_STORAGE_ERROR"):
+            admin.create_partitions([NewPartitions("orders", 3)])["orders"].result()
+        assert [path.parent.name for path in tmp_path.rglob("_delta_log")] == ["topic=orders-part=0"]
+
+        admin.delete_topics(["orders"])["orders"].result()
+        assert len(list(tmp_path.glob(".deleted/*/_delta_log"))) == 1  # A reader may still use these files.
 
 
 def test_failed_write_of_a_version_is_counted_although_its_records_are_committed(tmp_path, monkeypatch):

@@ -156,7 +156,8 @@ class TopicRegistry:
                 if entry.topic_id in plans:
                     self._undo_growth(topic, plans[entry.topic_id])
             else:
-                self._remove_files(entry.name, entry.topic_id, entry.partition_count)
+                was_visible = entry.state is not TopicState.CREATING
+                self._remove_files(entry.name, entry.topic_id, entry.partition_count, was_visible=was_visible)
 
     def close(self) -> None:
         """Stop the worker threads, waiting for their current work."""
@@ -286,7 +287,8 @@ class TopicRegistry:
             try:
                 await self._on_catalog_thread(partial(self._create_files, entry, config))
             except OSError as error:
-                await self._on_catalog_thread(partial(self._remove_or_leave_files, name, topic_id, partition_count))
+                undo = partial(self._remove_or_leave_files, name, topic_id, partition_count, was_visible=False)
+                await self._on_catalog_thread(undo)
                 raise logged_error(
                     "topic creation", ErrorCode.KAFKA_STORAGE_ERROR, f"topic {name} could not be created: {error}"
                 ) from error
@@ -406,7 +408,9 @@ class TopicRegistry:
             for callback in self._on_deleted:
                 callback(topic)
             await self._on_catalog_thread(
-                partial(self._remove_or_leave_files, topic.name, topic.topic_id, topic.partition_count)
+                partial(
+                    self._remove_or_leave_files, topic.name, topic.topic_id, topic.partition_count, was_visible=True
+                )
             )
 
     def when_deleted(self, callback: Callable[[Topic], None]) -> None:
@@ -444,26 +448,31 @@ class TopicRegistry:
             )
 
     def _undo_growth(self, topic: Topic, planned_count: int) -> None:
-        self._discard_partitions(topic.name, topic.topic_id, range(topic.partition_count, planned_count))
+        indexes = range(topic.partition_count, planned_count)
+        self._discard_partitions(topic.name, topic.topic_id, indexes, was_visible=False)
         self._catalog.drop_plan(topic.topic_id)
 
-    def _remove_or_leave_files(self, name: str, topic_id: UUID, partition_count: int) -> None:
+    def _remove_or_leave_files(self, name: str, topic_id: UUID, partition_count: int, *, was_visible: bool) -> None:
         try:
-            self._remove_files(name, topic_id, partition_count)
+            self._remove_files(name, topic_id, partition_count, was_visible=was_visible)
         except OSError as error:  # the catalog still has the entry, so the next startup retries
             _logger.error("cannot remove the files of topic %s; the next startup retries: %s", name, error)
 
-    def _remove_files(self, name: str, topic_id: UUID, partition_count: int) -> None:
+    def _remove_files(self, name: str, topic_id: UUID, partition_count: int, *, was_visible: bool) -> None:
         planned_count = self._catalog.partition_plans().get(topic_id, 0)
-        self._discard_partitions(name, topic_id, range(max(partition_count, planned_count)))
+        self._discard_partitions(name, topic_id, range(max(partition_count, planned_count)), was_visible=was_visible)
         self._catalog.remove_topic(topic_id)
 
-    def _discard_partitions(self, name: str, topic_id: UUID, indexes: Iterable[int]) -> None:
+    def _discard_partitions(self, name: str, topic_id: UUID, indexes: Iterable[int], *, was_visible: bool) -> None:
         due_ms = self._clock.monotonic_ms() + self._defaults.file_delete_delay_ms
         for index in indexes:
             directory = self._store.remove(TopicPartition(name, index), topic_id)
-            if directory is not None:
+            if directory is None:
+                continue
+            if was_visible:
                 self._deleted.append((due_ms, directory))
+            else:  # It has no readers, and a client that retries a creation would keep a full disk's reserve used up.
+                self._remove_deleted(directory)
 
     def sweep_deleted(self) -> None:
         """Remove, on a worker thread, the directories of deleted partitions whose delay has expired."""
