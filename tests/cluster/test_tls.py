@@ -1,5 +1,6 @@
 """Mutual TLS between members and to etcd."""
 
+import json
 import re
 import select
 import socket
@@ -190,3 +191,25 @@ def test_etcd_with_a_slow_handshake_gets_only_one_connection_for_a_request(tmp_p
                 reading.result()
 
         assert select.select([server], [], [], 0)[0] == []
+
+
+@pytest.mark.parametrize("setting", [None, "SSL_KEY_LOCATION", "CLUSTER_TLS_KEY"])
+def test_doctor_fails_for_a_key_of_another_certificate(tmp_path, monkeypatch, capsys, setting):
+    tls = issue(tmp_path / "own")
+    variables = {
+        "LISTENERS": f"SSL://127.0.0.1:{reserve_ports(1)[0]}",
+        "SSL_CERTIFICATE_LOCATION": tls.cert,
+        "SSL_KEY_LOCATION": tls.key,
+        "CLUSTER_TLS_CA": tls.ca,
+        "CLUSTER_TLS_CERT": tls.cert,
+        "CLUSTER_TLS_KEY": tls.key,
+    }
+    if setting:
+        variables[setting] = issue(tmp_path / "other").key
+    for name, value in variables.items():
+        monkeypatch.setenv(f"EXACTLOG_{name}", value)
+
+    main(["doctor", "--json", "--data-dir", str(tmp_path)])
+
+    failed = [row["check"] for row in json.loads(capsys.readouterr().out) if row["verdict"] == "fail"]
+    assert failed == (["private key"] if setting else [])

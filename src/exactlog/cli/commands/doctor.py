@@ -20,6 +20,7 @@ from exactlog.cli.diagnostics.machine_checks import (
     check_disk,
     check_open_files,
     check_packages,
+    check_private_keys,
     check_python,
     check_request_path,
 )
@@ -76,6 +77,7 @@ def _findings(settings: Settings, data_dir: Path | None, file: Path | None) -> I
         data_dir = data_dir or config.data_dir
         _default_to_listener(settings, config)
         yield from check_certificates(config)
+        yield from check_private_keys(config)
     if data_dir is not None:
         yield from check_disk(data_dir)
         yield check_clock(data_dir, now_s=time.time())

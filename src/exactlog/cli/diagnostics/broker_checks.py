@@ -31,7 +31,8 @@ async def check_address(address: Address, settings: ClientSettings) -> AsyncIter
         connection = await WireConnection.open(address, settings, suspects_sasl=True)
     except AuthenticationError as error:
         why = "commands and clients with these properties cannot connect"
-        yield fail("security", str(error), why=why, hint=f"{error.hint} Pass them with -X or --command-config.".strip())
+        hint = f"{error.hint} Client properties come from -X or --command-config."
+        yield fail("security", str(error), why=why, hint=hint.strip())
         if await _lacks_signing_keys(address, settings):
             yield _no_signing_keys(address)
         return

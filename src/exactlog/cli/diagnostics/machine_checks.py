@@ -16,11 +16,15 @@ from typing import Final
 
 from exactlog import compiled
 from exactlog.cli.diagnostics.findings import Finding, fail, ok, warn
+from exactlog.cluster.settings import cluster_tls
 from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.core.model.errors import ConfigError
 from exactlog.core.model.limits import OPEN_FILES_MAX
 from exactlog.extras import install_hint
+from exactlog.network.tls import Certificates
 from exactlog.node.certificate_expiry import certificate_files
 from exactlog.node.clock import SystemClock
+from exactlog.node.listeners import uses_tls
 from exactlog.storage.engines.commit_times_file import read_commit_times
 from exactlog.storage.fs.descriptor_limit import descriptor_limits
 from exactlog.storage.fs.filesystem import OsFilesystem
@@ -107,6 +111,18 @@ def check_certificates(config: BrokerConfig) -> Iterator[Finding]:
             yield report("certificate", warning, why=why, hint="Renew it, and replace the file. No restart is needed.")
         else:
             yield ok("certificate", f"{file.path} is valid until {time.strftime('%Y-%m-%d', time.gmtime(expiry_s))}")
+
+
+def check_private_keys(config: BrokerConfig) -> Iterator[Finding]:
+    """Load each certificate with its key, as a broker does. Skip a key that this user cannot read."""
+    try:
+        if uses_tls(config) and os.access(config.ssl_key_location or config.ssl_certificate_location, os.R_OK):
+            Certificates(config, "none")
+        if os.access(config.cluster_tls_key, os.R_OK):
+            cluster_tls(config)
+    except ConfigError as error:
+        why = "a running broker cannot use this certificate, and a stopped one does not start"
+        yield fail("private key", str(error), why=why, hint=error.hint)
 
 
 def check_disk(data_directory: Path) -> Iterator[Finding]:
