@@ -169,8 +169,8 @@ class TableReader:
             raise AmbiguousTimeError(
                 f"cannot read topic {metadata.topic}, partition {metadata.partition} as of that time, because a wrong "
                 "clock has dated the writes around it",
-                hint="Read as of a version; `exactlog log history` lists them. Check this machine's clock too, and see "
-                "'Wrong clock' in docs/operations.md.",
+                hint="Read as of a version; `exactlog log versions` lists them. Check this machine's clock too, and "
+                "see 'Wrong clock' in docs/operations.md.",
             )
 
     def was_created_after(self, timestamp_ms: int) -> bool:
