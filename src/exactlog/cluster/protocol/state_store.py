@@ -8,6 +8,7 @@ import http.client
 import json
 import math
 import re
+import ssl
 import threading
 import time
 from contextlib import closing
@@ -289,6 +290,8 @@ def _explain(error: Exception, endpoint: EtcdEndpoint) -> EtcdUnavailableError:
                 hint="Compact and defragment etcd, run `etcdctl alarm disarm`, and set --auto-compaction-retention.",
             )
     hint = "Check that etcd is running and that this is its client URL."
+    if isinstance(error, ssl.SSLError) and "CERTIFICATE" in str(error):
+        hint = "Check the certificates of both sides, and see 'Certificates for members' in docs/cluster.md."
     return EtcdUnavailableError(f"cannot use {etcd}: {error}", hint=hint)
 
 
