@@ -12,6 +12,7 @@ from demo.etcd import Etcd
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.main import main
 from exactlog.cluster.admin import hand_over, update_state
+from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.protocol.etcd_access import EtcdAccess
 from exactlog.cluster.protocol.state_store import EtcdLogin, EtcdStateStore, split_login
 from exactlog.cluster.shared_settings import shared_settings
@@ -218,6 +219,21 @@ def test_settings_that_a_failover_would_change_are_named_without_their_secrets()
     ]
     assert "secret" not in repr(state)
     assert replace(STATE, members=(member_with(1, first), member_with(2, first))).differing_settings() == []
+
+
+@pytest.mark.slow
+def test_doctor_warns_while_the_leader_cannot_use_etcd(tmp_path, monkeypatch, capsys):
+    def fail():
+        raise EtcdUnavailableError("timed out")
+
+    def verdicts():
+        main(["doctor", "--json", "--data-dir", str(tmp_path), "-b", cluster.bootstrap_servers, "--timeout", "30s"])
+        return [row["verdict"] for row in json.loads(capsys.readouterr().out) if row["check"] == "failover"]
+
+    with Cluster(size=2) as cluster, monkeypatch.context() as patch:
+        assert verdicts() == []
+        patch.setattr(cluster._store, "read", fail)
+        wait_until(lambda: verdicts() == ["warn"])
 
 
 @pytest.mark.slow

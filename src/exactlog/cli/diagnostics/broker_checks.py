@@ -135,6 +135,9 @@ def _members(report: Report) -> Iterator[Finding]:
             yield warn("member", f"node {member.node_id} is {member.condition}", why=why, hint=hint)
         elif not member.in_sync:
             yield warn("member", f"node {member.node_id} is out of sync", why=why, hint=hint)
+    for warning in report.warnings:
+        why = "a failover needs etcd, and applies the new leader's settings"
+        yield warn("failover", warning, why=why, hint="See the cluster's alerts in docs/operations.md.")
 
 
 def _no_broker_finding(address: Address, error: ExactlogError) -> Finding:
