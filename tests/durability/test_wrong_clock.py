@@ -213,6 +213,20 @@ def test_record_from_a_short_jump_expires_unless_the_topic_allows_its_timestamp(
         assert stored(broker) == kept
 
 
+def test_segment_with_a_future_timestamp_is_kept_for_its_newest_record(machine, tmp_path):
+    with machine.broker(tmp_path) as broker:
+        machine.error_ms = YEAR_MS
+        write(broker, "orders", b"ahead", timestamp_ms=machine.now_ms())
+        machine.error_ms = 0
+        machine.run_for(HOUR_MS)
+        machine.run_for(6 * DAY_MS)
+        write(broker, "orders", b"recent", timestamp_ms=machine.now_ms())
+        machine.run_for(2 * DAY_MS)
+        assert stored(broker) == [b"ahead", b"recent"]
+        machine.run_for(8 * DAY_MS)
+        assert stored(broker) == []
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("retention_ms", [0, DAY_MS])
 def test_versions_expire_after_a_future_time(machine, tmp_path, retention_ms):
