@@ -13,6 +13,7 @@ from statistics import median
 from typing import Final
 
 from bench.http import single_produce
+from bench.jit import MORE_COMPILERS, compiler_seconds
 from bench.latency import EndToEnd
 from bench.librdkafka import WORKERS, produce_orders, transform_exactly_once
 from bench.loads import (
@@ -31,10 +32,13 @@ from bench.loads import (
 from bench.rows import VALUE, Figures, Row, Run, Session, Side
 from bench.share_consumers import JOB_MS, consume_shared, run_slow_jobs
 from bench.systems import KAFKA, UNSYNCED, exactlog, new_kafka, plain_installation
+from tests.peers.apache_kafka import ApacheKafka
 
 MANY_PRODUCERS: Final = {protocol: Transactions(200, 50, protocol) for protocol in (2, 1)}
 LEVEL_RUNS: Final = 3
 LEVEL_GAIN: Final = 1.05
+COMPILER_LOAD_MAX: Final = 0.15
+"""The part of a core that the compiler of a warm JVM may use."""
 NEVER: Final = 2**63 - 1
 """Kafka's default for the number of records between syncs."""
 
@@ -46,14 +50,14 @@ def is_level(rates: Sequence[float]) -> bool:
 
 
 @cache
-def _kafka(session: Session) -> str:
+def _kafka(session: Session) -> ApacheKafka:
     """Start Kafka and load it for a fixed time, because a cold JVM speeds up too unevenly for `is_level`."""
     # A share consumer gets its partitions only in a later heartbeat, which would add 5 s to every round.
     quick_joins = dict.fromkeys(("group.share.heartbeat.interval.ms", "group.share.min.heartbeat.interval.ms"), "500")
-    kafka = session.enter_context(new_kafka({"log.segment.delete.delay.ms": "0", **quick_joins}))
+    kafka = session.enter_context(new_kafka({"log.segment.delete.delay.ms": "0", **quick_joins}, MORE_COMPILERS))
     session.callback(kafka.kill)  # a clean shutdown would only take time
     MANY_PRODUCERS[2](kafka.bootstrap_servers, session.options.warm_up_s)
-    return kafka.bootstrap_servers
+    return kafka
 
 
 def _set_syncs(address: str, *, is_synced: bool) -> None:
@@ -62,16 +66,25 @@ def _set_syncs(address: str, *, is_synced: bool) -> None:
 
 @cache
 def _warm_kafka(session: Session, load: Load, name: str) -> str:
-    """Run a load on Kafka until its rate is level, and return Kafka's address."""
-    address, rates = _kafka(session), list[float]()
+    """Run a load on Kafka until its rate is level and its compiler is nearly idle, and return Kafka's address."""
+    kafka = _kafka(session)
+    address = kafka.bootstrap_servers
     _set_syncs(address, is_synced=False)
     deadline = time.monotonic() + session.options.warm_up_s
-    while not is_level(rates) and time.monotonic() < deadline:
-        figure = load(address, session.options.seconds / 2)[VALUE]
+    rates: list[float] = []
+    compiler_loads: list[float] = []
+    is_warm = False
+    while not is_warm and time.monotonic() < deadline:
+        began = time.monotonic()
+        compiled_s = compiler_seconds(kafka.pid)
+        figure = load(address, session.options.seconds)[VALUE]
+        compiler_loads.append((compiler_seconds(kafka.pid) - compiled_s) / (time.monotonic() - began))
         rates.append(1000 / figure if isinstance(load, EndToEnd) else figure)  # a latency falls instead
-    print(f"Kafka's warm-up for {name}: {', '.join(f'{rate:,.0f}' for rate in rates)}", file=sys.stderr)
-    if not is_level(rates):
-        session.remarks.append(f"Kafka's rate was not level at the end of its warm-up for `{name}`.")
+        is_warm = is_level(rates) and median(compiler_loads[-LEVEL_RUNS:]) <= COMPILER_LOAD_MAX
+    runs = (f"{rate:,.0f} ({busy:.0%})" for rate, busy in zip(rates, compiler_loads, strict=True))
+    print(f"Kafka's warm-up for {name}, with its compiler's load: {', '.join(runs)}", file=sys.stderr)
+    if not is_warm:
+        session.remarks.append(f"Kafka was still warming up for `{name}`, so it may do better.")
     return address
 
 

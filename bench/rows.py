@@ -28,7 +28,7 @@ class Options:
 
     rounds: int = 3
     seconds: float = 3
-    warm_up_s: float = 30
+    warm_up_s: float = 120
     is_quick: bool = False
     has_peers: bool = True
     records: int | None = None

@@ -7,7 +7,7 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Final
@@ -77,9 +77,9 @@ def plain_installation(session: Session) -> str:
     return session.enter_context(broker).address
 
 
-def new_kafka(properties: Mapping[str, str] | None = None) -> ApacheKafka:
+def new_kafka(properties: Mapping[str, str] | None = None, java_options: Sequence[str] = ()) -> ApacheKafka:
     """Return an Apache Kafka that is not started yet, with its defaults except for `properties`."""
-    kafka = ApacheKafka(heap=KAFKA_HEAP, properties=properties)
+    kafka = ApacheKafka(heap=KAFKA_HEAP, properties=properties, more_options=java_options)
     kafka.remove_folder = _remove_at_exit
     return kafka
 

@@ -73,9 +73,12 @@ class ApacheKafka(JavaServer):
     port: int
     start_times: StartTimes
 
-    def __init__(self, *, heap: str = "512m", properties: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, *, heap: str = "512m", properties: Mapping[str, str] | None = None, more_options: Sequence[str] = ()
+    ) -> None:
         super().__init__()
         self._heap = heap
+        self._more_options = more_options
         self._properties = dict(properties or {})
         self._command: list[str] = []
 
@@ -96,7 +99,7 @@ class ApacheKafka(JavaServer):
         java = ["java", f"-Dlog4j2.configurationFile={folder}/log4j2.yaml", "-cp", f"{jars}/*"]
         java[1:1] = self.java_options
         run_tool([*java, "kafka.tools.StorageTool", "format", "-t", cluster_id, "-c", properties])
-        java[1:1] = [f"-Xms{self._heap}", f"-Xmx{self._heap}"]
+        java[1:1] = [f"-Xms{self._heap}", f"-Xmx{self._heap}", *self._more_options]
         self._command = [*java, "kafka.Kafka", str(properties)]
         self._run()
 
