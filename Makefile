@@ -8,6 +8,7 @@ MAKEFLAGS += --no-print-directory
 unexport PYTHONDONTWRITEBYTECODE
 
 VENV := .venv
+LOWEST := .cache/lowest-venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 # The lock files are complete, so pip must not resolve. An older pip would upgrade `name[extra]` to its newest release.
@@ -77,6 +78,14 @@ test-full: $(VENV)/.full compile-broker $(SPARK_CLASSES_FOR_PART) ## the full ti
 test-long: static compile-broker $(VENV)/.full $(SPARK_CLASSES_IF_JAVA) ## as test-full, with exhaustive matrices and 5,000 examples per property
 	$(PYTEST) -q -n $(JOBS) --long $(ARGS)
 	HYPOTHESIS_PROFILE=full $(PYTEST) -q -n $(JOBS) --long --engine files -m "not same_on_either" $(ARGS) || test $$? -eq 5
+
+# The tests' S3 server needs the boto3 that matches the oldest botocore.
+.PHONY: test-lowest
+test-lowest: ## a suite for each dependency, on the lowest versions that pyproject.toml allows (needs Python 3.11)
+	@$(MAKE) --silent -j3 VENV=$(LOWEST) $(LOWEST)/.dev
+	@$(LOWEST)/bin/python tools/lowest_versions.py > $(LOWEST)/pins.txt
+	$(LOWEST)/bin/python -m pip install --quiet --no-warn-conflicts -r $(LOWEST)/pins.txt boto3==1.28.0
+	$(LOWEST)/bin/python -m pytest -q -n $(JOBS) @tests/lowest_versions.txt $(ARGS)
 
 .PHONY: fuzz
 fuzz: $(VENV)/.fuzz compile ## fuzz each of the six parser targets with atheris for five minutes, two at a time

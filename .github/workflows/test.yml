@@ -36,6 +36,25 @@ jobs:
           java-version: "17"
       - run: make test PYTHON=python${{ matrix.python }}
 
+  nightly:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [check, test-lowest]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: "17"
+      - run: make ${{ matrix.target }} PYTHON=python3.11
+
   test-full:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest
@@ -78,13 +97,12 @@ jobs:
       - uses: actions/setup-go@v5
         with:
           go-version-file: bench/loadgen/go.mod
+      - uses: mamba-org/setup-micromamba@v2
       # Ubuntu restricts the user namespaces in which a test partitions the network without root.
       - if: matrix.part == 'failover'
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - if: matrix.part != 'deploy'
         run: make test-full PART=${{ matrix.part }}
-      - if: matrix.part == 'deploy'
-        uses: mamba-org/setup-micromamba@v2
       - if: matrix.part == 'deploy'
         run: |
           sudo apt-get update

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from contextlib import closing
 from typing import NamedTuple
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
@@ -180,7 +181,7 @@ class Judge:
         places = [TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in range(partitions)]
         self._wait_until_decided(places)
         found = []
-        with self._reader(isolation) as reader:
+        with closing(self._reader(isolation)) as reader:
             reader.assign(places)
             unfinished = partitions
             while unfinished:
@@ -194,7 +195,10 @@ class Judge:
         return sorted(found)
 
     def _wait_until_decided(self, places):
-        with self._reader("read_committed") as stable, self._reader("read_uncommitted") as all_there_is:
+        with (
+            closing(self._reader("read_committed")) as stable,
+            closing(self._reader("read_uncommitted")) as all_there_is,
+        ):
             ends = [(place, all_there_is.get_watermark_offsets(place, PATIENCE_S)[1]) for place in places]
             wait_until(lambda: all(stable.get_watermark_offsets(place, PATIENCE_S)[1] >= end for place, end in ends))
 

@@ -1,6 +1,7 @@
 """`transaction_sync` with confluent-kafka."""
 
 import time
+from contextlib import closing
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -27,7 +28,7 @@ def producer(shop, bootstrap):
 @pytest.fixture
 def consumer(shop, face, bootstrap):
     settings = {"group.id": shop.name, "auto.offset.reset": "earliest", "enable.auto.commit": False}
-    with Consumer({"bootstrap.servers": bootstrap, **QUIET, **settings}) as consumer:
+    with closing(Consumer({"bootstrap.servers": bootstrap, **QUIET, **settings})) as consumer:
         consumer.subscribe([shop.orders])
         yield consumer
 
