@@ -79,13 +79,13 @@ test-long: static compile-broker $(VENV)/.full $(SPARK_CLASSES_IF_JAVA) ## as te
 	$(PYTEST) -q -n $(JOBS) --long $(ARGS)
 	HYPOTHESIS_PROFILE=full $(PYTEST) -q -n $(JOBS) --long --engine files -m "not same_on_either" $(ARGS) || test $$? -eq 5
 
-# The tests' S3 server needs the boto3 that matches the oldest botocore.
+# The tests' S3 server needs the boto3 that matches the oldest botocore, and PySpark 4.0 leaves its sockets open.
 .PHONY: test-lowest
 test-lowest: ## a suite for each dependency, on the lowest versions that pyproject.toml allows (needs Python 3.11)
 	@$(MAKE) --silent -j3 VENV=$(LOWEST) $(LOWEST)/.dev
 	@$(LOWEST)/bin/python tools/lowest_versions.py > $(LOWEST)/pins.txt
 	$(LOWEST)/bin/python -m pip install --quiet --no-warn-conflicts -r $(LOWEST)/pins.txt boto3==1.28.0
-	$(LOWEST)/bin/python -m pytest -q -n $(JOBS) @tests/lowest_versions.txt $(ARGS)
+	$(LOWEST)/bin/python -m pytest -q -n $(JOBS) -W ignore::ResourceWarning @tests/lowest_versions.txt $(ARGS)
 
 .PHONY: fuzz
 fuzz: $(VENV)/.fuzz compile ## fuzz each of the six parser targets with atheris for five minutes, two at a time

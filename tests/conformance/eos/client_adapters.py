@@ -209,9 +209,8 @@ class Judge:
     def committed(self, group, topic, *, partitions=1):
         """Return a group's committed offset for each partition, after waiting for pending transactional commits."""
         places = [TopicPartition(topic, partition) for partition in range(partitions)]
-        with Consumer(
-            {"bootstrap.servers": self.bootstrap, **QUIET, "group.id": group, "enable.auto.commit": False}
-        ) as reader:
+        settings = {"bootstrap.servers": self.bootstrap, **QUIET, "group.id": group, "enable.auto.commit": False}
+        with closing(Consumer(settings)) as reader:
             return [place.offset for place in reader.committed(places, PATIENCE_S)]
 
 

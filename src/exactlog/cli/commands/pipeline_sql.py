@@ -81,6 +81,7 @@ def sql(
     used = _mentioned(query, views)
     with naming_as_of(), running(settings, job) as (spark, _):
         from exactlog.pipeline.jobs.queries import analyzed, corrupt_warnings, observe_corrupt  # noqa: PLC0415
+        from exactlog.pipeline.python_rows import python_rows  # noqa: PLC0415
 
         options = options_of_log(job.path, job.bootstrap, ()) | past | stated.options()
         options |= {"subscribe": ",".join(used), "includeHeaders": "true", "warnOnCorrupt": "false"}
@@ -89,7 +90,7 @@ def sql(
             result = analyzed(spark, query, () if typed or raw else used.values())
             columns = _distinct(result.columns)
             result = result.toDF(*columns)
-            rows = result.toArrow().to_pylist(maps_as_pydicts="strict")
+            rows = python_rows(result.toArrow())
             warnings = corrupt_warnings(result, {used[topic]: read for topic, read in typed.items()})
         except Exception as error:
             cause = explain(error)

@@ -14,6 +14,7 @@ from exactlog.core.schemas.framing import VALUE_ID_HEADER, id_prefix
 from exactlog.core.schemas.schemas_format import Schema
 from exactlog.pipeline.export.columns.evolution import DigitsLostError, convert_rows
 from exactlog.pipeline.export.columns.registry_types import extend_types
+from exactlog.pipeline.python_rows import python_rows
 from exactlog.pipeline.read.inference import HEADERS
 from exactlog.pipeline.typed.ddl import ddl_type
 from exactlog.pipeline.typed.records import RecordDecoder
@@ -61,7 +62,7 @@ class Topic:
         """Return the cells of each value. A corrupt row also has `BAD`, and must have kept its value."""
         self.headers = pa.array(headers or [[]] * len(values), HEADERS)
         self.typed = self.decoder.decode(pa.array(values, pa.binary()), self.headers)
-        rows = pa.RecordBatch.from_arrays(self.typed.columns, schema=self.schema).to_pylist(maps_as_pydicts="strict")
+        rows = python_rows(pa.RecordBatch.from_arrays(self.typed.columns, schema=self.schema))
         assert all(kept in {None, value} for kept, value in zip(self.typed.corrupt.to_pylist(), values, strict=True))
         return [row | {BAD: True} if kept.is_valid else row for row, kept in zip(rows, self.typed.corrupt, strict=True)]
 
