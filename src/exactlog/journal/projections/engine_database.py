@@ -16,6 +16,7 @@ from exactlog.core.journal.errors import JournalInputError, Retriable
 from exactlog.journal.projections import postgres_rules, sqlite_database
 from exactlog.journal.projections.sql_target import TABLE, Database
 from exactlog.journal.projections.target import HandlerRunner, HandlerThread, RejectedError
+from exactlog.journal.projections.unsaved_changes import warning_about_unsaved_changes
 
 _HINT: Final = "pass an engine for a SQLite file, or for PostgreSQL with psycopg, psycopg2 or asyncpg"
 _WRITE: Final = re.compile(r"\s*(INSERT|UPDATE|DELETE|MERGE|REPLACE)\b", re.IGNORECASE)
@@ -115,7 +116,8 @@ class EngineDatabase(ABC):
         _lent.set(lent)
         self._is_lent = True
         try:
-            yield lent[0]
+            with warning_about_unsaved_changes(lent[0]):
+                yield lent[0]
         finally:
             lent.clear()
             self._is_lent = False

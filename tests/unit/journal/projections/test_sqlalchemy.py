@@ -132,3 +132,35 @@ async def test_caught_error_of_a_session_is_reported_as_a_rollback(define, journ
     await journal.append(["a", "a"])
     with pytest.raises(ProjectionFailed, match="rolled back"):
         await define(add_if_new).run(follow=False)
+
+
+@pytest.mark.parametrize("change", ["insert", "update"])
+@pytest.mark.parametrize("is_closed", [True, False])
+async def test_session_that_is_not_committed_warns(define, journal, change, is_closed):
+    def handle(event, db):
+        add(event, db)
+        session = Session(db)
+        if change == "insert":
+            session.add(Seen(event="new"))
+        else:
+            session.get(Seen, "a").event = "changed"
+        if is_closed:
+            session.close()
+
+    await journal.append(["a"])
+    with pytest.warns(RuntimeWarning, match="did not commit"):
+        await define(handle).run(follow=False)
+
+
+@pytest.mark.filterwarnings("error::RuntimeWarning")
+async def test_session_that_only_reads_or_rolls_back_a_savepoint_does_not_warn(define, journal, sql_view):
+    def handle(event, db):
+        add(event, db)
+        with Session(db) as session:
+            row = session.get(Seen, "a")
+        with Session(db) as session, suppress(exc.IntegrityError), session.begin_nested():
+            session.add(Seen(event=row.event))
+
+    await journal.append(["a"])
+    await define(handle).run(follow=False)
+    assert await sql_view.events() == ["a"]
