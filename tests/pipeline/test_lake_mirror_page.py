@@ -59,6 +59,7 @@ CASES = {
         "to_local": Case("timestamptz", TIME, "ALTER TABLE {} ALTER c TYPE timestamp", TIME),
         "respelled": Case("numeric", "0.10", 'ALTER TABLE {} RENAME c TO "C"', "1e50"),
         "rounded": Case("numeric(9, 4)", "1.2345", "ALTER TABLE {} ALTER c TYPE numeric(9, 2)", "1", is_followed=False),
+        "quoted": Case("int", "1", "ALTER TABLE {} ADD d text NOT NULL DEFAULT 'it''s'", "2", is_followed=False),
         "numbered": Case("int", "1", "ALTER TABLE {} ADD d serial", "2, DEFAULT", is_followed=False),
     },
     "mysql": {

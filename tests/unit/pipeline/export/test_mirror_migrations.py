@@ -225,3 +225,17 @@ def test_local_time_feature_is_added_without_losing_the_change_feed(source, kind
     source.mirror()
 
     assert {"changeDataFeed", "timestampNtz"} <= set(kind.table().protocol().writer_features)
+
+
+@delta
+def test_text_default_that_debezium_misreads_is_reported_and_not_filled(source):
+    source.connector = "postgresql"
+    source.write(1)
+    declared = {"quoted": "it", "padded": "ab", "owner": "CURRENT_USER", "tier": "basic", "state": "new"}
+    source.columns = {name: required(TEXT, default) for name, default in declared.items()}
+    source.write(2, quoted="it's", padded="ab   ", owner="admin", tier="gold", state="new")
+
+    report = source.mirror()
+
+    assert source.mirrored(*declared)[1] == (None, None, None, "basic", "new")
+    assert {notice.column for notice in report.notices if notice.may_differ} == {"quoted", "padded", "owner"}

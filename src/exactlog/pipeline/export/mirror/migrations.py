@@ -5,7 +5,6 @@ database did to the older rows and does the same, or records that the column is 
 """
 
 import heapq
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import product
 from typing import Final
@@ -21,7 +20,6 @@ from exactlog.pipeline.export.mirror.scan import EventRun
 from exactlog.pipeline.export.mirror.state import MirrorState, OutdatedColumn
 from exactlog.pipeline.export.table.snapshot_marks import Position
 
-_EMPTY_CONSTANT: Final = re.compile(r"|0(\.0*)?|false|\{\}")
 _ROUNDED_TIMES: Final = {("MicroTimestamp", "Timestamp"), ("MicroTime", "Time")}
 
 
@@ -97,9 +95,9 @@ class Migrations:
         if not column.is_required:
             return "it was added with a default, but allows NULL" if column.has_default else None
         if column.constant is None:
-            return "it was added as NOT NULL without a constant default"
-        if column.name in run.maybe_computed and _EMPTY_CONSTANT.fullmatch(column.constant):
-            return "it was added with a default that may stand for a function"
+            return "it was added as NOT NULL, and Debezium declares no constant default"
+        if column.name in run.doubtful_defaults:
+            return f"Debezium declares its default as {column.constant!r}, which may be a placeholder or incomplete"
         self._state.fills[key] = column
         self.filled[key] = run.start
         return None

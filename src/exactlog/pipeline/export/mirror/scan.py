@@ -1,5 +1,6 @@
 """Finds where the declaration of each partition's events changes. It decodes only the first event of each run."""
 
+import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -37,6 +38,8 @@ _RECORDS: Final = pa.schema(
 )
 _EMPTY_VALUES: Final = (0, "", "{}", "AA==", b"\0")
 """Zero, false and empty text, as events in JSON and Avro hold them."""
+_EMPTY_CONSTANT: Final = re.compile(r"|0(\.0*)?|false|\{\}")
+_SQL_KEYWORD: Final = re.compile(r"CURRENT_(USER|ROLE|SCHEMA|CATALOG|DATE|TIME|TIMESTAMP)|SESSION_USER")
 
 
 class EventRun(Struct, frozen=True):
@@ -44,13 +47,13 @@ class EventRun(Struct, frozen=True):
 
     Attributes:
         source_ms: when the database made the first change, or 0.
-        maybe_computed: the columns whose default, if it is zero or empty, may stand for a function.
+        doubtful_defaults: the columns whose declared default may not be the database's.
     """
 
     start: Position
     declaration: Declaration | None
     source_ms: int = 0
-    maybe_computed: frozenset[str] = frozenset()
+    doubtful_defaults: frozenset[str] = frozenset()
 
     @property
     def rank(self) -> tuple[int, int, int]:
@@ -96,14 +99,25 @@ def _runs_in(source: Source, pieces: Sequence[Slice], options: ReadOptions) -> l
 def _new_run(start: Position, declaration: Declaration | None, decode: _Decode) -> EventRun:
     with suppress(DecodeError, *MALFORMED):  # The task that writes the rows marks a corrupt event.
         event = decode()
-        # For a function such as nextval(), PostgreSQL's connector declares zero or empty text. Only a row that has
-        # this value shows that it is the real default.
-        maybe_computed: frozenset[str] = frozenset()
+        doubtful: frozenset[str] = frozenset()
         if declaration is not None and event["source"].get("connector") == "postgresql":
             row = event["after"] or {}
-            maybe_computed = frozenset(c.name for c in declaration.columns if row.get(c.name) not in _EMPTY_VALUES)
-        return EventRun(start, declaration, source_time_ms(event) or 0, maybe_computed)
+            doubtful = frozenset(c.name for c in declaration.columns if _is_doubtful(c.constant, row.get(c.name)))
+        return EventRun(start, declaration, source_time_ms(event) or 0, doubtful)
     return EventRun(start, declaration)
+
+
+def _is_doubtful(default: str | None, cell: object) -> bool:
+    """Return whether PostgreSQL's connector may have misread a default, given the column's cell in the first event."""
+    if default is None or cell == default:
+        return False
+    # For a function such as nextval(), it declares zero or empty text. Only a row that has this value confirms it.
+    if _EMPTY_CONSTANT.fullmatch(default):
+        return cell not in _EMPTY_VALUES
+    if _SQL_KEYWORD.fullmatch(default):
+        return True
+    # It ends a text at the next quote, as in 'it''s' or 'INV-' || nextval('numbers'), and does not pad a char(n).
+    return isinstance(cell, str) and cell.startswith(default)
 
 
 class _Reader:
