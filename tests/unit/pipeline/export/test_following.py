@@ -11,6 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from pyiceberg.catalog.rest import RestCatalog
 
 from demo.ports import reserve_ports
+from exactlog.backup import create_backup
 from exactlog.errors import InvalidOptionError, SchemaDiffersError, UnavailableError
 from exactlog.pipeline import export_delta, export_topics
 from exactlog.pipeline.errors import ExecutorLostError, SparkGoneError
@@ -284,3 +285,15 @@ def test_unusable_metrics_address_is_rejected_before_any_write(follow, tmp_path)
             with pytest.raises(InvalidOptionError):
                 follow(export_delta, iter(()), target=tmp_path / "lake", metrics_address=address)
     assert not (tmp_path / "lake").exists()
+
+
+def test_pattern_export_reads_a_backup(tmp_path):
+    with Broker(tmp_path / "source") as broker:
+        broker.produce("orders", "tea")
+        broker.produce("payments", "cash")
+    backup = (tmp_path / "backup").as_uri()
+    create_backup(backup, tmp_path / "source")
+
+    report = export_topics(SparkInProcess(), path=backup, target=tmp_path / "lake", pattern="o.*")
+
+    assert [(each.topic, each.rows, each.code) for each in report.tables] == [("orders", 1, None)]

@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+from exactlog.backup.location import open_store
+from exactlog.backup.reader import BackupReader
 from exactlog.client.ports import ClientSettings
 from exactlog.core.deltalog.log_path import parse_partition_directory_name
 from exactlog.core.model.errors import NotFoundError
@@ -19,9 +21,13 @@ def topic_names(options: ReadOptions) -> list[str]:
 
     Raises:
         UnavailableError: no broker responds.
-        NotFoundError: the path is not a data directory.
+        NotFoundError: the path is neither a data directory nor a backup.
     """
-    if options.connection is None:
+    if options.reads_backup:
+        backup = BackupReader(open_store(options.path or ""))
+        cut = backup.choose(cut=options.backup_cut, time_ms=options.backup_time_ms)
+        names = {entry.topic for entry in cut.partitions}
+    elif options.connection is None:
         names = _names_in(Path(options.path or ""))
     else:
         with ClientThread(options.connection, _SETTINGS) as thread:
