@@ -142,7 +142,7 @@ def test_snapshot_cell_that_does_not_fit_keeps_the_stored_one_but_a_null_does_no
     report = source.mirror()
 
     assert source.mirrored("due", "note") == {1: (date(1970, 1, 2), None)}
-    assert (report.corrupt, findings(report)) == (1, {("type-kept", "due")})
+    assert (report.corrupt, findings(report)) == (1, {("type-kept", "due"), ("corrupt-rows", 1)})
 
 
 @delta

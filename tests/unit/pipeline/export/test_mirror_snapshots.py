@@ -4,7 +4,8 @@ import pyarrow as pa
 import pytest
 
 from exactlog.errors import InvalidOptionError
-from tests.support.change_events import TOPIC, findings
+from exactlog.pipeline.export.run import following
+from tests.support.change_events import DATE, TOPIC, findings
 
 delta = pytest.mark.parametrize("kind", ["delta"], indirect=True)
 tables = pytest.mark.parametrize("kind", ["delta", "iceberg"], indirect=True)
@@ -116,3 +117,45 @@ def test_restore_brings_back_the_state_of_that_version(source, kind):
 def test_removal_is_rejected_without_a_mirror(source):
     with pytest.raises(InvalidOptionError):
         source.mirror(unwrap=None, remove_stale_rows=True)
+
+
+@tables
+def test_corrupt_row_is_reported_by_every_run_until_it_is_replaced(source):
+    source.columns = {"due": DATE}
+    source.write(1, due=2**31 - 1)
+    source.write(2, due=1)
+
+    assert source.mirror().may_differ
+    assert findings(source.mirror()) == {("corrupt-rows", 1)}
+    source.write(1, due=1)
+    assert source.mirror().notices == ()
+
+
+@delta
+def test_following_mirror_counts_stale_and_corrupt_rows_again_after_each_commit(source, monkeypatch):
+    changes = [(1, 2**31 - 1), (2, 2**31 - 1), (1, 0)]
+
+    def write_next_change(*_):
+        if not changes:
+            return False
+        number, due = changes.pop(0)
+        source.write(number, due=due)
+        return True
+
+    monkeypatch.setattr(following, "_pause", write_next_change)
+    source.columns = {"due": DATE}
+    source.snapshot(1, 2, 3, 4)
+    source.snapshot(4)
+
+    assert findings(source.mirror(follow=True)) == {("stale-rows", 1), ("corrupt-rows", 1)}
+
+
+@delta
+@pytest.mark.parametrize("source", [2], indirect=True)
+def test_skipped_truncate_is_reported_until_a_later_snapshot(source):
+    source.snapshot(0, 1, 2)
+    source.send(0, {"op": "t", "source": {"connector": "mysql"}})
+
+    assert findings(source.mirror(accept_loss=["change-not-applied"])) == findings(source.mirror()) == MISSING
+    source.snapshot(3, 4)
+    assert findings(source.mirror()) == {("stale-rows", 3)}

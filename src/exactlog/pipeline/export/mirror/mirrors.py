@@ -6,6 +6,7 @@ A pass takes these steps, and one that is killed repeats them:
 2. `follow` compares the declarations of the new events. It adds, converts and fills columns in commits of their own.
 3. The merges commit the rows, together with the result of `record`.
 4. `check_stale_rows` counts or removes the rows that the last snapshot did not send.
+5. `count_corrupt_rows` counts the rows that are marked in `_corrupt_record`.
 """
 
 import time
@@ -22,6 +23,7 @@ from exactlog.pipeline.export.mirror.migrations import Migrations
 from exactlog.pipeline.export.mirror.notices import (
     MirrorNotice,
     column_outdated,
+    corrupt_rows,
     rows_missing,
     stale_rows,
     stale_rows_removed,
@@ -29,9 +31,10 @@ from exactlog.pipeline.export.mirror.notices import (
 from exactlog.pipeline.export.mirror.scan import Runs
 from exactlog.pipeline.export.mirror.snapshots import add_marks, apply_whole_snapshot, assume_open_snapshot
 from exactlog.pipeline.export.mirror.state import MirrorState, read_mirror_state, write_mirror_state
-from exactlog.pipeline.export.mirror.stored_rows import StaleRows
+from exactlog.pipeline.export.mirror.stored_rows import CorruptRows, StaleRows
 from exactlog.pipeline.export.mirror.table_changes import MirrorSchema, change_types, fill_defaults
 from exactlog.pipeline.export.plan import Gap
+from exactlog.pipeline.export.table.events import TableEvent
 from exactlog.pipeline.export.table.files import WrittenFile
 from exactlog.pipeline.export.table.snapshot_marks import Position
 from exactlog.pipeline.export.table.target import UpsertTarget
@@ -53,6 +56,7 @@ class Mirrors:
         self._stored: dict[str, tuple[int | None, MirrorState]] = {}  # The id and the contents of each one's file.
         self._new_gaps: Mapping[TopicPartition, Gap] = {}
         self._stale: dict[str, StaleRows] = {}
+        self._corrupt = CorruptRows()
         self._followed: list[MirrorNotice] = []
 
     def resume(self, topics: Collection[str], state_ids: Mapping[str, int], gaps: Mapping[TopicPartition, Gap]) -> None:
@@ -97,6 +101,12 @@ class Mirrors:
         self._schema.declared_names = {c.name for each in filter(None, declarations) for c in each.columns if c.type}
         return undeclared_fields(self._value_type, declarations)
 
+    def skip(self, event: TableEvent) -> None:
+        """Treat an event that the next commit leaves out as a gap, which only a later snapshot makes up for."""
+        gaps = self._states[event.topic].gaps
+        position = Position(event.partition, event.offset, event.time_ms)
+        gaps[event.partition] = max(position, gaps.get(event.partition, position))
+
     def record(self, files: Sequence[WrittenFile], *, is_last: bool) -> dict[str, int]:
         """Write the states that a commit of these files changes, and return the ids that the commit must hold.
 
@@ -127,6 +137,11 @@ class Mirrors:
                 self._followed.append(stale_rows_removed(topic, stale.count))
             state.snapshot_start = None  # The next commit stores this. Until then, a new run counts again.
 
+    def count_corrupt_rows(self, *, may_have_new: bool) -> None:
+        """Count the marked rows, unless the table is known to have none."""
+        if self._schema.is_open and (may_have_new or self._corrupt.counts):
+            self._target.rewrite_files(self._corrupt)
+
     def take_notices(self) -> list[MirrorNotice]:
         """Return the changes that were followed since the last call, and all ways in which the table may differ."""
         followed = self._followed
@@ -141,6 +156,8 @@ class Mirrors:
         state = self._states[topic]
         if state.gaps:
             yield rows_missing(topic)
+        if count := self._corrupt.counts[topic]:
+            yield corrupt_rows(topic, count)
         if topic in self._stale:
             yield stale_rows(topic, self._stale[topic].count)
         if state.declaration is not None and self._schema.columns.is_inferred:

@@ -12,9 +12,9 @@ class MirrorNotice(Struct, frozen=True, kw_only=True):
 
     Attributes:
         kind: `column-converted`, `column-filled`, `column-dropped`, `column-outdated`, `type-kept`, `rows-missing`,
-            `stale-rows` or `stale-rows-removed`.
+            `corrupt-rows`, `stale-rows` or `stale-rows-removed`.
         column: None if it is about rows.
-        rows: the number of stale rows.
+        rows: the number of corrupt or stale rows.
         may_differ: whether the table may differ from its source. Every run repeats such a notice until it is remedied.
     """
 
@@ -70,8 +70,21 @@ def type_kept(topic: str, column: str, *, kept: str, declared: str, may_differ: 
 
 
 def rows_missing(topic: str) -> MirrorNotice:
-    message = "the table may lack rows or changes, because events were deleted before their export"
+    message = (
+        "the table may lack rows or changes, because events were deleted before their export or could not be applied"
+    )
     return MirrorNotice(topic=topic, kind="rows-missing", may_differ=True, message=message, remedy=_TAKE_SNAPSHOT)
+
+
+def corrupt_rows(topic: str, count: int) -> MirrorNotice:
+    return MirrorNotice(
+        topic=topic,
+        kind="corrupt-rows",
+        rows=count,
+        may_differ=True,
+        message=f"the table has {count} row(s) that are marked in _corrupt_record",
+        remedy="Correct the values that do not fit in the source. If Debezium left one out, take a new snapshot.",
+    )
 
 
 def stale_rows(topic: str, count: int) -> MirrorNotice:

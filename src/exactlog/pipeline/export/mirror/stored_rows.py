@@ -1,5 +1,6 @@
-"""The tasks that change a mirror's stored rows without an event: conversions, fills and the removal of stale rows."""
+"""The tasks that convert, fill, count and remove a mirror's stored rows without an event."""
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final
@@ -15,6 +16,7 @@ from exactlog.pipeline.export.table.key_search import open_parquet
 from exactlog.pipeline.export.table.rewrite import Rewrite, Rewrites
 from exactlog.pipeline.export.table.snapshot_marks import Position
 from exactlog.pipeline.schema import arrow_schema
+from exactlog.pipeline.typed.value_schema import CORRUPT
 
 _POSITION: Final = ("topic", "partition", "offset", "timestamp", "timestamp_type")
 _DELIVERY_MS_MAX: Final = 300_000
@@ -71,6 +73,33 @@ class StaleRows:
         return replaced
 
 
+class CorruptRows:
+    """A `FileRewrite` that changes nothing, and counts the rows that are marked in `_corrupt_record`.
+
+    Attributes:
+        counts: how many the last call found, by topic.
+    """
+
+    def __init__(self) -> None:
+        self.counts: Counter[str] = Counter()
+        self._by_path: dict[str, Counter[str]] = {}
+
+    def __call__(self, files: Sequence[StoredFile], rewrites: Rewrites) -> Sequence[StoredFile]:
+        unread = [file for file in files if file.path not in self._by_path]
+        known = self._by_path | dict(rewrites.run(_count_corrupt, unread))
+        self._by_path = {file.path: known[file.path] for file in files}
+        self.counts = sum(self._by_path.values(), Counter())
+        return ()
+
+
+def _count_corrupt(file: StoredFile, rewrite: Rewrite) -> tuple[str, Counter[str]]:
+    topic = rewrite.layout.names.topic
+    counts: Counter[str] = Counter()
+    for rows in _read_columns(file, rewrite, [topic, CORRUPT]):
+        counts.update(rows[topic].filter(rows[CORRUPT].is_valid()).to_pylist())
+    return file.path, counts
+
+
 def _misfit(name: str) -> DigitsLostError:
     return DigitsLostError(f"column {name} has a cell that its new type cannot hold; nothing was changed")
 
@@ -86,7 +115,8 @@ def _fill(file: StoredFile, rewrite: Rewrite, *, topic: str, defaults: Mapping[s
 
 
 def _count_stale(file: StoredFile, rewrite: Rewrite, *, topic: str, start: Position) -> tuple[str, int]:
-    masks = (_is_stale(rows, rewrite.columns, topic, start) for rows in _positions(file, rewrite))
+    names = [rewrite.columns.name_of(name) for name in _POSITION]
+    masks = (_is_stale(rows, rewrite.columns, topic, start) for rows in _read_columns(file, rewrite, names))
     return file.path, sum(mask.true_count for mask in masks)
 
 
@@ -97,11 +127,11 @@ def _remove_stale(file: StoredFile, rewrite: Rewrite, *, topic: str, start: Posi
     rewrite.write(rows.filter(pc.invert(is_stale(rows))) for rows in rewrite.read(file))
 
 
-def _positions(file: StoredFile, rewrite: Rewrite) -> Iterator[pa.Table]:
+def _read_columns(file: StoredFile, rewrite: Rewrite, names: Sequence[str]) -> Iterator[pa.Table]:
     if file.scan is not None:  # Only the scan leaves out the rows that others have deleted.
         yield from rewrite.peek(file)
         return
-    schema = pa.schema([rewrite.columns.arrow_schema.field(rewrite.columns.name_of(name)) for name in _POSITION])
+    schema = pa.schema([rewrite.columns.arrow_schema.field(name) for name in names])
     with open_parquet(rewrite.layout.root.child(file.path)) as parquet:
         yield convert_rows(rewrite.with_partition_values(parquet.read(schema.names), file), schema)
 

@@ -131,10 +131,13 @@ class Export:
             self._check_value_options()
             self._schema.open()
         commits = self._tally.commits
+        corrupt = self._tally.corrupt
         is_complete = self._run_pass(is_stopping, is_first=is_first)
         if self._mirrors is not None:
-            if is_complete and (is_first or self._tally.commits > commits):
-                self._mirrors.check_stale_rows()
+            if is_first or self._tally.commits > commits:
+                if is_complete:
+                    self._mirrors.check_stale_rows()
+                self._mirrors.count_corrupt_rows(may_have_new=is_first or self._tally.corrupt > corrupt)
             self._tally.note(self._mirrors.take_notices())
         if is_complete and self._settings.follow and self._schema.is_open:
             self._maintain()
@@ -305,6 +308,8 @@ class Export:
                 raise error
             lost = LostRange(event.topic, event.partition, event.offset, event.offset + 1, error.code)
             self._positions.accept(lost, str(error))
+            if self._mirrors is not None:
+                self._mirrors.skip(event)
         return [replace(file, events=tuple(each for each in file.events if errors[each] is None)) for file in files]
 
     def _tasks(self, slices: Sequence[Slice]) -> list[tuple[Slice, ...]]:

@@ -11,7 +11,7 @@ from msgspec import Struct
 from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.export.columns.export_columns import ExportColumns
 from exactlog.pipeline.export.losses import how_to_accept
-from exactlog.pipeline.export.table.snapshot_marks import SnapshotMark, marks_in
+from exactlog.pipeline.export.table.snapshot_marks import SnapshotMark, marks_in, position_at
 from exactlog.pipeline.typed.value_schema import CORRUPT, DELETED
 
 if TYPE_CHECKING:
@@ -40,6 +40,7 @@ class TableEvent(Struct, frozen=True):
     partition: int
     offset: int
     is_truncate: bool
+    time_ms: int
 
 
 class TableEvents:
@@ -64,12 +65,13 @@ class TableEvents:
         rows = self._columns.build(records, typed._replace(corrupt=pc.if_else(typed.is_unfit, typed.corrupt, None)))
         numbers = pc.indices_nonzero(pc.or_(records["key"].is_null(), typed.is_unfit))
         operations = typed.events.field("op").take(numbers).to_pylist()
-        positions = records.take(numbers).select(["topic", "partition", "offset", "key"]).to_pylist()
+        keys = records.take(numbers).select(["topic", "key"]).to_pylist()
         is_truncate = np.zeros(len(rows), np.bool_)
-        for number, record, operation in zip(numbers.to_pylist(), positions, operations, strict=True):
+        for number, record, operation in zip(numbers.to_pylist(), keys, operations, strict=True):
             if operation == "t" or (operation in {"u", "d"} and record["key"] is None):
                 is_truncate[number] = operation == "t"
-                event = TableEvent(record["topic"], record["partition"], record["offset"], operation == "t")
+                partition, offset, time_ms = position_at(records, number)
+                event = TableEvent(record["topic"], partition, offset, operation == "t", time_ms)
                 self._last[event.topic, event.partition, event.is_truncate] = event
         for name, cell in {self._columns.name_of("key"): None, CORRUPT: None, DELETED: True}.items():
             field = rows.schema.field(name)
