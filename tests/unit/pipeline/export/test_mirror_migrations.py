@@ -239,3 +239,12 @@ def test_text_default_that_debezium_misreads_is_reported_and_not_filled(source):
 
     assert source.mirrored(*declared)[1] == (None, None, None, "basic", "new")
     assert {notice.column for notice in report.notices if notice.may_differ} == {"quoted", "padded", "owner"}
+
+
+@delta
+def test_column_that_was_added_again_is_outdated_but_not_reported_as_dropped(source):
+    for number, columns in enumerate([{"email": TEXT}, {}, {"email": TEXT}]):
+        source.columns = columns
+        source.write(number)
+
+    assert findings(source.mirror()) == {("column-outdated", "email")}

@@ -68,7 +68,8 @@ class Migrations:
             if old is None:
                 continue
             if new is None:
-                yield column_dropped(self._topic, field.name)
+                if (self._state.declaration or declaration).find(field.name) is None:  # It may have returned.
+                    yield column_dropped(self._topic, field.name)
             elif new.data_type == field.dataType and can_convert(old.data_type, new.data_type):
                 yield column_converted(self._topic, field.name, old=old.type_name, new=new.type_name)
 
