@@ -34,7 +34,7 @@ from bench.share_consumers import JOB_MS, consume_shared, run_slow_jobs
 from bench.systems import KAFKA, UNSYNCED, exactlog, new_kafka, plain_installation
 from tests.peers.apache_kafka import ApacheKafka
 
-MANY_PRODUCERS: Final = {protocol: Transactions(200, 50, protocol) for protocol in (2, 1)}
+MANY_PRODUCERS: Final = {protocol: Transactions(200, 50, protocol, lead_in_s=6) for protocol in (2, 1)}
 LEVEL_RUNS: Final = 3
 LEVEL_GAIN: Final = 1.05
 COMPILER_LOAD_MAX: Final = 0.15

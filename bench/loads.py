@@ -76,12 +76,15 @@ class Transactions:
         protocol: 1 for KIP-98, or 2 for KIP-890.
         is_raw: send bare requests over four shared clients, instead of giving each producer a franz-go client. Never
             compare that with Kafka, which serves one request of a connection at a time.
+        lead_in_s: the untimed start of each run. A new franz-go client that gets a retriable error waits until its
+            metadata is 5 s old, and Kafka returns such errors when many clients start together.
     """
 
     producers: int
     partitions: int
     protocol: int = 2
     is_raw: bool = False
+    lead_in_s: float = 0
 
     @property
     def flags(self) -> dict[str, object]:
@@ -94,7 +97,10 @@ class Transactions:
     def __call__(self, address: str, seconds: float, **flags: object) -> Figures:
         """Return the rate, the P99 of a whole transaction, and the P99 of its commit."""
         unreachable = round(100_000 * (1 + seconds))
-        report = loadgen("txn", address, **self.flags, **flags, n=unreachable, max=f"{seconds}s")
+        lead_in_s = min(self.lead_in_s, 2 * seconds)  # a brief run stays brief
+        report = loadgen(
+            "txn", address, **self.flags, **flags, n=unreachable, max=f"{seconds}s", lead_in=f"{lead_in_s}s"
+        )
         return {VALUE: report["ops_per_s"], P99: report["p99_ms"], COMMIT_P99: report["commit_p99_ms"]}
 
 
