@@ -110,7 +110,7 @@ check-compiled: $(VENV)/.dev ## check that the request path can be compiled, wit
 
 ##@ Measure
 .PHONY: bench
-bench: $(VENV)/.dev compile-broker ## every part against its peer; about 45 minutes; see ARGS=--help (needs JDK 17+, Maven, Go)
+bench: $(VENV)/.dev compile-broker ## every part against its peer; one to two hours; see ARGS=--help (needs JDK 17+, Maven, Go)
 	@$(BIN)/python -m bench $(if $(AMONG),--among $(AMONG)) $(ARGS)
 
 .PHONY: soak
