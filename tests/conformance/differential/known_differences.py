@@ -52,6 +52,7 @@ def _compiled(pattern):
 ABORTED_AFTER = "Fetch lists only aborted transactions that begin before the end of its records"
 ACL_UNKNOWN = "an ACL or filter with an unknown number gets an error instead of a closed connection"
 EMPTY_SALT = "a credential without a salt is rejected"
+UNSTABLE_OFFSET = "the offset next to UNSTABLE_OFFSET_COMMIT is -1000, so that librdkafka asks again"
 NORMALISED = "setting values are returned normalised"
 TRAILING_BYTES = "bytes after a produced batch are rejected, not dropped"
 CODEC = "an unknown compression codec gets UNSUPPORTED_COMPRESSION_TYPE"
@@ -156,6 +157,7 @@ TOPICS = (
 )
 
 TRANSACTIONS = (
+    KnownDifference("*", "*", "*OffsetFetch*committed_offset", "-1", "-1000", UNSTABLE_OFFSET),
     *(
         _known(api, PREPARED, "prepared to *", f"*.{api}/*error_code", theirs="51")
         for api in ("InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "EndTxn", "TxnOffsetCommit", "Produce")

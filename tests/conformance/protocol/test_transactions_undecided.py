@@ -215,7 +215,7 @@ def test_transactional_offsets_stay_pending(world):
 
     with world.raw() as raw:
         producer.raw = raw
-        assert stable_offset(raw, "group", world.topic) == (ErrorCode.UNSTABLE_OFFSET_COMMIT, -1)
+        assert stable_offset(raw, "group", world.topic) == (ErrorCode.UNSTABLE_OFFSET_COMMIT, -1000)
         assert producer.commit_offsets("group", world.topic, 8) is ErrorCode.NOT_COORDINATOR
     world.bring_back()
 

@@ -118,7 +118,7 @@ def test_require_stable_returns_unstable_offset_commit_for_a_pending_offset(raw,
     commit(raw, group_id, topic, 5)
     commit_offsets(raw, producer, group_id, topic, (0, 42))
     is_asked = version >= STABLE_SINCE
-    expected = (ErrorCode.UNSTABLE_OFFSET_COMMIT, -1) if is_asked else (NONE, 5)
+    expected = (ErrorCode.UNSTABLE_OFFSET_COMMIT, -1000) if is_asked else (NONE, 5)
     assert offset_of(raw, group_id, topic, version=version, require_stable=is_asked) == expected
     assert offset_of(raw, group_id, topic, version=version) == (NONE, 5)
 
@@ -129,7 +129,7 @@ def test_fetch_of_all_offsets_marks_the_unstable_ones(raw, topic, group_id, prod
     group = OffsetFetchRequestGroup(group_id=group_id, topics=None)
     (told,) = raw.ask(OffsetFetchRequest(groups=(group,), require_stable=True), 9).groups
     ((part,),) = [found.partitions for found in told.topics]
-    assert (part.error_code, part.committed_offset) == (ErrorCode.UNSTABLE_OFFSET_COMMIT, -1)
+    assert (part.error_code, part.committed_offset) == (ErrorCode.UNSTABLE_OFFSET_COMMIT, -1000)
     assert fetch_all_offsets(raw, group_id) == {(topic.name, 0): 5}
 
 
@@ -141,7 +141,7 @@ def test_only_the_partitions_of_the_transaction_are_unstable(raw, group_id, prod
     group = OffsetFetchRequestGroup(group_id=group_id, topics=(asked,))
     (told,) = raw.ask(OffsetFetchRequest(groups=(group,), require_stable=True), 9).groups
     assert [(part.error_code, part.committed_offset) for part in told.topics[0].partitions] == [
-        (ErrorCode.UNSTABLE_OFFSET_COMMIT, -1),
+        (ErrorCode.UNSTABLE_OFFSET_COMMIT, -1000),
         (NONE, 7),
     ]
 
@@ -166,7 +166,7 @@ def test_pending_offsets_survive_a_restart_and_can_be_committed(tmp_path):
         broker.restart()
         with RawClient(broker.port) as raw:
             assert offset_of(raw, "g", topic) == (NONE, 5)
-            assert offset_of(raw, "g", topic, require_stable=True) == (ErrorCode.UNSTABLE_OFFSET_COMMIT, -1)
+            assert offset_of(raw, "g", topic, require_stable=True) == (ErrorCode.UNSTABLE_OFFSET_COMMIT, -1000)
             producer.raw = raw
             assert producer.end(COMMIT) is NONE
             wait_until(

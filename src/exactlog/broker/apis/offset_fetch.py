@@ -42,6 +42,12 @@ TOPIC_IDS_SINCE = 10
 TOP_LEVEL_ERROR_SINCE = 2
 
 _NOTHING = CommittedOffset(Offset(-1), -1, "", -1)
+_UNSTABLE = CommittedOffset(Offset(-1000), -1, "", -1)
+"""The offset next to UNSTABLE_OFFSET_COMMIT, where Kafka has -1.
+
+If a rebalance overtakes its request, librdkafka starts from that offset despite the error. With -1 it applies
+`auto.offset.reset`, which repeats or skips records. With -1000, its constant for "the stored offset", it asks again.
+"""
 
 
 class _Found(Struct, frozen=True):
@@ -53,7 +59,7 @@ class _Found(Struct, frozen=True):
     def lookup(self, key: TopicPartition) -> tuple[CommittedOffset, ErrorCode]:
         """Return the offset and error code for a partition."""
         if key in self.unstable:
-            return _NOTHING, ErrorCode.UNSTABLE_OFFSET_COMMIT
+            return _UNSTABLE, ErrorCode.UNSTABLE_OFFSET_COMMIT
         return self.offsets.get(key, _NOTHING), ErrorCode.NONE
 
 

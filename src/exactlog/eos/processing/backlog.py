@@ -4,25 +4,15 @@ from collections.abc import Sequence
 from time import monotonic
 from typing import Final
 
-from confluent_kafka import Consumer, KafkaException, TopicPartition
+from confluent_kafka import Consumer, TopicPartition
 
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.settings import selects
+from exactlog.eos.processing.stable_offsets import stable_offsets
 
 _REQUEST_TIMEOUT_S: Final = 10.0
 _CHECK_INTERVAL_S: Final = 1.0
-_TRANSIENT: Final = frozenset(
-    {
-        "_TIMED_OUT",
-        "_TRANSPORT",
-        "_WAIT_COORD",
-        "NOT_COORDINATOR",
-        "COORDINATOR_LOAD_IN_PROGRESS",
-        "COORDINATOR_NOT_AVAILABLE",
-        "UNSTABLE_OFFSET_COMMIT",
-    }
-)
 
 
 class Backlog:
@@ -44,16 +34,8 @@ class Backlog:
     def is_consumed(self, consumer: Consumer, *, is_idle: bool) -> bool:
         """Return whether the group has committed the backlog. A busy processor checks only once a second."""
         if self._ends and (is_idle or monotonic() >= self._next_check):
-            for each in self._committed(consumer):
+            for each in stable_offsets(consumer, self._ends) or ():
                 if each.offset >= self._ends[each.topic, each.partition]:
                     del self._ends[each.topic, each.partition]
             self._next_check = monotonic() + _CHECK_INTERVAL_S
         return not self._ends
-
-    def _committed(self, consumer: Consumer) -> list[TopicPartition]:
-        try:
-            return consumer.committed([TopicPartition(*partition) for partition in self._ends], _CHECK_INTERVAL_S)
-        except KafkaException as error:
-            if error.args[0].name() not in _TRANSIENT:
-                raise
-            return []  # another member's transaction is open, or the broker is restarting

@@ -27,6 +27,7 @@ from exactlog.eos.processing.backlog import Backlog
 from exactlog.eos.processing.batch import ANY_PARTITION, CURRENT_TIME, Handled, Output, ProcessorTransaction
 from exactlog.eos.processing.clients import POLL_S, AbortedError, Clients, OutputRejectedError, raise_if_permanent
 from exactlog.eos.processing.settings import Job
+from exactlog.eos.processing.stable_offsets import stable_offsets
 
 # ruff: noqa: ANN401, SLF001  a Message's accessors are typed as optional; the transaction's fields are hidden from users
 
@@ -47,6 +48,7 @@ class Loop:
         self._job = job
         self._finish = finish
         self._follow = follow
+        self._is_polling = False  # False while the clients are closed, which can still run their callbacks
         self._backlog: Backlog | None = None
         self._batch: list[Handled] = []
         self._late_sends: list[ConfigError] = []
@@ -64,6 +66,7 @@ class Loop:
                 clients.initialize(timeout_s=timeout_s, is_stopping=lambda: self._job.is_stopping)
                 timeout_s = None  # the settings work, so a later failure to connect is an outage
                 if not self._job.is_stopping:
+                    self._is_polling = True
                     self._process(clients)
             except Exception as error:
                 if (reported := clients.reported_error(error)) is None:
@@ -72,6 +75,7 @@ class Loop:
             else:
                 return
             finally:
+                self._is_polling = False
                 clients.close()
             self._batch.clear()
             self._rejections = 0
@@ -86,7 +90,12 @@ class Loop:
     def _process(self, clients: Clients) -> None:
         if not self._follow and self._backlog is None:
             self._backlog = Backlog(clients.consumer, self._job.topics)
-        clients.consumer.subscribe(list(self._job.topics), on_revoke=self._discard, on_lost=self._discard)
+        clients.consumer.subscribe(
+            list(self._job.topics),
+            on_assign=self._wait_for_stable_offsets,
+            on_revoke=self._discard,
+            on_lost=self._discard,
+        )
         while not self._job.is_stopping:
             clients.serve_callbacks()
             try:
@@ -100,6 +109,18 @@ class Loop:
                 self._back_off()
             elif self._backlog is not None and self._backlog.is_consumed(clients.consumer, is_idle=is_idle):
                 return
+
+    def _wait_for_stable_offsets(self, consumer: Any, partitions: Sequence[TopicPartition]) -> None:
+        """Delay an assignment until its previous owner's transaction has ended.
+
+        librdkafka waits for that too. But if another rebalance interrupts its wait on Apache Kafka, it takes the
+        group for one without offsets, and applies `auto.offset.reset`.
+        """
+        assigned = [(each.topic, each.partition) for each in partitions]
+        while assigned and self._is_polling and not self._job.is_stopping:
+            if stable_offsets(consumer, assigned) is not None:
+                return
+            sleep(POLL_S)
 
     def _discard(self, _consumer: object, partitions: Sequence[TopicPartition]) -> None:
         revoked = {(each.topic, each.partition) for each in partitions}
