@@ -2,7 +2,6 @@
 
 import json
 from contextlib import closing
-from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
@@ -228,9 +227,8 @@ def test_copy_through_sparks_kafka_source_rejects_a_restore_that_has_outgrown_it
         (log.root / "offsets").mkdir(exist_ok=True)
         (log.root / "offsets" / str(number)).write_text("v1\n{}\n" + json.dumps({source.topic: {"0": end}}))
         read = {"bootstrap": log.broker.bootstrap_servers, "topics": source.topic} | more
-        with topic_copy._checked(
-            SimpleNamespace(sparkSession=None), number, read, "kafka", checkpoint or str(log.root)
-        ):
+        checkpoint = checkpoint or str(log.root)
+        with topic_copy._checked(topic_copy._files(None, checkpoint), number, read, "kafka", checkpoint):
             pass
 
     monkeypatch.setattr(topic_copy, "is_connect", lambda _: True)  # A classic session asks its JVM for the files.
