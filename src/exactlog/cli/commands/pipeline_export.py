@@ -41,7 +41,14 @@ _TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "may_differ", "of
     required=True,
     help="Directory, or s3://, gs://, abfss:// or az:// URL of the table. With --catalog, also NAMESPACE.TABLE.",
 )
-@click.option("--format", "kind", type=click.Choice(list(FORMATS)), default="delta", show_default=True)
+@click.option(
+    "--format",
+    "kind",
+    type=click.Choice(list(FORMATS)),
+    default="delta",
+    show_default=True,
+    help="Format of the table.",
+)
 @click.option(
     "--catalog", metavar="NAME|URL", help="Iceberg catalog, as named in pyiceberg's settings. Default: a SQLite file."
 )

@@ -218,7 +218,14 @@ def _compact_store(settings: Settings, job: Job, store: str, *, share_count: int
 @store_option
 @key_ranges_option
 @click.option("--target", metavar="DIR", required=True, help="Directory of the Delta table or Parquet files.")
-@click.option("--format", "kind", type=click.Choice(["delta", "parquet"]), default="delta", show_default=True)
+@click.option(
+    "--format",
+    "kind",
+    type=click.Choice(["delta", "parquet"]),
+    default="delta",
+    show_default=True,
+    help="Format of the table.",
+)
 @click.option("--no-date", is_flag=True, help="Do not partition the files by date.")
 @single_writer_option
 @click.pass_obj
