@@ -56,7 +56,9 @@ def test_action_takes_less_than_nine_bytes():
         index = ActionIndex(start=0)
         for offset in range(CHUNK_ACTIONS):
             index.add(f"journal-{offset}", offset)
-        used_bytes, _ = tracemalloc.get_traced_memory()
+        snapshot = tracemalloc.take_snapshot()
     finally:
         tracemalloc.stop()
-    assert used_bytes < 9 * CHUNK_ACTIONS
+    # The threads of other tests' brokers allocate too, so only this file and the core's journal code count.
+    own = snapshot.filter_traces([tracemalloc.Filter(True, "*/core/journal/*")])
+    assert CHUNK_ACTIONS < sum(trace.size for trace in own.traces) < 9 * CHUNK_ACTIONS
