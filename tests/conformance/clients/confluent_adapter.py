@@ -61,7 +61,8 @@ class ConfluentKafka:
     """An adapter for confluent-kafka."""
 
     def __init__(self, bootstrap_servers):
-        self._connection = {"bootstrap.servers": bootstrap_servers}
+        # A caught error can keep a client alive after its broker has stopped, and it would log that every second.
+        self._connection = {"bootstrap.servers": bootstrap_servers, "log_level": 0}
         self._admin = admin.AdminClient(self._connection)  # kept, because destroying the client cancels its calls
 
     # --- records ----------------------------------------------------------------------------------------------

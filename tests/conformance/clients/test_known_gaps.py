@@ -63,7 +63,7 @@ def test_java_client_gets_unsupported_version(client, topic, api):
 @pytest.fixture
 def administration(bootstrap_servers):
     """librdkafka's admin client, which sends invalid requests without validating them first."""
-    return admin.AdminClient({"bootstrap.servers": bootstrap_servers})
+    return admin.AdminClient({"bootstrap.servers": bootstrap_servers, "log_level": 0})
 
 
 def test_replicas_on_other_nodes_are_rejected(administration, control, new_name):
