@@ -148,7 +148,7 @@ def test_lenient_policy_trusts_only_a_model_to_write_no_other_properties(new, ol
     assert (compare(source(new), source(old), Roles("new", "old", is_lenient=True)) == []) == is_compatible
 
 
-@pytest.mark.parametrize("is_tagged", [True, False])
+@pytest.mark.parametrize("is_tagged", [True, pytest.param(False, marks=pytest.mark.slow)])
 def test_recursive_union_is_compared_branch_by_branch(is_tagged):
     def tree(size):
         child = {"anyOf": [NULL, *({"$ref": f"#/$defs/n{index}"} for index in range(8))]}
