@@ -3,8 +3,6 @@
 from collections.abc import Iterable, Mapping
 from typing import TypeAlias
 
-from msgspec.structs import replace
-
 from exactlog.core.codec.compression import Compression
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.log.record_rules import record_rules
@@ -63,7 +61,8 @@ def build_stamped_batch(
         raise InvalidArgumentError(f"the records cannot be encoded: {error}") from error
     rules = record_rules(config, now_ms_min=now_ms, now_ms_max=now_ms)
     _check_timestamps(stamped, rules)
-    verdict = validate_produced(batch, replace(rules, compression=None))  # the caller has chosen the codec
+    # Only these two rules remain, because the caller has chosen the codec.
+    verdict = validate_produced(batch, RecordRules(rules.batch_bytes_max, rules.needs_key))
     if isinstance(verdict, InvalidRecords):
         raise InvalidArgumentError(f"the records were rejected: {verdict.message}")
     return verdict.header, batch if verdict.batch is batch else bytearray(verdict.batch)
