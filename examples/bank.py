@@ -27,7 +27,8 @@ from uuid import NAMESPACE_URL, UUID, uuid4, uuid5
 import alembic.command
 import alembic.config
 import uvicorn
-from fastapi import Body, Depends, FastAPI, Header, HTTPException, Response
+from fastapi import Body, Depends, FastAPI, Header, HTTPException, Request, Response
+from fastapi.responses import JSONResponse
 from sqlalchemy import BigInteger, Connection, create_engine, delete, select
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
@@ -38,6 +39,7 @@ from exactlog.journal import (
     NotYetReplicated,
     Projection,
     ProjectionTransaction,
+    Retriable,
     SubscribedEvent,
     positions_table,
 )
@@ -222,6 +224,12 @@ app = FastAPI(title="Bank", lifespan=lifespan)
 Cents = Annotated[int, Body(gt=0, le=10**12)]
 Text = Annotated[str, Body(max_length=200, pattern=r"^[^\x00]+$")]  # PostgreSQL cannot store NUL
 AccountId = Annotated[UUID, Body()]
+
+
+@app.exception_handler(Retriable)
+async def ask_for_a_retry(_request: Request, error: Retriable) -> Response:
+    """A killed worker's transaction can block its accounts until another worker has taken over."""
+    return JSONResponse({"detail": f"{error}; retry with the same Idempotency-Key"}, 503, {"Retry-After": "1"})
 
 
 def request_key(idempotency_key: Annotated[str | None, Header(max_length=200)] = None) -> str:

@@ -69,7 +69,12 @@ class Bank:
     def post(self, path, **body):
         """Send a request twice, as a client does that has lost the first response."""
         headers = {"Idempotency-Key": str(uuid4())}
-        first, second = (self.http.post(path, json=body, headers=headers).raise_for_status() for _ in range(2))
+
+        def attempt():
+            response = self.http.post(path, json=body, headers=headers)
+            return None if "Retry-After" in response.headers else response.raise_for_status()
+
+        first, second = (wait_until(attempt) for _ in range(2))
         assert first.json() == second.json()
         return second
 
