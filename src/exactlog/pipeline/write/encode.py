@@ -13,15 +13,12 @@ from exactlog.core.codec.compression import Compression, compress
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import NO_TIMESTAMP, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs
 from exactlog.core.record.batch_format import (
-    ATTRIBUTES_POSITION,
     BATCH_OVERHEAD,
-    CRC_POSITION,
-    HEADER,
     LENGTH_OVERHEAD,
     MAGIC,
     TRANSACTIONAL_BIT,
     BatchHeader,
-    checksum,
+    replace_header,
 )
 from exactlog.pipeline.schema import CODEC
 
@@ -174,9 +171,8 @@ def build_batch_of_rows(
         record_count=len(rows),
     )
     batch = bytearray(BATCH_OVERHEAD)
-    HEADER.pack_into(batch, 0, *msgspec.structs.astuple(header))
     batch += content
-    batch[CRC_POSITION:ATTRIBUTES_POSITION] = checksum(batch, 0, len(batch)).to_bytes(4)
+    replace_header(batch, header, attributes=header.attributes, max_timestamp=header.max_timestamp)
     return batch
 
 
