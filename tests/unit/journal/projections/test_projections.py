@@ -32,7 +32,6 @@ from exactlog.errors import (
 )
 from exactlog.journal import NO_STREAM, Envelope, FailedEvent, Journals
 from exactlog.journal.commit.transactor import Transactor
-from exactlog.journal.projections import sqlite_database
 from exactlog.journal.projections.sql_target import SqlTarget
 from tests.contract.positions.logs import ChangingLog
 from tests.support.waiting import async_wait_until, wait_until
@@ -403,11 +402,14 @@ async def test_copy_of_a_database_gets_all_partitions(journals, wide_topic, sqli
     assert await sqlite_view.events() == await copy.events() == events
 
 
-async def test_locked_database_is_waited_out_and_shows_as_lag(journals, topic, sqlite_view, monkeypatch):
-    monkeypatch.setattr(sqlite_database, "_BUSY_TIMEOUT_S", 0.01)
+async def test_locked_database_is_waited_out_and_shows_as_lag(journals, topic, sqlite_view):
+    def handle(event, db):
+        db.execute("PRAGMA busy_timeout = 10")  # only the worker's connection gives up early, and not that of `status`
+        sqlite_view.handle(event, db)
+
     labels = f'projection="{sqlite_view.name}"'
     await fill(journals, topic, "a1")
-    async with running(sqlite_view.projection(journals, topic, attempts=1, on_error="set_aside")) as caught_up:
+    async with running(sqlite_view.projection(journals, topic, handle, attempts=1, on_error="set_aside")) as caught_up:
         await caught_up()
         blocker = sqlite3.connect(sqlite_view.path)
         blocker.execute("BEGIN IMMEDIATE")
