@@ -12,6 +12,7 @@ from _pytest._code.code import ExceptionChainRepr
 from hypothesis import HealthCheck, settings
 
 from exactlog import compiled
+from exactlog.cli.process_memory import collect_rarely
 from tests.peers import PROJECT
 from tests.peers.apache_cassandra import ApacheCassandra, cassandra_jars
 from tests.peers.apache_kafka import ApacheKafka, kafka_jars
@@ -106,10 +107,15 @@ def pytest_runtest_setup() -> None:
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
 
 
-def pytest_collection_finish() -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
     """Exclude the collected tests from garbage collection, because scanning them pauses every in-process broker."""
-    gc.collect()
-    gc.freeze()
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        collect_rarely()
+        gc.enable()
 
 
 @pytest.hookimpl(wrapper=True)
