@@ -117,7 +117,9 @@ class AbortedIndexOfASegment(RuleBasedStateMachine):
 
 
 TestAbortedIndexOfASegment = AbortedIndexOfASegment.TestCase
-TestAbortedIndexOfASegment.settings = settings(max_examples=60, stateful_step_count=20, deadline=None)
+TestAbortedIndexOfASegment.settings = settings(
+    max_examples=3 * settings.default.max_examples // 5, stateful_step_count=20, deadline=None
+)
 
 
 def test_rows_whose_write_failed_are_written_with_the_next_rows():

@@ -165,7 +165,7 @@ def test_summary_since_offset_is_correct_or_unavailable(data):
 # --- the store --------------------------------------------------------------------------------------------------------
 
 
-@settings(max_examples=100)
+@settings(max_examples=2 * settings.default.max_examples)
 @given(st.data())
 def test_store_matches_the_journal_for_any_poll_boundaries(data):
     history = data.draw(any_history)
@@ -193,7 +193,7 @@ def test_merging_actions_preserves_result(data):
 
 
 @pytest.mark.slow
-@settings(max_examples=150)
+@settings(max_examples=2 * settings.default.max_examples)
 @given(st.data())
 def test_replicator_crash_at_any_step_is_recovered(data):
     """The replicator restarts at its pointer, with a poll that may be shorter or longer than the previous one."""

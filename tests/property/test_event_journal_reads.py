@@ -283,5 +283,7 @@ class EventJournalReads(RuleBasedStateMachine):
                 assert store.head.record_id in {life_at(record.offset) for record in self.of_key(key)}
 
 
-EventJournalReads.TestCase.settings = settings(max_examples=150, stateful_step_count=40, deadline=None)
+EventJournalReads.TestCase.settings = settings(
+    max_examples=2 * settings.default.max_examples, stateful_step_count=40, deadline=None
+)
 TestEventJournalReads = EventJournalReads.TestCase

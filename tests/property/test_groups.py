@@ -397,7 +397,7 @@ class Story:
         assert sorted(partition for client in self.alive for partition in client.share) == list(range(PARTITIONS))
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=2 * settings.default.max_examples, deadline=None)
 @given(initial_rebalance_delay_ms=st.sampled_from([0, 1_000]), happenings=happenings)
 def test_groups_keep_their_invariants_and_converge_under_random_events(initial_rebalance_delay_ms, happenings):
     story = Story(initial_rebalance_delay_ms=initial_rebalance_delay_ms)

@@ -160,7 +160,7 @@ async def run(found):
     await this.check()
 
 
-@settings(max_examples=150)
+@settings(max_examples=2 * settings.default.max_examples)
 @given(steps)
 def test_region_matches_the_model_after_any_steps(found):
     asyncio.run(run(found))
