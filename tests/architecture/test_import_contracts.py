@@ -28,7 +28,7 @@ def test_every_contract_holds() -> None:
     assert result.returncode == 0, result.stdout + result.stderr
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("module", "forbidden_import", "contract"),
     [

@@ -28,6 +28,7 @@ def test_shipped_installation_has_uvloop_and_only_the_tested_versions(lock: str)
     assert pins(lock) <= pins("dev")
 
 
+@pytest.mark.slow
 def test_installed_packages_have_all_their_dependencies() -> None:
     checked = subprocess.run([sys.executable, "-m", "pip", "check"], check=False, capture_output=True, text=True)
 

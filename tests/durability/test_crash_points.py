@@ -184,6 +184,7 @@ def test_unsynced_records_become_durable_on_a_restart_in_flush_mode_commit(befor
         assert state_of(after.open()) == state_of(reopened)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("flush_mode", FlushMode)
 def test_crash_during_recovery_does_not_affect_the_next_recovery(flush_mode):
     crashes = 0

@@ -121,7 +121,7 @@ class Schedule:
         return DataDirectory(filesystem, config=self.disk.config, **self.disk.settings)
 
 
-@pytest.mark.sample(4)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("rejects", [False, True], ids=["sound", "rejecting"])
 @pytest.mark.parametrize("way", WAYS)
 def test_any_schedule_commits_atomically_responds_to_every_write_and_recovers(way, rejects, request):

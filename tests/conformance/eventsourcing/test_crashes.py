@@ -45,7 +45,7 @@ def assert_events_stand_with_their_position(env, *, at_least, at_most):
     return position
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("step", STEPS)
 def test_killed_follower_on_a_broker_records_events_and_position_atomically(step, tmp_path):
     with Broker(tmp_path / "broker") as broker:

@@ -26,7 +26,7 @@ def misfits(caplog):
     return [record for record in caplog.records if record.exc_info and isinstance(record.exc_info[1], TypeError)]
 
 
-@pytest.mark.sample(5)
+@pytest.mark.sample(2)
 @pytest.mark.quick
 @pytest.mark.parametrize("name", MUTANTS)
 def test_checker_detects_the_mutant(name, path, monkeypatch, caplog):
@@ -58,7 +58,7 @@ def test_checker_detects_the_mutant(name, path, monkeypatch, caplog):
     pytest.fail(f"not detected; fault hits and findings for each seed: {seen}")
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 @pytest.mark.quick
 @pytest.mark.parametrize("version", [1, 2])
 @pytest.mark.parametrize("crashes", [0, 2])

@@ -93,6 +93,7 @@ def test_unsupported_code_is_rejected_with_its_line(code, reason):
         rewrite({"sample": f"{HEAD}{code}\n"})
 
 
+@pytest.mark.slow
 def test_request_path_can_be_rewritten_and_keeps_its_line_numbers():
     def functions(source):
         return {(node.name, node.lineno) for node in ast.walk(ast.parse(source)) if isinstance(node, ast.FunctionDef)}

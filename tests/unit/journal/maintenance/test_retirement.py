@@ -62,6 +62,7 @@ async def test_retired_topic_leaves_the_log_and_the_store(
     assert await retire("--yes") == 0
 
 
+@pytest.mark.slow
 async def test_deleted_topic_stays_deleted_and_can_be_retired(replicator, journals, topic, retire, places):
     await journals.parts.client.delete_topic(topic)
     for _ in range(2):

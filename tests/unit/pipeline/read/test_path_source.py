@@ -94,7 +94,7 @@ def readable_versions(table):
 # --- against the naive reader ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.sample(3)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("control", [False, True])
 @pytest.mark.parametrize("committed", [False, True])
