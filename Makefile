@@ -21,8 +21,8 @@ PYTHON ?=
 ARGS ?=
 # The parts of test-full to run, instead of all: make test-full PART=kafka, make test-full PART='core web'
 PART ?=
-# Test workers. There is one more than cores, because many tests wait for the disk, a timer or another process.
-JOBS ?= $(shell expr $$(nproc 2> /dev/null || getconf _NPROCESSORS_ONLN) + 1)
+# Test workers. There are two more than cores, because many tests wait for the disk, a timer or another process.
+JOBS ?= $(shell expr $$(nproc 2> /dev/null || getconf _NPROCESSORS_ONLN) + 2)
 
 # The demo's last step needs Spark. Without Java, Spark is not installed and the step is skipped.
 SPARK_IF_JAVA := $(if $(shell command -v java 2> /dev/null),$(VENV)/.spark)
@@ -63,7 +63,7 @@ spark-jars: $(VENV)/.spark ## download Spark's Kafka and Delta connectors into .
 .PHONY: test
 test: ## static checks and the quick tier; under 15 minutes on two cores (Spark cases need JDK 17+)
 	@$(MAKE) --silent -j3 $(VENV)/.dev
-	@$(MAKE) -j2 static $(VENV)/.collected check-compiled
+	@$(MAKE) -j3 static $(VENV)/.collected check-compiled
 	$(PYTEST) -q -n $(JOBS) $(ARGS)
 
 .PHONY: test-fast
