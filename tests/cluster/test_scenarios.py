@@ -3,11 +3,13 @@
 import math
 
 import pytest
+from msgspec.structs import replace
 
 from exactlog.cluster.disk.inspection import Inspection
 from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.protocol.feed import _Feed
 from exactlog.cluster.protocol.leader import Leader
+from exactlog.cluster.protocol.member import Member
 from exactlog.cluster.protocol.repairer import Repairer
 from exactlog.core.cluster.link_format import Health
 from exactlog.core.cluster.manifest import Checksums
@@ -363,3 +365,18 @@ def test_scenario_fails_without_its_check(monkeypatch, scenario, owner, name, mu
     monkeypatch.setattr(owner, name, mutant, raising=False)
     with pytest.raises((AssertionError, DamageError)):
         play(scenario)
+
+
+@pytest.mark.parametrize(("chosen", "dead", "expected"), [(2, [], 2), (3, [], 3), (2, [1, 2], 3)])
+def test_handover_that_the_leader_never_records_prefers_the_chosen_member(monkeypatch, chosen, dead, expected):
+    monkeypatch.setattr(Member, "_announce_handover", nothing)
+    with simulated(seed=1) as world:
+        warm_up(world)
+        (successor,) = (each.directory_id for each in world.cluster.members if each.node_id == chosen)
+        world.change_state(lambda cluster: replace(cluster, successor=successor))
+        for node_id in dead:
+            world.stop(node_id, is_silent=False)
+
+        world.run_until(lambda: world.leader != 1)
+
+        assert world.leader == expected

@@ -45,6 +45,7 @@ _SETTLE_INTERVAL_S: Final = 30.0
 _LINKS_MAX: Final = 128  # each follower has two, and a few more while it forwards requests
 _FIRST_MESSAGE_BYTES_MAX: Final = 256 * 1024
 _PROBE_INTERVAL_S: Final = 10.0
+_NOT_CHOSEN_WAITS: Final = 2  # during a handover, the other members wait this many timeouts for the chosen one
 _DAMAGED_WAITS: Final = 3  # a damaged member waits this many timeouts, so that any intact one takes over first
 _WARNING_INTERVAL_S: Final = 30.0
 _CANNOT_FOLLOW: Final = "cannot follow the leader: %s"
@@ -352,7 +353,7 @@ class Member:
         cluster, replica = self.stored.cluster, self._replica
         if not self._repairer.has_checked or replica.state.takeover(cluster) is None:
             return False
-        wait_s = self._takeover_wait_s * (_DAMAGED_WAITS if replica.member.unfinished else 1)
+        wait_s = self._takeover_wait_s * self._timeouts_before_takeover()
         since = max(self._waiting_since, 0.0 if self._follower is None else self._follower.responded_at)
         is_successor = cluster.leader is None and cluster.successor == replica.state.directory_id
         is_alone = cluster.in_sync == (replica.state.directory_id,)  # in both cases, no other member can be leading
@@ -361,6 +362,13 @@ class Member:
         if (reason := self._why_unfit_to_lead()) is not None:
             self._warn("this member cannot take over, because %s. See docs/cluster-recovery.md if no other can", reason)
         return reason is None
+
+    def _timeouts_before_takeover(self) -> int:
+        if self._replica.member.unfinished:
+            return _DAMAGED_WAITS
+        # The leader may stop and then record the handover late, or never.
+        is_other_chosen = self.stored.cluster.successor not in (None, self._replica.state.directory_id)
+        return _NOT_CHOSEN_WAITS if is_other_chosen else 1
 
     def _why_unfit_to_lead(self) -> str | None:
         replica = self._replica
