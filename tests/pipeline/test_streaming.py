@@ -15,6 +15,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline import explain
 from exactlog.testing import Broker
 from tests.support.generated_logs import write_log
+from tests.support.naive_reader import naive_rows
 from tests.support.transactions import BrokerWriter
 
 pytestmark = pytest.mark.peer
@@ -275,7 +276,10 @@ def test_streamed_columns_match_a_batch_read(spark, stream, tmp_path):
         )
         assert len(run) > 1
         order = ["topic", "partition", "offset"]
-        expected = [tuple(row) for row in whole.orderBy(*order).collect()]
+        # A stream stops at the oldest open transaction, but a batch read of a directory can continue past it.
+        stable = [(row["topic"], row["partition"], row["offset"]) for row in naive_rows(root)]
+        batch_rows = {(row.topic, row.partition, row.offset): tuple(row) for row in whole.collect()}
+        expected = [batch_rows[place] for place in stable]
         places = [whole.columns.index(name) for name in order]
         assert sorted((row for batch in run for row in batch), key=lambda row: [row[at] for at in places]) == expected
         assert expected
