@@ -24,6 +24,7 @@ from demo.journal_spark import replicate_by_spark
 from demo.served_broker import ServedBroker
 from demo.spark_stage import spark_unavailable_reason
 from demo.story import DemoFailedError, Story, run_to_end
+from exactlog.core.model.ids import Offset
 from exactlog.journal import NO_STREAM, Appended, Conflict, Journal, Journals, LogPosition, NotYetReplicated
 
 TOPIC: Final = "aircraft"
@@ -214,7 +215,7 @@ class Demo:
                 raise DemoFailedError(f"{len(pending)} aircraft are not replicated")
             for tail in sorted(pending):
                 # With the append itself as `at_least`, each read would also look it up in the log.
-                position = LogPosition(self._last[tail].partition, self._last[tail].offset)
+                position = LogPosition(self._last[tail].partition, Offset(self._last[tail].offset))
                 try:
                     async for _ in journals[TOPIC, tail].read_replicated(1, 1, at_least=position):
                         pass
