@@ -182,6 +182,7 @@ lock: $(VENV)/.run ## pin the newest allowed versions in requirements/
 		-c requirements/dev.txt pyproject.toml requirements/build.in -o requirements/image.txt
 	@$(BIN)/uv pip compile $(UV_FLAGS) --group dist -c requirements/dev.txt -o requirements/dist.txt
 	@$(BIN)/uv pip compile $(UV_FLAGS) --group fuzz -o requirements/fuzz.txt
+	@$(BIN)/uv pip compile $(UV_FLAGS) --group pip -o requirements/pip.txt
 
 .PHONY: clean
 clean: ## remove .venv, caches and results
@@ -213,8 +214,9 @@ $(VENV)/bin/python:
 		echo "Creating $(VENV) with $$("$$python" --version) ($$python)" && \
 		"$$python" -m venv $(VENV)
 
-$(VENV)/.dependencies: requirements/run.txt | $(VENV)/bin/python
+$(VENV)/.dependencies: requirements/pip.txt requirements/run.txt | $(VENV)/bin/python
 	@echo "Installing exactlog's dependencies into $(VENV)"
+	@$(INSTALL_LOCKED) requirements/pip.txt
 	@$(INSTALL_LOCKED) requirements/run.txt
 	@touch $@
 
