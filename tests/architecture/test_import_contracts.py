@@ -22,13 +22,14 @@ def lint_imports(project: Path) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.slow
 def test_every_contract_holds() -> None:
     result = lint_imports(PROJECT)
 
     assert result.returncode == 0, result.stdout + result.stderr
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "forbidden_import", "contract"),
     [

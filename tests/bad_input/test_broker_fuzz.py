@@ -86,7 +86,7 @@ def responses_until_the_end(client):
             return responses
 
 
-@pytest.mark.sample(6)
+@pytest.mark.sample(3)
 @EACH_API
 @given(data=st.data(), damage=damages(), version_place=st.floats(0, 1, exclude_max=True))
 def test_corrupted_request_gets_at_most_one_response(broker, api, data, damage, version_place):
@@ -169,7 +169,7 @@ def ids_of_topics(client):
     return [described.topic_id for described in client.ask(asked, 12).topics]
 
 
-@pytest.mark.sample(5)
+@pytest.mark.sample(3)
 @EACH_API
 @given(data=st.data())
 def test_any_well_formed_request_gets_a_response_in_its_version(broker, api, data):

@@ -119,6 +119,7 @@ def test_declared_size_without_bytes_holds_little_memory(run):
     run(story())
 
 
+@pytest.mark.slow
 def test_thousand_concurrent_connections_all_get_responses(run):
     async def story():
         async with serving() as served:

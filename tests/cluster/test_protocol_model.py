@@ -93,7 +93,7 @@ def test_search_detects_a_broken_protocol(mutant):
         search(*MUTANTS[mutant])
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @pytest.mark.parametrize("budget", [NO_SET_CHANGES, ONE_EPOCH], ids=["no set changes", "one epoch"])
 def test_invariants_hold_in_every_state_of_a_small_world(budget):
     assert search(Model(), budget) > 100

@@ -351,6 +351,7 @@ def play(scenario):
         world.finish()
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize(
     "scenario",
     [pytest.param(each, marks=() if each in QUICK else pytest.mark.slow, id=each.__name__) for each in SCENARIOS],

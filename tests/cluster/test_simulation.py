@@ -18,6 +18,7 @@ def seeds(start, stop, *marks):
     return [pytest.param(seed, marks=marks) for seed in range(start, stop)]
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("seed", [*seeds(0, 4), *seeds(4, 20, pytest.mark.slow), *seeds(40, 1000, pytest.mark.long)])
 def test_cluster_heals_with_equal_files_and_every_acknowledged_record(seed):
     _, events = simulate(seed)

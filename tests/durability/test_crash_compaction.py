@@ -148,7 +148,7 @@ def test_full_disk_leaves_the_old_or_the_new_log(log, expectation):
     assert needed > 500
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @pytest.mark.parametrize("operation", ["sync", "sync_data", "sync_directory"])
 def test_failed_sync_leaves_the_old_or_the_new_log(log, expectation, operation):
     for number in range(100):

@@ -371,7 +371,7 @@ def test_unsynced_partition_recovers_from_a_kill_at_every_step(flush_mode):
         ]
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @on_each_engine
 @pytest.mark.parametrize("part", range(16))
 def test_partition_recovers_from_a_second_crash_after_the_first(part, engine, request):
@@ -391,7 +391,7 @@ def test_partition_recovers_from_a_second_crash_after_the_first(part, engine, re
             go_on(again.client, left, **engine)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @on_each_engine
 @pytest.mark.parametrize("part", range(16))
 def test_partition_recovers_from_a_kill_followed_by_a_power_cut(part, engine, request):

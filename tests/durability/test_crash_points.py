@@ -120,6 +120,7 @@ def check_reopened(life, filesystem, *, at_least, is_replay_whole=True):
     return found
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("flush_mode", FlushMode)
 def test_acknowledged_records_exist_once_after_a_kill_at_any_operation(flush_mode):
     for step in range(steps_of(flush_mode)):
@@ -153,6 +154,7 @@ def test_acknowledged_records_exist_once_after_a_power_cut_at_any_operation():
         life.disk.close()
 
 
+@pytest.mark.slow
 def test_flush_mode_interval_keeps_synced_records_after_a_power_cut():
     for step in range(steps_of(FlushMode.INTERVAL)):
         life = Life(FlushMode.INTERVAL)
@@ -163,6 +165,7 @@ def test_flush_mode_interval_keeps_synced_records_after_a_power_cut():
         life.disk.close()
 
 
+@pytest.mark.slow
 def test_flush_mode_none_recovers_a_prefix_after_a_power_cut():
     for step in range(steps_of(FlushMode.NONE)):
         life = Life(FlushMode.NONE)

@@ -16,7 +16,7 @@ STEPS = ["append", "append", "append", "conditions", "remove", "sweep", "publish
 ARGUMENTS_MAX = {"append": 4, "conditions": 4, "remove": 100}
 
 
-@pytest.mark.sample(4)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("flush_mode", FlushMode)
 @pytest.mark.parametrize("part", range(4))
 def test_partition_is_readable_after_a_power_cut_in_any_history(flush_mode, part):

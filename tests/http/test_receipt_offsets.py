@@ -2,9 +2,12 @@
 
 import random
 
+import pytest
+
 from exactlog.http.operations.receipt_offsets import ReceiptOffsets
 
 
+@pytest.mark.slow
 def test_index_agrees_with_a_dictionary_before_and_after_retention():
     keys = [b"%d" % number for number in range(8_000)]
     index = ReceiptOffsets()

@@ -283,6 +283,7 @@ def run_python(program):
     return subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
 
 
+@pytest.mark.slow
 def test_broker_without_http_imports_none_of_it_and_a_missing_extra_is_explained():
     result = run_python(
         "import sys, exactlog.cli.commands.serve\n"

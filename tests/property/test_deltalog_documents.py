@@ -235,6 +235,7 @@ def test_truncated_commit_file_is_detected(commit, data):
         decode_commit(document[:size], path_hint="x")
 
 
+@pytest.mark.slow
 @given(checkpoints(), st.data())
 def test_truncated_checkpoint_file_is_detected(checkpoint, data):
     document = encode_checkpoint(checkpoint)

@@ -170,6 +170,7 @@ async def append_all(journals, topic, release, steps):
     return [event for event, _ in accepted], offset
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
 @given(program=programs())
 def test_events_and_state_do_not_depend_on_snapshots_replication_or_a_restart(broker, tmp_path_factory, program):

@@ -117,6 +117,7 @@ def disturb(rng, group, clients, number):
     group.commit()
 
 
+@pytest.mark.sample(6)
 @pytest.mark.parametrize("seed", range(20))
 def test_partition_never_has_two_readers_and_the_mixed_group_converges(seed):
     rng = random.Random(seed)

@@ -24,7 +24,7 @@ async def replicate(url, journals, topic, partitions):
     return ends
 
 
-@pytest.mark.sample(4)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("seed", range(8))
 @pytest.mark.parametrize("is_trimmed", [False, True])
 async def test_copy_reads_and_continues_like_its_source(seed, is_trimmed):

@@ -7,6 +7,8 @@ import random
 from collections import defaultdict
 from functools import partial
 
+import pytest
+
 from exactlog.core.journal.rows import DeleteRows, DropHead, PointerRow, PutHead, WriteRows
 from exactlog.core.journal.write_times_format import WriteTimes
 from exactlog.journal.stores.cassandra_writer import CassandraPartition
@@ -69,6 +71,7 @@ def _winner(writes):
     return max(reversed(writes), key=lambda write: (write[0], write[1] is None))
 
 
+@pytest.mark.slow
 async def test_cassandra_writer_is_safe_under_any_overlap():
     for seed in range(200):
         store = LastWriteWins(seed)

@@ -111,6 +111,7 @@ class Bank:
                     assert found == self.expected(topic, time_ms), (topic, time_ms - START_MS)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 5))])
 @pytest.mark.parametrize("mode", ["journal", "files", "none", pytest.param("interval", marks=pytest.mark.slow)])
 async def test_topics_balance_at_every_time_and_later_reads_are_the_same(tmp_path, mode, seed):

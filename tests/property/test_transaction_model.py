@@ -438,7 +438,7 @@ def long_story(seed, *, steps=600):
     return story
 
 
-@pytest.mark.sample(8)
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("seed", range(25))
 def test_long_random_schedule_keeps_transactions_atomic(seed):
     assert True in long_story(seed).told.values()

@@ -192,7 +192,7 @@ def test_every_route_has_a_row():
     assert {f"{method} {path}" for method, path, _ in ROUTES} == {*NEEDS, *SCHEMA_PAGES}
 
 
-@pytest.mark.sample(20)
+@pytest.mark.sample(8)
 @pytest.mark.parametrize("route", NEEDS)
 def test_route_needs_a_password_and_exactly_its_permissions(broker, admin, user_with, route):
     needs, topic = NEEDS[route][0], admin.create_topic()

@@ -112,7 +112,7 @@ def lively(client_name, members, join, filled, new_name):
     return new_name
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @pytest.mark.needs("describe_group")
 def test_group_is_described_with_its_members_and_their_partitions(client, filled, lively):
     described = client.describe_group(lively)
@@ -123,13 +123,13 @@ def test_group_is_described_with_its_members_and_their_partitions(client, filled
     assert sorted(map(sorted, described.members.values())) == [[(filled, 0)], [(filled, 1)]]
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @pytest.mark.needs("groups", "group states")
 def test_group_with_members_is_listed_as_stable(client, lively):
     assert client.groups()[lively] == "Stable"
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @pytest.mark.needs("delete_group")
 def test_group_with_members_cannot_be_deleted(client, control, lively):
     with refused("NON_EMPTY_GROUP"):
@@ -138,7 +138,7 @@ def test_group_with_members_cannot_be_deleted(client, control, lively):
     assert control.describe_group(lively).state == "Stable"
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @pytest.mark.needs("alter_group_offsets")
 def test_offsets_of_a_group_with_members_cannot_be_altered_by_an_admin(client, control, filled, lively):
     before = control.committed(lively, filled)
@@ -149,6 +149,7 @@ def test_offsets_of_a_group_with_members_cannot_be_altered_by_an_admin(client, c
     assert control.committed(lively, filled) == before
 
 
+@pytest.mark.slow
 @pytest.mark.needs("delete_group_offsets")
 def test_offsets_of_a_subscribed_topic_cannot_be_deleted(client, control, filled, lively):
     before = control.committed(lively, filled)

@@ -103,7 +103,7 @@ def test_partitions_of_a_killed_member_are_reassigned_without_loss_or_duplicates
     assert set(shared.described().members) == {"survivor"}
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @pytest.mark.needs("member", "static member")
 def test_static_member_that_restarts_in_time_keeps_its_partitions_without_a_rebalance(shared, members):
     lasting = shared.join("lasting", instance_id="a", session_timeout_ms=30_000)
@@ -121,7 +121,7 @@ def test_static_member_that_restarts_in_time_keeps_its_partitions_without_a_reba
     assert shared.was_consumed_once()
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @pytest.mark.needs("member", "cooperative")
 def test_cooperative_rebalance_revokes_only_the_partitions_that_move(shared):
     first = shared.join("first", assignor="cooperative-sticky")
@@ -135,7 +135,7 @@ def test_cooperative_rebalance_revokes_only_the_partitions_that_move(shared):
     assert shared.was_consumed_once()
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("assignor", ["range", "roundrobin"])
 @pytest.mark.needs("member")
 def test_members_receive_the_assignment_that_the_leader_computed(shared, members, assignor):

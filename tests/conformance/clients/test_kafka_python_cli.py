@@ -187,6 +187,7 @@ def test_unknown_transactional_id_is_an_error(rejection, new_name):
     assert rejection(f"transactions describe --transactional-id {new_name}") == 105
 
 
+@pytest.mark.slow
 @pytest.mark.only_exactlog  # kafka-python does not know every API that Apache Kafka serves
 def test_served_api_is_listed_and_acls_are_reported_as_disabled(admin, rejection):
     assert admin("cluster api-versions -k Metadata")

@@ -142,7 +142,7 @@ EVENTUAL_JOURNAL = tuple(eventual_journal())
 SCRIPTS = (*HEAD_INFO.strip().splitlines(), *batch_scripts(), *EVENTUAL_JOURNAL)
 
 
-@pytest.mark.sample(4)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("script", dict.fromkeys(" ".join(script.split()) for script in SCRIPTS))
 async def test_script_gives_same_result_on_every_read_path(log, script):
     actions, _, expected = script.partition(" -> ")

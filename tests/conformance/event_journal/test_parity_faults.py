@@ -30,7 +30,7 @@ SCRIPTS = {
 }
 
 
-@pytest.mark.sample(5)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("script", [script for scripts in SCRIPTS.values() for script in scripts])
 async def test_script_gives_the_same_result_on_every_read_path(log, script):
     """Covers these kafka-journal reports, by group of `SCRIPTS`.
@@ -77,6 +77,7 @@ class CountingStore(MemoryJournalStore):
         await super().carry_out(key, steps)
 
 
+@pytest.mark.slow
 async def test_failing_journal_does_not_delay_others(log):
     """Covers kafka-journal #956. All journals arrive in one poll."""
     store, keys = CountingStore(), [f"e{n}" for n in range(300)]

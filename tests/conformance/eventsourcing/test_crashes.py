@@ -64,7 +64,7 @@ def test_killed_follower_on_a_broker_records_events_and_position_atomically(step
         assert_events_stand_with_their_position(env, at_least=5 if counted else 4, at_most=5 if counted else 4)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["before_produce_0", "before_commit", "after_commit"])
 def test_killed_follower_on_embedded_log_records_events_and_position_atomically(step, tmp_path):
     env = {

@@ -64,6 +64,7 @@ def tracked(broker):
     return broker.metrics()["exactlog_fetch_implicit_partitions"]
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("version", [4, 7, 11, 12, 13, 18])
 def test_responses_equal_those_of_a_full_read(raw, connect, topic, version):
     chance, reader = random.Random(version), connect()

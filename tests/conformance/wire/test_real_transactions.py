@@ -374,6 +374,7 @@ def test_txn_abort_with_force_aborts_in_one_partition(bootstrap, name):
         producer.abort_transaction(PATIENCE_S)
 
 
+@pytest.mark.slow
 def test_txn_watch_prints_state_changes_until_interrupted(bootstrap, name):
     run(bootstrap, "topic", "create", name)
     command = [*EXACTLOG, "-b", bootstrap, "txn", "watch", name, "--interval", "20ms", "-o", "jsonl"]

@@ -62,6 +62,7 @@ def test_unknown_shell_is_a_usage_error(run):
     assert run("completion", "tcsh").code == 2
 
 
+@pytest.mark.slow
 def test_commands_are_completed_without_importing_any():
     assert completed("exactlog gr", ("-c", LIGHT)) == ["plain,group", "[]"]
     assert completed("exactlog topic de") == ["plain,delete", "plain,describe"]

@@ -40,6 +40,7 @@ def start_and_stop(monkeypatch, capsys):
     return run
 
 
+@pytest.mark.slow
 def test_dev_prints_commands_that_work_and_leaves_no_file(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("EXACTLOG_DATA_DIR", str(tmp_path / "data"))
     command = [sys.executable, "-m", "exactlog", "dev", "--port", "0", "--http-port", "0"]

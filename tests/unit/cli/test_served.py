@@ -42,6 +42,7 @@ def run(*arguments, stdin=""):
     )
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_serve_prints_its_address_and_stops_on_a_signal(start, tmp_path, number):
     process, ready = start("--data-dir", "data")
@@ -56,6 +57,7 @@ def test_serve_prints_its_address_and_stops_on_a_signal(start, tmp_path, number)
     assert ready["bootstrap_servers"] in err
 
 
+@pytest.mark.slow
 def test_records_survive_a_restart(start):
     process, ready = start("--data-dir", "data")
     assert run("-b", ready["bootstrap_servers"], "topic", "create", "orders").returncode == 0
@@ -70,6 +72,7 @@ def test_records_survive_a_restart(start):
     assert again["cluster_id"] == ready["cluster_id"]
 
 
+@pytest.mark.slow
 def test_locked_directory_exits_with_9_and_names_the_owning_process(start, tmp_path):
     process, ready = start("--data-dir", "data")
 
@@ -79,6 +82,7 @@ def test_locked_directory_exits_with_9_and_names_the_owning_process(start, tmp_p
     assert f"process {process.pid}" in json.loads(second.stderr)["error"]["message"]
 
 
+@pytest.mark.slow
 def test_port_in_use_fails_with_cannot_listen(start):
     _, ready = start("--in-memory")
 
@@ -88,6 +92,7 @@ def test_port_in_use_fails_with_cannot_listen(start):
     assert json.loads(second.stderr)["error"]["code"] == "cannot-listen"
 
 
+@pytest.mark.slow
 def test_data_directory_that_is_a_file_fails_with_cannot_start(tmp_path, clean_environment):
     (tmp_path / "file").touch()
 
@@ -116,6 +121,7 @@ def test_follow_prints_new_records_and_exits_with_130_on_interrupt(start):
     assert (follower.returncode, out, err.strip()) == (130, "", "")
 
 
+@pytest.mark.slow
 def test_produce_from_a_pipe_sends_lines_as_they_arrive_and_can_be_interrupted(start):
     _, ready = start("--in-memory")
     with subprocess.Popen(
@@ -151,7 +157,7 @@ def test_consume_exits_quietly_when_its_output_pipe_closes(start):
     assert err == ""
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_group_member_commits_printed_records_and_leaves_on_a_signal(start, number):
     _, ready = start("--in-memory")
@@ -190,6 +196,7 @@ def test_group_member_with_a_closed_output_pipe_leaves_without_committing(start)
     assert (described["state"], described["offsets"]) == ("Empty", [])
 
 
+@pytest.mark.slow
 def test_environment_configures_the_broker_and_an_unknown_variable_is_named(start, monkeypatch, tmp_path):
     monkeypatch.setenv("EXACTLOG_FLUSH_MODE", "none")
     _, ready = start("--in-memory")

@@ -241,7 +241,7 @@ async def check_history(log_url, topic, store, *, seed, steps, broker=None):
         await world.check(writers)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["memory", "sqlite"])
 @pytest.mark.parametrize("seed", range(3))
 async def test_random_histories_match_the_model(log_url, topic, tmp_path, seed, kind):

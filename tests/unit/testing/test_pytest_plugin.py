@@ -180,6 +180,7 @@ def test_passes(exactlog_broker):
     assert "topics" not in third.split("short test summary")[0]
 
 
+@pytest.mark.slow
 def test_faults_end_with_their_test_and_the_broker_is_not_recompiled(run_suite):
     shown = run_suite(
         """

@@ -110,10 +110,8 @@ def flips_of(batch, seed):
         yield byte, chance.randrange(8)
 
 
-@pytest.mark.sample(1)
-@pytest.mark.parametrize(
-    "which", [pytest.param(which, marks=() if which == 1 else pytest.mark.slow) for which in range(12)]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("which", range(12))
 async def test_bit_flip_in_the_data_topic_loses_at_most_its_batch(opened, written, damage, topics, which):
     all_batches = await batches(opened, topics.data)
     assert len(all_batches) == 12

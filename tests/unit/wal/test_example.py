@@ -50,6 +50,7 @@ def test_killed_store_recovers_and_does_not_replay_flushed_tables(store):
     assert shown(store) == {"replayed": 2, "tables": expected}
 
 
+@pytest.mark.slow
 def test_unknown_command_prints_the_usage(store):
     assert "table_store.py DIR put" in store("nothing").stderr
 

@@ -97,6 +97,7 @@ def test_blocking_api_calls_flushed_in_the_callers_thread_and_survives_its_error
     assert threads == [threading.current_thread()]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("accept_loss", [False, True])
 async def test_read_only_openings_succeed_while_the_owner_marks_and_cleans(exactlog_broker, accept_loss):
     async def flush_continuously():

@@ -99,6 +99,7 @@ async def test_trimmed_topic_is_checked_by_head_rows(broker, log_url):
                 assert await journals[topic, key_id].pointer() == 1
 
 
+@pytest.mark.slow
 @settings(max_examples=15, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(partition_count=st.integers(1, 12), keys=st.lists(st.text(min_size=1, max_size=5), max_size=12, unique=True))
 async def test_unchanged_topic_is_never_rejected(broker, log_url, partition_count, keys):

@@ -38,7 +38,7 @@ async def numbers(journal, *bounds):
     return [record.seq_nr async for record in journal.read(*bounds)]
 
 
-@pytest.mark.sample(8)
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("is_replicated", [False, True])
 @pytest.mark.parametrize("head_cache", [False, True])
 async def test_journal_with_huge_gaps_is_read_deleted_and_purged(log_url, store, topic, is_replicated, head_cache):

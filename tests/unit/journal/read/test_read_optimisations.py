@@ -227,7 +227,7 @@ async def test_records_of_other_journals_are_not_decoded(uncached, topic):
     assert counts[Spared.DECODING] == 10
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_replicated", [False, True])
 async def test_concurrent_appends_do_not_fetch_each_other(log_url, store, topic, is_replicated):
     """Each append checks the cache or the store for other writes to its journal, instead of scanning the log."""

@@ -318,6 +318,7 @@ class AbsentStore(MemoryJournalStore):
         raise Retriable("the store is away")
 
 
+@pytest.mark.slow
 async def test_replicator_can_be_cancelled_during_failure_handling():
     async with open_brokers("memory:") as brokers:  # runs on this loop, so responses take loop iterations, not time
         async with brokers() as client:

@@ -155,6 +155,7 @@ def random_action(chance, text):
     return Delete(to=chance.randint(1, 5), expect=expect) if kind < 0.9 else Purge(expect=expect)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 12))])
 async def test_lookups_deliver_the_same_events_as_a_replay_at_any_lag(log_url, topic, monkeypatch, seed):
     chance = random.Random(seed)

@@ -47,7 +47,7 @@ def cells(kind):
     return sorted(((row["n"], row["text"], row["_corrupt_record"]) for row in rows), key=lambda row: row[0] or 0)
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("kind", TABLES, indirect=True)
 def test_mirror_equals_its_source_for_any_key_types_placeholders_and_commit_sizes(kind, run, seed):

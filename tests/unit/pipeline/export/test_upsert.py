@@ -87,7 +87,7 @@ def commit_and_die(export, parts, monkeypatch, *, is_committed):
             export.commit_parts(parts)
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(40))
 def test_upsert_equals_a_dict_for_any_partitioning_commit_sizes_and_kills(seed, tmp_path, monkeypatch):
     chance = random.Random(seed)
@@ -154,7 +154,8 @@ def test_corrupt_value_never_replaces_a_good_one(tmp_path):
     assert table_of(tmp_path) == {(b"a", 1): 1, (b"b", 2): 1, (b"c", CORRUPT): 1, (b"d", 4): 1}
 
 
-@pytest.mark.parametrize("is_optimized", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("is_optimized", [False, True])
 def test_ten_changed_keys_rewrite_a_small_part_of_the_table(tmp_path, is_optimized):
     export = exporter(tmp_path)
     export.commit(*(good(b"%d" % number, number) for number in range(20_000)))

@@ -73,6 +73,7 @@ def test_missing_directory_is_rejected_by_the_call(tmp_path):
         read_arrow(path=tmp_path / "missing")
 
 
+@pytest.mark.slow
 def test_read_and_lookup_module_work_without_pyspark(path):
     done = subprocess.run([sys.executable, "-c", WITHOUT_SPARK, path], capture_output=True, text=True, check=False)
 

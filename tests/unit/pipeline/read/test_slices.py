@@ -42,6 +42,7 @@ def where(request, broker):
     return {request.param: str(broker.data_dir) if request.param == "path" else broker.bootstrap_servers}
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("rows_max", [3, arrow_rows.ROWS_MAX])
 def test_time_range_selects_by_timestamp_although_timestamps_are_out_of_order(where, monkeypatch, rows_max):
     monkeypatch.setattr(arrow_rows, "ROWS_MAX", rows_max)
@@ -54,6 +55,7 @@ def test_time_range_selects_by_timestamp_although_timestamps_are_out_of_order(wh
         assert rows.to_pydict() == {"total": expected, "row_seq": list(range(len(expected)))}
 
 
+@pytest.mark.sample(1)
 def test_read_starts_at_the_first_match(where):
     with closing(open_source(parse_read_options(where | {"topics": "orders"}))) as source:
         extents = source.extents()

@@ -126,7 +126,7 @@ def follow(filesystem, newest):
     assert table.snapshot().version == newest
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @both
 @pytest.mark.parametrize("work", [open_table, list_newest, state_oldest, follow])
 def test_operation_cost_is_independent_of_the_version_count(tables, is_packed, work):
@@ -201,7 +201,7 @@ def list_everything(filesystem, newest):
     assert sum(1 for _ in TableReader(filesystem, DIRECTORY).versions()) == newest + 1
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @both
 @pytest.mark.parametrize("work", [read_everything, read_everything_with_versions, list_everything])
 def test_full_read_cost_is_linear_in_the_version_count(tables, is_packed, work):
@@ -216,6 +216,7 @@ def test_full_read_cost_is_linear_in_the_version_count(tables, is_packed, work):
     assert operations_of_more.count("list_names") == 2  # the partition's directory and its delta log
 
 
+@pytest.mark.slow
 def test_packing_reads_every_commit_once_and_lists_the_directory_once(tables):
     for versions, loose, expected in tables:
         filesystem = copy_of(loose)
@@ -237,6 +238,7 @@ def test_packing_reads_every_commit_once_and_lists_the_directory_once(tables):
         assert packs(filesystem) == [(1_000 * index, 1_000 * index + 999) for index in range(count)]
 
 
+@pytest.mark.slow
 def test_next_pack_cost_is_independent_of_the_version_count(tables):
     few = packed_but_one(tables[1][1], packs_made=1)
     many = packed_but_one(tables[1][1], packs_made=len(list(plans_of(tables[1][1]))) - 1)
@@ -255,7 +257,7 @@ def packed_but_one(filesystem, *, packs_made):
     return filesystem
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @both
 def test_vacuum_touches_little_besides_the_expired_files(tables, is_packed):
     for versions, loose, in_packs in tables:

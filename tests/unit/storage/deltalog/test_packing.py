@@ -395,7 +395,7 @@ def test_packing_crash_at_any_operation_loses_nothing_and_can_resume(written):
     assert crashed_at(content, steps) is None
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("luck", [None, 1, 2, 3])
 def test_packing_power_cut_at_any_operation_loses_nothing_and_can_resume(written, luck):
     content, state = written

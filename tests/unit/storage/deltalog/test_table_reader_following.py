@@ -108,6 +108,7 @@ def test_refresh_reads_only_the_new_versions():
     disk.close()
 
 
+@pytest.mark.slow
 def test_following_a_growing_segment_has_constant_cost_per_batch(caplog):
     """The segment's index is in the writer's memory, so the reader extends its own index as it reads."""
     costs = []

@@ -110,6 +110,7 @@ def test_replay_is_idempotent(seed):
     assert table_files(once) == table_files(files_below(written(versions=4, unpublished=seed % 3)))
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("seed", range(10))
 def test_replay_interrupted_at_any_step_can_be_repeated(seed):
     """Cut the power at every step of the replay."""

@@ -325,7 +325,7 @@ def test_vacuum_crash_at_any_operation_leaves_a_valid_table(request, fixture):
     assert crashed_at(content, 10, steps) is None
 
 
-@pytest.mark.sample(4)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("luck", [None, 1, 2, 3])
 @pytest.mark.parametrize("fixture", ["written", "packed"])
 def test_vacuum_power_cut_at_any_operation_leaves_a_valid_table(request, fixture, luck):

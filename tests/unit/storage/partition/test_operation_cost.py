@@ -55,7 +55,7 @@ def cost_of_opening(disk):
 # --- opening -----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.sample(1)
+@pytest.mark.slow
 @pytest.mark.parametrize("flush_mode", FlushMode)
 def test_open_costs_the_same_with_ten_times_the_versions(flush_mode):
     costs = [cost_of_opening(grown(versions=versions, flush_mode=flush_mode)) for versions in (203, 2_003)]
@@ -66,6 +66,7 @@ def test_open_costs_the_same_with_ten_times_the_versions(flush_mode):
     assert abs(bytes_read_of_more - bytes_read) <= DIGITS
 
 
+@pytest.mark.slow
 def test_open_with_unpublished_data_costs_the_same_with_ten_times_the_versions():
     costs = []
     for versions in (203, 2_003):
@@ -78,6 +79,7 @@ def test_open_with_unpublished_data_costs_the_same_with_ten_times_the_versions()
     assert abs(costs[1][1] - costs[0][1]) <= DIGITS
 
 
+@pytest.mark.slow
 def test_table_reader_open_costs_the_same_with_ten_times_the_versions():
     costs = []
     for versions in (203, 2_003):
@@ -101,6 +103,7 @@ def test_version_lookup_by_time_is_logarithmic():
     assert costs[1] - costs[0] <= 4
 
 
+@pytest.mark.slow
 def test_version_lookup_by_time_searches_packs_without_reading_them_whole():
     assert operations_of_version_lookup(versions=2_048) <= math.log2(2_048) ** 2 / 2
 
@@ -144,6 +147,7 @@ def logs_of_both_sizes(*, reopen, config=None):
         yield disk, (disk.open())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("worst", [worst_read, worst_time_look_up])
 def test_lookup_in_sixteen_times_the_batches_reads_at_most_four_more_index_rows(worst, caplog):
     """After a restart the index rows are in a file, and the binary search reads one row per step."""
@@ -164,6 +168,7 @@ def test_offset_lookup_is_logarithmic_in_the_index_rows():
         assert operations <= math.log2(rows) + 6
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("worst", [worst_read, worst_time_look_up])
 def test_lookup_cost_is_constant_while_the_index_is_in_memory(worst):
     costs = []
@@ -179,6 +184,7 @@ def test_lookup_cost_is_constant_while_the_index_is_in_memory(worst):
     assert abs(costs[0][0] - costs[1][0]) <= 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("worst", [worst_read, worst_time_look_up])
 def test_lookup_costs_no_more_in_many_segments_than_in_one(worst, caplog):
     costs = []

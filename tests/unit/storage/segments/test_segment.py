@@ -289,7 +289,7 @@ DAMAGES = {
 }
 
 
-@pytest.mark.sample(27)
+@pytest.mark.sample(12)
 @pytest.mark.parametrize("kinds", [("index",), ("timeindex",), ("index", "timeindex")], ids=" and ".join)
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_corrupt_index_never_causes_a_wrong_result(disk, damage, kinds):
@@ -305,7 +305,7 @@ def test_corrupt_index_never_causes_a_wrong_result(disk, damage, kinds):
     check_every_look_up(disk.open())
 
 
-@pytest.mark.sample(9)
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_log_with_a_corrupt_index_accepts_appends_and_reopens(disk, damage):
     fill(disk, disk.open(), 7, first=200)  # these follow the checkpoint, and are replayed onto corrupt rows

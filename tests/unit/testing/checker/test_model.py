@@ -24,6 +24,7 @@ def path(tmp_path_factory):
     return tmp_path_factory.mktemp("histories") / "history.jsonl"
 
 
+@pytest.mark.slow
 @given(
     seed=st.integers(0, 10**6),
     version=st.sampled_from([1, 2]),
