@@ -40,7 +40,13 @@ UNKNOWN_TO_KIO = {
     "TxnOffsetCommit": {6},
     "WriteTxnMarkers": {0},
 }
-KNOWN_TO_KIO = [case for case in MESSAGES_AND_VERSIONS if kio_class(*case) is not None]
+UNKNOWN_NAMES = {
+    f"{api}{kind}-v{version}"
+    for api, versions in UNKNOWN_TO_KIO.items()
+    for version in versions
+    for kind in ("Request", "Response")
+}
+KNOWN_TO_KIO = [case for case in MESSAGES_AND_VERSIONS if name_of(case) not in UNKNOWN_NAMES]
 
 
 def check_against_kio(message, version):
@@ -77,11 +83,6 @@ def test_random_message_has_the_same_bytes_as_in_kio(case, data):
 
 
 def test_kio_knows_all_but_a_few_versions():
-    unknown = {name_of(case) for case in MESSAGES_AND_VERSIONS if case not in KNOWN_TO_KIO}
+    unknown = {name_of(case) for case in MESSAGES_AND_VERSIONS if kio_class(*case) is None}
 
-    assert unknown == {
-        f"{api}{kind}-v{version}"
-        for api, versions in UNKNOWN_TO_KIO.items()
-        for version in versions
-        for kind in ("Request", "Response")
-    }
+    assert unknown == UNKNOWN_NAMES
