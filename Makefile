@@ -63,7 +63,11 @@ spark-jars: $(VENV)/.spark ## download Spark's Kafka and Delta connectors into .
 .PHONY: test
 test: ## static checks and the quick tier; under 15 minutes on two cores (Spark cases need JDK 17+)
 	@$(MAKE) --silent -j3 $(VENV)/.dev
-	@$(MAKE) -j3 static $(VENV)/.collected check-compiled
+	@$(MAKE) -j2 static $(VENV)/.collected
+	@$(MAKE) -j2 quick-tier check-compiled
+
+.PHONY: quick-tier
+quick-tier: $(VENV)/.dev
 	$(PYTEST) -q -n $(JOBS) $(ARGS)
 
 .PHONY: test-fast
@@ -104,9 +108,10 @@ static: $(VENV)/.dev compile ## formatting, lint, types and import contracts
 	$(BIN)/mypy --no-error-summary --no-incremental
 	@$(BIN)/lint-imports > $(VENV)/lint-imports.txt || { cat $(VENV)/lint-imports.txt; exit 1; }
 
+# The low priority lets this check use the time in which the tests of `make test` wait.
 .PHONY: check-compiled
 check-compiled: $(VENV)/.dev ## check that the request path can be compiled, without a C compiler
-	$(BIN)/python -m tools.native_check
+	nice $(BIN)/python -m tools.native_check
 
 ##@ Measure
 .PHONY: bench
