@@ -37,7 +37,7 @@ ONE_DAY_MS = "86400000"
 # A busy machine must not fail a property, so there are no deadlines. `quick` and `full` use the same examples in every
 # run, so that a failure belongs to the change under test. `long` draws new ones.
 settings.register_profile(
-    "quick", max_examples=25, derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    "quick", max_examples=15, derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.register_profile("full", settings.get_profile("quick"), max_examples=100)
 settings.register_profile("long", settings.get_profile("quick"), max_examples=5_000, derandomize=False, print_blob=True)

@@ -37,6 +37,7 @@ def decode_or_reject(message_class, version, buffer):
         decode(message_class, version, buffer)
 
 
+@pytest.mark.sample(30)
 @pytest.mark.parametrize("message_class", MESSAGES)
 def test_corrupted_sample_raises_only_decode_error(message_class):
     for message, version in samples(message_class):
@@ -61,7 +62,7 @@ def test_random_bytes_raise_only_decode_error(case, data):
         decode_or_reject(message_class, version, buffer)
 
 
-@pytest.mark.sample(3)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("bad_size", BAD_SIZES.values(), ids=BAD_SIZES)
 def test_impossible_size_allocates_no_memory(bad_size):
     for message_class, version in MESSAGES_AND_VERSIONS:

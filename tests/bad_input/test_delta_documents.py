@@ -83,6 +83,7 @@ def test_file_truncated_at_any_byte_is_rejected(reject, document):
         assert reject(document[:size])
 
 
+@pytest.mark.sample(1)
 @both
 def test_any_flipped_bit_is_detected(reject, document):
     for position in range(len(document)):

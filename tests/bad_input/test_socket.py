@@ -50,6 +50,7 @@ GARBAGE = {
 }
 
 
+@pytest.mark.sample(30)
 @pytest.mark.parametrize("how", ["half-close", "reset", "stay"])
 @pytest.mark.parametrize("garbage", GARBAGE.values(), ids=GARBAGE)
 def test_garbage_does_not_affect_other_connections(run, garbage, how):

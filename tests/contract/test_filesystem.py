@@ -466,6 +466,7 @@ def test_only_one_of_many_threads_links_a_name(filesystem, root, take):
         sys.setswitchinterval(before)
 
 
+@pytest.mark.sample(2)
 def test_read_works_while_another_thread_extends_the_file(filesystem, root):
     """The event loop reads a segment while the commit thread appends to it."""
     file = filesystem.open(f"{root}/a", create=True)

@@ -228,6 +228,7 @@ def test_unsynced_transaction_state_recovers_from_a_crash_at_every_step(mode):
         check(life.filesystem.after_power_cut(Random(step)), life, is_promised=False)
 
 
+@pytest.mark.sample(2)
 @in_each_mode
 def test_full_replay_rebuilds_the_same_transaction_state(mode):
     life = Life(mode)

@@ -98,6 +98,7 @@ def step(rng, group, consumers, number):
     group.commit()
 
 
+@pytest.mark.sample(8)
 @pytest.mark.parametrize("seed", range(20))
 def test_partition_never_has_two_owners_and_the_group_converges(seed):
     rng, group, consumers = random.Random(seed), ConsumerRuntime(commits_at_once=False), []

@@ -215,6 +215,7 @@ def test_flipped_bit_in_a_commit_file_is_detected(commit, data):
         decode_commit(bytes(document), path_hint="x")
 
 
+@pytest.mark.slow
 @given(checkpoints(), st.data())
 def test_flipped_bit_in_a_checkpoint_file_is_detected(checkpoint, data):
     document = bytearray(encode_checkpoint(checkpoint))

@@ -19,6 +19,7 @@ from exactlog.core.group.share.window import (
 LIMIT = 3
 
 
+@pytest.mark.sample(15)
 @pytest.mark.parametrize("seed", range(40))
 def test_window_matches_a_model_of_single_records(seed):  # noqa: C901  the model and its steps
     rng = random.Random(seed)

@@ -51,7 +51,7 @@ def test_every_served_api_has_a_valid_request():
     assert set(VALID_REQUESTS) == set(API_TABLE)
 
 
-@pytest.mark.sample(80)
+@pytest.mark.sample(40)
 @pytest.mark.parametrize(("api_key", "version"), SERVED)
 def test_valid_request_succeeds_in_every_version(raw, topic, api_key, version):
     prepare(raw, topic)

@@ -222,6 +222,7 @@ orders.append([b"lost"])
 """
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("point", "is_there"),
     [

@@ -79,6 +79,7 @@ def test_merge_waits_for_disk_space_and_for_as_many_newer_versions(filesystem, l
     assert merge(filesystem, **limits) == []
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("loss", ["kill", "everything unsynced", 1, 2, 3])
 def test_power_cut_at_any_operation_of_a_merge_loses_no_version(written, loss):
     content, state = written

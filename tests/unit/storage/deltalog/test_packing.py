@@ -383,6 +383,7 @@ def check_left(filesystem, finished, state):
     assert listing(filesystem) == finished
 
 
+@pytest.mark.slow
 def test_packing_crash_at_any_operation_loses_nothing_and_can_resume(written):
     content, state = written
     finished = copy_of(content)

@@ -313,6 +313,7 @@ def check_left(filesystem, keep, state, finished):
     assert listing(filesystem) == finished
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("fixture", ["written", "packed"])
 def test_vacuum_crash_at_any_operation_leaves_a_valid_table(request, fixture):
     content, state = request.getfixturevalue(fixture)

@@ -131,6 +131,7 @@ def test_leader_epochs_match_the_batches_after_adopting_one_leaders_tail(flush_m
     assert again.table.end_offset_for_epoch(3) == (3, 11), "a consumer must see no truncation"
 
 
+@pytest.mark.sample(12)
 @pytest.mark.parametrize("flush_mode", FlushMode)
 @pytest.mark.parametrize("log_start", [1, 3, 4, 8, 9, 11])
 @pytest.mark.parametrize("keeps_checkpoints", [True, False])

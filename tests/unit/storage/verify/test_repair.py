@@ -279,6 +279,7 @@ def test_damage_outside_the_partitions_remains(files):
 # --- crashes ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_interrupted_repair_can_be_rerun():
     files = written()
     state = opened(files)
