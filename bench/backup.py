@@ -76,7 +76,7 @@ def _backups(session: Session) -> Backups:
     for size, count in (("small", quarter), ("large", 3 * quarter)):
         with new_broker(session, *UNSYNCED, data=folder / "data") as broker:
             shape = {"partitions": PARTITIONS, "size": RECORD_BYTES, "batch": 8 * RECORD_BYTES}
-            loadgen("produce", broker.address, topic="large", **shape, batch=64 * KIB, n=count)
+            loadgen("produce", broker.address, topic="large", **shape, n=count)
         peaks[f"create-{size}"] = _command("create", folder / size, "--data-dir", folder / "data")[1]
         peaks[f"restore-{size}"] = _restore(folder / size)[1]
     return Backups(folder / "data", folder / "large", peaks)
