@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from exactlog.broker.services import BrokerServices, allows_format
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.table_segments import last_rewritten
+from exactlog.core.model.cluster_format import ClusterFormat
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.topic_name import is_internal
 from exactlog.storage.fault_points import COMPACTION_AFTER_PUBLISH, COMPACTION_BEFORE_PUBLISH
@@ -186,7 +187,7 @@ class LogCleaner:
         if not any(_is_overdue(segment, config, now_ms=now_ms) for segment in active):
             return
         # In format 1, the last segment cannot be rewritten.
-        if allows_format(self._cluster, 2) and partition.upgrade_format():
+        if allows_format(self._cluster, ClusterFormat.RELEASE_0_2) and partition.upgrade_format():
             await await_callback(partition.when_published)
         if partition.has_current_format:
             partition.roll()

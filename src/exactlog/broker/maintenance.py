@@ -16,6 +16,7 @@ from exactlog.broker.topics.topic_registry import NotOpenYet, Topic
 from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
 from exactlog.core.deltalog.wrong_times import is_ahead
+from exactlog.core.model.cluster_format import ClusterFormat
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
 from exactlog.storage.guarded_clock import deletion_time_ms
@@ -104,7 +105,7 @@ class TopicMaintenance:
         for partition in self._topics.open_partitions():
             # Only a table that is long enough to be packed gains from the newer format.
             is_long = partition.table.version >= PACK_VERSIONS
-            if is_long and allows_format(self._cluster, 2) and partition.upgrade_format():
+            if is_long and allows_format(self._cluster, ClusterFormat.RELEASE_0_2) and partition.upgrade_format():
                 await changed.add(partition)
             await self._expire_versions(partition)
         await changed.wait()

@@ -9,6 +9,7 @@ from weakref import WeakKeyDictionary
 
 from exactlog.broker.services import BrokerServices, allows_format
 from exactlog.core.deltalog.merge_planning import MERGED_BYTES_MAX
+from exactlog.core.model.cluster_format import ClusterFormat
 from exactlog.core.model.errors import DamageError
 from exactlog.storage.deltalog.merging import PackMerger
 from exactlog.storage.deltalog.usage import DeltaLogUsage
@@ -17,7 +18,8 @@ from exactlog.storage.partition.partition_log import PartitionLog
 
 _logger = logging.getLogger(__name__)
 
-_CLUSTER_FORMAT: Final = 4  # Release 0.3.0 reads a merged pack, but scans all of it to find one version.
+_CLUSTER_FORMAT: Final = ClusterFormat.RELEASE_0_4
+"""Release 0.3.0 reads a merged pack, but scans all of it to find one version."""
 _FREE_SPACE_DIVISOR: Final = 4  # A cluster member also writes the pack to its replication log.
 
 

@@ -27,6 +27,7 @@ from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.listeners import Listener
 from exactlog.core.model.authorization import AllowAll, Authorizer
 from exactlog.core.model.clock import Clock
+from exactlog.core.model.cluster_format import ClusterFormat
 from exactlog.core.model.metrics import Counter, Registry
 from exactlog.core.model.topic_name import INTERNAL_TOPICS, SCHEMAS_TOPIC
 from exactlog.core.protocol.messages.api_versions import ApiVersion
@@ -150,7 +151,7 @@ class Membership(Protocol):
         """Return the state of the cluster, for operators."""
 
 
-def allows_format(cluster: Membership | None, cluster_format: int) -> bool:
+def allows_format(cluster: Membership | None, cluster_format: ClusterFormat) -> bool:
     """Return whether the broker may store what a cluster format introduced, because no older release can take over.
 
     `docs/formats/cluster_state_format.md` lists what each format allows.
@@ -227,7 +228,7 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     @property
     def has_share_groups(self) -> bool:
         """Whether share groups and group settings may be used, because every possible leader knows them."""
-        return allows_format(self.cluster, 3)
+        return allows_format(self.cluster, ClusterFormat.RELEASE_0_3)
 
     def is_internal(self, topic: str) -> bool:
         """Return whether only the broker may write to a topic: a coordinator's, or that of its schema registry."""

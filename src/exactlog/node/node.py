@@ -43,6 +43,7 @@ from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.authorization import AllowAll, Authorizer
 from exactlog.core.model.clock import Clock
+from exactlog.core.model.cluster_format import ClusterFormat
 from exactlog.core.model.errors import ConfigError, InvariantError, UnsafeDiskError
 from exactlog.core.model.limits import HTTP_CONNECTIONS_MAX, UNCOMMITTED_BYTES_PER_BROKER_MAX
 from exactlog.core.model.metrics import Registry
@@ -395,7 +396,7 @@ class _Parts:
         )
         self.running.when_changed(lambda config: self.topics.set_defaults(config.topic_defaults))
         self.groups = GroupCoordinator(
-            may_mix_protocols=lambda: allows_format(node.membership, 3),
+            may_mix_protocols=lambda: allows_format(node.membership, ClusterFormat.RELEASE_0_3),
             restored_epoch=self.catalog.restored_epoch(),
             config=config,
             topics=self.topics,
@@ -516,7 +517,7 @@ class _Parts:
             transactions=self.transactions,
             leader_epoch=leader_epoch,
             is_member=node.membership is not None,
-            allows_format_2=lambda: allows_format(node.membership, 4),
+            allows_format_2=lambda: allows_format(node.membership, ClusterFormat.RELEASE_0_4),
             clock_watch=self.clock_watch,
             timers=self.timers,
             clock=node.clock,
@@ -584,7 +585,7 @@ class _Parts:
                 is_journaled=self.durability.is_journaled,
                 boot_epoch=note_boot(self.catalog, leader_epoch),
                 has_test_clock=is_test_clock(self._node.clock),
-                allows_current_format=lambda: allows_format(self._node.membership, 2),
+                allows_current_format=lambda: allows_format(self._node.membership, ClusterFormat.RELEASE_0_2),
             ),
             background=self.background,
             mark_dirty=self.scheduler.mark_dirty,

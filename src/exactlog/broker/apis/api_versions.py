@@ -13,6 +13,7 @@ import re
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.services import BrokerServices, allows_format
 from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.core.model.cluster_format import ClusterFormat
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.api_versions import (
     ApiVersion,
@@ -80,11 +81,12 @@ def supported_features(config: BrokerConfig, api_version: int) -> tuple[Supporte
 def finalized_features(broker: BrokerServices) -> tuple[FinalizedFeatureKey, ...]:
     """Return the active levels. Clients use them, not the API versions, to decide to skip AddPartitionsToTxn."""
     config = broker.config
+    has_dead_letters = allows_format(broker.cluster, ClusterFormat.RELEASE_0_4)
     levels = {
         METADATA_FEATURE: METADATA_LEVEL,
         TRANSACTION_FEATURE: config.transaction_version if config.transactions_enabled else 0,
         GROUP_FEATURE: int(config.has_consumer_protocol),
-        SHARE_FEATURE: 2 if allows_format(broker.cluster, 4) else int(broker.has_share_groups),  # 2 has dead letters
+        SHARE_FEATURE: 2 if has_dead_letters else int(broker.has_share_groups),
     }
     return tuple(
         FinalizedFeatureKey(name=name, max_version_level=level, min_version_level=level)

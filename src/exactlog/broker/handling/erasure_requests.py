@@ -3,6 +3,7 @@
 from typing import Final
 
 from exactlog.broker.services import BrokerServices, allows_format
+from exactlog.core.model.cluster_format import ClusterFormat
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.protocol.messages.delete_records import CHECK_ERASURE, STILL_RUNNING, ErasureStatus
@@ -20,7 +21,7 @@ async def erasure_status(
         return ErrorCode.NOT_LEADER_OR_FOLLOWER, ErasureStatus()
     if "compact" in topic.config.cleanup_policy:
         return ErrorCode.POLICY_VIOLATION, ErasureStatus(error_message="the topic is compacted")
-    if not allows_format(broker.cluster, 2):
+    if not allows_format(broker.cluster, ClusterFormat.RELEASE_0_2):
         return ErrorCode.POLICY_VIOLATION, ErasureStatus(error_message="run `exactlog cluster upgrade` first")
     if erasure_offset == CHECK_ERASURE:
         return ErrorCode.NONE, ErasureStatus(is_cluster=broker.cluster is not None)

@@ -25,6 +25,7 @@ from exactlog.core.cluster.cluster_state_format import MemberEntry
 from exactlog.core.cluster.link_format import Forward, KafkaFrame
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.listeners import SecurityProtocol
+from exactlog.core.model.cluster_format import ClusterFormat
 from exactlog.core.model.limits import REQUEST_WITHOUT_RECORDS_BYTES_MAX
 from exactlog.network.connection import Peer
 
@@ -33,7 +34,7 @@ _logger = logging.getLogger(__name__)
 POLL_S: Final = 0.02
 _IN_FLIGHT_MAX: Final = 16  # for each follower; further requests wait
 _MESSAGE_OVERHEAD_BYTES: Final = 1024
-_FORWARD_SINCE_FORMAT: Final = 2
+_FORWARD_SINCE_FORMAT: Final = ClusterFormat.RELEASE_0_2
 
 
 class Forwarder:

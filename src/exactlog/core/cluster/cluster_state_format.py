@@ -5,13 +5,14 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
+from exactlog.core.model.cluster_format import ClusterFormat
 from exactlog.core.model.errors import DecodeError
 
-FORMAT_VERSION: Final = 4
+FORMAT_VERSION: Final = max(ClusterFormat).value
 """The newest format. Releases that know only an older one cannot be members of a cluster that has this one."""
 DIGEST_PREFIX: Final = "digest:"
 """Marks the stored value of a confidential setting."""
-_STORES_ALL_SETTINGS_SINCE: Final = 4
+_STORES_ALL_SETTINGS_SINCE: Final = ClusterFormat.RELEASE_0_4
 
 
 class MemberEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -12,6 +12,8 @@ from typing import Final, assert_never
 
 from msgspec import Struct
 
+from exactlog.core.model.cluster_format import ClusterFormat
+
 ConfigValue = bool | int | float | str | tuple[str, ...]
 
 INT_MAX: Final = 2**31 - 1
@@ -111,7 +113,7 @@ class ConfigKey(Struct, frozen=True, kw_only=True):
     broker_aliases: tuple[str, ...] = ()
     is_dynamic: bool = False
     is_extension: bool = False
-    cluster_format: int = 1
+    cluster_format: ClusterFormat = ClusterFormat.RELEASE_0_1
 
     @property
     def attribute(self) -> str:

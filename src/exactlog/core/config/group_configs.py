@@ -27,6 +27,7 @@ from exactlog.core.config.definition import (
     index_config_keys,
     parse_config_value,
 )
+from exactlog.core.model.cluster_format import ClusterFormat
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 
@@ -54,19 +55,28 @@ class GroupConfig(Struct, frozen=True, kw_only=True, metaclass=SettingsMeta):
     share_session_timeout_ms: int = setting(45_000, "A member is removed after this long without a heartbeat.")
     share_heartbeat_interval_ms: int = setting(5_000, "The time between heartbeats.")
     share_acquire_mode: Literal["batch_optimized", "record_limit"] = setting(
-        "batch_optimized", "With record_limit, no member gets more records than it asks for.", cluster_format=4
+        "batch_optimized",
+        "With record_limit, no member gets more records than it asks for.",
+        cluster_format=ClusterFormat.RELEASE_0_4,
     )
     share_retry_backoff_ms: int = setting(
-        0, "The delay before a record's second delivery. It doubles for each later one.", Between(0), cluster_format=4
+        0,
+        "The delay before a record's second delivery. It doubles for each later one.",
+        Between(0),
+        cluster_format=ClusterFormat.RELEASE_0_4,
     )
     share_retry_backoff_max_ms: int = setting(
-        300_000, "The delay at which the doubling ends.", Between(0), cluster_format=4
+        300_000, "The delay at which the doubling ends.", Between(0), cluster_format=ClusterFormat.RELEASE_0_4
     )
     errors_deadletterqueue_topic_name: str = setting(
-        "", "The topic that gets a dead letter for each rejected or exhausted record.", cluster_format=4
+        "",
+        "The topic that gets a dead letter for each rejected or exhausted record.",
+        cluster_format=ClusterFormat.RELEASE_0_4,
     )
     errors_deadletterqueue_copy_record_enable: bool = setting(
-        default=False, documentation="Whether a dead letter has the record's key, value and headers.", cluster_format=4
+        default=False,
+        documentation="Whether a dead letter has the record's key, value and headers.",
+        cluster_format=ClusterFormat.RELEASE_0_4,
     )
 
     @property

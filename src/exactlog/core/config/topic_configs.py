@@ -27,6 +27,7 @@ from exactlog.core.config.definition import (
     unknown_key_hint,
 )
 from exactlog.core.model import limits
+from exactlog.core.model.cluster_format import ClusterFormat
 
 DAY_MS: Final = 24 * 60 * 60 * 1000
 SEGMENT_BYTES_LEAST: Final = 14
@@ -210,39 +211,39 @@ class TopicConfig(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
         False,
         "Acknowledge a produce only after its version file exists. Each group commit then writes one.",
         is_extension=True,
-        cluster_format=3,
+        cluster_format=ClusterFormat.RELEASE_0_3,
     )
     partitions_fixed: bool = setting(
         False,
         "Reject added partitions. The event journal sets it on its new topics.",
         is_extension=True,
-        cluster_format=3,
+        cluster_format=ClusterFormat.RELEASE_0_3,
     )
     confluent_key_schema_validation: bool = setting(
         False,
         "Reject records whose key lacks the id of a schema that its subject has registered.",
         is_extension=True,
-        cluster_format=2,
+        cluster_format=ClusterFormat.RELEASE_0_2,
     )
     confluent_key_subject_name_strategy: str = setting(
         _STRATEGIES[0],
         "How that validation derives the subject of a key.",
         OneOf(_STRATEGIES),
         is_extension=True,
-        cluster_format=2,
+        cluster_format=ClusterFormat.RELEASE_0_2,
     )
     confluent_value_schema_validation: bool = setting(
         False,
         "Reject records whose value lacks the id of a schema that its subject has registered.",
         is_extension=True,
-        cluster_format=2,
+        cluster_format=ClusterFormat.RELEASE_0_2,
     )
     confluent_value_subject_name_strategy: str = setting(
         _STRATEGIES[0],
         "How that validation derives the subject of a value.",
         OneOf(_STRATEGIES),
         is_extension=True,
-        cluster_format=2,
+        cluster_format=ClusterFormat.RELEASE_0_2,
     )
 
 
