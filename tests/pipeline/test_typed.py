@@ -223,3 +223,16 @@ def test_export_reports_records_deleted_under_its_tasks_once(spark, broker, tmp_
     assert (first.lost, second.lost) == ((LostRange("orders", 0, 0, 2),), (LostRange("orders", 0, 3, 4),))
     assert export_delta(spark, **arguments).lost == ()
     assert exported(tmp_path) == [b"c"]
+
+
+@pytest.mark.parametrize("order_by", [(), ["id"]])
+def test_timestamp_column_lets_a_read_select_by_event_time(spark, broker, caplog, order_by):
+    rows = spark.sql("SELECT id, date_add(DATE'2024-01-01', int(id * 2 % 5)) AS day FROM range(5)")
+    where = {"bootstrap": broker.bootstrap_servers, "topic": "orders"}
+
+    write_exactly_once(rows, **where, txn_app_id="a", txn_version=0, timestamp_column="day", order_by=order_by)
+
+    period = {"since": "2024-01-02T00:00:00Z", "until": "2024-01-04T00:00:00Z", "valueSchema": "id BIGINT"}
+    read = spark.read.format("exactlog").options(bootstrap=broker.bootstrap_servers, **period).load()
+    assert sorted(row.id for row in read.collect()) == [1, 3]
+    assert "5 row(s) written to topic orders" in caplog.text

@@ -85,6 +85,7 @@ def write_exactly_once(
     tasks_max: int | None = None,
     value_format: str | None = None,
     key_column: str | None = None,
+    timestamp_column: str | None = None,
     registry: str | None = None,
     avro_schema: str | None = None,
     trust_replay: bool = False,
@@ -109,6 +110,7 @@ def write_exactly_once(
             are fewer.
         value_format: `json` or `avro` encodes each row, with any columns, as one value.
         key_column: the column whose text is the key. It implies `value_format="json"`.
+        timestamp_column: the column that has each record's time. It also implies `value_format="json"`.
         registry: the URL of the schema registry, for `avro`.
         avro_schema: the schema to register for `avro`, or `latest`. None derives it from the columns.
         trust_replay: whether to skip the newest recorded micro-batch even if its input cannot be compared.
@@ -132,6 +134,7 @@ def write_exactly_once(
         compression,
         value_format,
         key_column,
+        timestamp_column,
         trust_replay,
         consecutive,
         registry,
@@ -152,6 +155,7 @@ def exactly_once_sink(
     tasks_max: int | None = None,
     value_format: str | None = None,
     key_column: str | None = None,
+    timestamp_column: str | None = None,
     registry: str | None = None,
     avro_schema: str | None = None,
     trust_replay: bool = False,
@@ -172,6 +176,7 @@ def exactly_once_sink(
         compression,
         value_format,
         key_column,
+        timestamp_column,
         trust_replay,
         consecutive,
         registry,
@@ -191,6 +196,7 @@ class _Writer(Struct, frozen=True):
     compression: str
     value_format: str | None
     key_column: str | None
+    timestamp_column: str | None
     trust_replay: bool
     consecutive: bool
     registry: str | None
@@ -209,6 +215,7 @@ class _Writer(Struct, frozen=True):
             "compression": self.compression,
             "valueFormat": self.value_format,
             "keyColumn": self.key_column,
+            "timestampColumn": self.timestamp_column,
             REGISTRY_OPTION: self.registry,
             "avroSchema": self.avro_schema,
             "txnTrustReplay": "true" if self.trust_replay else None,

@@ -63,14 +63,14 @@ def with_registered_schema(schema: "StructType", options: WriteOptions) -> Write
 def record_columns(rows: "Iterable[pa.RecordBatch]", options: WriteOptions) -> "Iterator[pa.RecordBatch]":
     """Yield batches that have only writable columns. It needs `check_input_schema` and `with_registered_schema`."""
     if options.is_typed:
-        from exactlog.pipeline.typed.encode import encode_rows  # noqa: PLC0415  only typed writes need it
         from exactlog.pipeline.typed.types_header_format import types_header  # noqa: PLC0415
+        from exactlog.pipeline.write.typed_records import typed_records  # noqa: PLC0415  only typed writes need these
 
         if options.avro is None:
             for batch in rows:
-                yield encode_rows(batch, key_column=options.key_column).append_column("headers", types_header(batch))
+                yield typed_records(batch, options).append_column("headers", types_header(batch))
         else:
-            yield from _as_avro((encode_rows(batch, key_column=options.key_column) for batch in rows), options.avro)
+            yield from _as_avro((typed_records(batch, options) for batch in rows), options.avro)
         return
     for batch in rows:
         names = [column_name(name, options) for name in batch.schema.names]

@@ -53,6 +53,8 @@ class Routing:
         rows = df.select("*", *(sf.col(column).alias(name) for name, column in self._sort_columns.items()))
         if self._options.is_typed:
             schema = StructType().add("key", "binary").add("value", "binary")
+            if self._options.timestamp_column is not None:
+                schema.add("timestamp", "timestamp")
             if self._options.avro is None:
                 schema.add("headers", ArrayType(StructType().add("name", "string").add("value", "binary")))
         else:

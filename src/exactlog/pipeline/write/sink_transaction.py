@@ -36,6 +36,7 @@ from exactlog.pipeline.write.batch_record import (
     parse_records,
 )
 from exactlog.pipeline.write.client_thread import ClientThread
+from exactlog.pipeline.write.expired_rows import ExpiredRows, warn_of_expired_rows
 from exactlog.pipeline.write.write_options import WriteOptions
 
 _log = logging.getLogger(__name__)
@@ -129,12 +130,14 @@ class TaskOutcome(msgspec.Struct, frozen=True):
     Attributes:
         written: the partitions that it wrote to.
         skipped: the topics whose rows it skipped because they already have the batch.
+        expired: the written rows that are already past their topic's retention.
     """
 
     transaction: SinkTransaction
     batch: BatchId
     written: tuple[WrittenPartition, ...]
     skipped: tuple[str, ...] = ()
+    expired: tuple[ExpiredRows, ...] = ()
 
 
 class TaskFailure(msgspec.Struct, frozen=True):
@@ -242,6 +245,8 @@ def commit(
 
     with ClientThread(options.connection, SINK_SETTINGS) as thread:
         thread.run(work)
+    expired = [each for outcome in outcomes for each in outcome.expired]
+    warn_of_expired_rows(expired, warn, bootstrap=options.bootstrap)
     return topics
 
 

@@ -8,7 +8,7 @@ import asyncio
 import random
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from itertools import chain
 from typing import TYPE_CHECKING, Final
@@ -20,9 +20,11 @@ from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError, U
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.sequences import add_to_sequence
 from exactlog.pipeline.tasks import freeze_modules
+from exactlog.pipeline.worker_warnings import warn_from_worker
 from exactlog.pipeline.write.batch_record import BatchId, is_recorded
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.encode import InvalidRowError, RecordRows, build_batch_of_rows, concatenate
+from exactlog.pipeline.write.expired_rows import ExpiredRowCounter
 from exactlog.pipeline.write.partitioner import PartitionedRows
 from exactlog.pipeline.write.sink_transaction import (
     SINK_SETTINGS,
@@ -110,6 +112,7 @@ def write_alone(
     *,
     spread_from: int = 0,
     own_records: OwnRecords | None = None,
+    warn: Callable[[str], None] = warn_from_worker,
 ) -> TaskOutcome:
     """Write all rows of a transaction from this process and commit it. Any failure of the write aborts it."""
     try:
@@ -118,7 +121,7 @@ def write_alone(
         if not isinstance(error, UnavailableError):
             abort(options, transaction)
         raise
-    commit(options, [outcome], own_records=own_records)
+    commit(options, [outcome], own_records=own_records, warn=warn)
     return outcome
 
 
@@ -173,16 +176,21 @@ def write_rows(
             spread_from=spread_from,
             now_ms=lambda: time.time_ns() // 1_000_000,
         )
+        expired = ExpiredRowCounter(
+            lambda topic: thread.run(lambda client: client.describe_topic(topic, configs="optional")),
+            now_ms=time.time_ns() // 1_000_000,
+        )
         writer = _TransactionWriter(thread, options, transaction)
         for arrow_batch in rows:
             for topic_partition, partition_rows in partitioned.cut(arrow_batch):
                 if is_recorded(options, batch, transaction.recorded.get(topic_partition.topic)):
                     skipped.add(topic_partition.topic)
                 else:
+                    expired.add(topic_partition.topic, partition_rows.timestamps_ms)
                     writer.add(topic_partition, partition_rows)
         written = writer.finish()
     freeze_modules()
-    return TaskOutcome(transaction, batch, written, tuple(sorted(skipped)))
+    return TaskOutcome(transaction, batch, written, tuple(sorted(skipped)), expired.result())
 
 
 class _PartitionBuffer:

@@ -9,7 +9,7 @@ topic       the target topic, if the option `topic` is not set
 A write with `kafka.bootstrap.servers` follows the rules of Spark's Kafka sink: it ignores other columns and
 `timestamp`, the option `topic` overrides the column, and it needs no `txnAppId`.
 
-With `valueFormat` or `keyColumn`, the columns can be any, and each row becomes a JSON or Avro value.
+With `valueFormat`, `keyColumn` or `timestampColumn`, the columns can be any, and each row becomes a JSON or Avro value.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -53,6 +53,7 @@ WRITE_OPTION_NAMES: Final = (
     "compression",
     "valueFormat",
     "keyColumn",
+    "timestampColumn",
     "avroSchema",
     REGISTRY_OPTION,
     *LOGIN_OPTIONS,
@@ -66,6 +67,7 @@ _OF_SPARK: Final = frozenset({"checkpointlocation", "queryname"})  # Spark passe
 _NUMBER_MAX: Final = {"txnVersion": 2**63 - 2, "transactionTimeoutMs": 2**31 - 1}
 _CODECS: Final = {codec.name.lower(): codec for codec in Compression}
 _BYTES: Final = ("binary", "string")
+_TIME_TYPES: Final = ("timestamp", "date", "string", "char", "varchar")
 COLUMN_TYPES: Final[Mapping[str, tuple[str, ...]]] = {
     "key": _BYTES,
     "value": _BYTES,
@@ -118,6 +120,7 @@ class WriteOptions(Struct, frozen=True, kw_only=True):
         is_typed: whether each row is encoded as one value.
         avro: how the values are written as Avro. None writes JSON.
         key_column: the column of a typed row that is also its key.
+        timestamp_column: the column of a typed row that is also its timestamp.
         has_kafka_rules: whether the rules of Spark's Kafka sink apply.
     """
 
@@ -135,6 +138,7 @@ class WriteOptions(Struct, frozen=True, kw_only=True):
     is_typed: bool = False
     avro: AvroOptions | None = None
     key_column: str | None = None
+    timestamp_column: str | None = None
     has_kafka_rules: bool = False
 
     @property
@@ -189,9 +193,10 @@ def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) 
         txn_query=given.get("txnQuery"),
         trusts_replay=_flag(given, "txnTrustReplay"),
         is_consecutive=_flag(given, "txnConsecutive"),
-        is_typed="valueFormat" in given or "keyColumn" in given,
+        is_typed="valueFormat" in given or "keyColumn" in given or "timestampColumn" in given,
         avro=_avro_options(given),
         key_column=given.get("keyColumn"),
+        timestamp_column=given.get("timestampColumn"),
         has_kafka_rules=has_kafka_rules,
     )
 
@@ -227,7 +232,7 @@ def check_columns(columns: Iterable[tuple[str, str]], options: WriteOptions) -> 
         InvalidColumnsError: a column is unknown, repeated, missing, or of the wrong type.
     """
     if options.is_typed:
-        _check_typed_columns([name for name, _ in columns], options)
+        _check_typed_columns(list(columns), options)
         return
     seen: set[str] = set()
     for given_name, type_name in columns:
@@ -263,17 +268,25 @@ def check_columns(columns: Iterable[tuple[str, str]], options: WriteOptions) -> 
         )
 
 
-def _check_typed_columns(names: Sequence[str], options: WriteOptions) -> None:
+def _check_typed_columns(columns: Sequence[tuple[str, str]], options: WriteOptions) -> None:
+    names = [name for name, _ in columns]
     if options.topic is None:
         raise InvalidColumnsError(
             "no target topic: every column of a typed row is part of its value", hint='option("topic", NAME)'
         )
     if repeated := next((name for name in names if names.count(name) > 1), None):
         raise InvalidColumnsError(f"there are two columns {repeated}", hint="drop or rename one of them")
-    if options.key_column is not None and options.key_column not in names:
-        raise InvalidColumnsError(
-            f"the key column {options.key_column} does not exist", hint=f"The columns are {', '.join(names)}."
-        )
+    for role, name in (("key", options.key_column), ("timestamp", options.timestamp_column)):
+        if name is not None and name not in names:
+            raise InvalidColumnsError(
+                f"the {role} column {name} does not exist", hint=f"The columns are {', '.join(names)}."
+            )
+    for name, type_name in columns:
+        if name == options.timestamp_column and not type_name.startswith(_TIME_TYPES):
+            raise InvalidColumnsError(
+                f"the timestamp column {name} must be a timestamp, a date or a string, not {type_name}",
+                hint="Convert a number with timestamp_seconds or timestamp_millis.",
+            )
 
 
 def _by_documented_name(options: Mapping[str, str], *, is_stream: bool) -> dict[str, str]:

@@ -1,0 +1,70 @@
+"""Takes the timestamps of records from a column of their rows, for loads and typed writes."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime, timedelta
+from decimal import Decimal
+from typing import Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from exactlog.core.model.errors import ExactlogError
+from exactlog.pipeline.typed.advice import shortened
+from exactlog.pipeline.typed.cells import EPOCH, MISFITS, POINT_NUMBER, CellRules
+from exactlog.pipeline.typed.value_conventions import EPOCH_UNITS, ValueFormat
+
+_TIMES: Final = pa.timestamp("us", "UTC")  # Spark accepts no other unit.
+_ZONE_SUFFIX: Final = r"(?i)\d[T ]\d.*(Z|UTC|[-+][\d:]+)\s*$"
+
+
+def record_times(
+    column: pa.Array, value_format: ValueFormat, error: Callable[[int, str], ExactlogError]
+) -> pa.TimestampArray:
+    """Convert times, dates, text or numbers to timestamps. A number needs a format that states its unit.
+
+    Args:
+        error: builds the error for the first row without a usable time, from its index and a description of its cell.
+    """
+    times = _times(column, value_format)
+    index = pc.index(pc.less(times.cast(pa.int64()), 0).fill_null(fill_value=True), True).as_py()
+    if index < 0:
+        return times
+    text = column.slice(index, 1).cast(pa.string())[0].as_py()
+    if text is None or not text.strip() or text in value_format.nulls:
+        raise error(index, "no time")
+    problem = "a time before 1970" if times[index].is_valid else "an unreadable or ambiguous time"
+    raise error(index, f"{problem} ({shortened(repr(text))})")
+
+
+def lacks_zone(column: pa.Array) -> bool:
+    """Return whether a column has a time of day without a zone."""
+    if pa.types.is_timestamp(column.type):
+        return column.type.tz is None
+    if pa.types.is_date(column.type):
+        return False
+    return bool(pc.and_not(pc.match_substring(column, ":"), pc.match_substring_regex(column, _ZONE_SUFFIX)).true_count)
+
+
+def _times(column: pa.Array, value_format: ValueFormat) -> pa.TimestampArray:
+    """Return each cell's time, or NULL if it has none."""
+    if pa.types.is_date(column.type):
+        column = column.cast(pa.timestamp("ms"))
+    if pa.types.is_timestamp(column.type) and (column.type.tz or value_format.time_zone in {None, "UTC"}):
+        return column.cast(_TIMES, safe=False)  # This drops nanoseconds.
+    convert = CellRules(value_format).converter(_TIMES, "timestamp")
+    unit_ns = EPOCH_UNITS.get(value_format.timestamp_format or "")
+
+    def time_of(text: str) -> object:
+        with suppress(*MISFITS):
+            if unit_ns and text not in value_format.nulls and POINT_NUMBER.fullmatch(text.strip()):
+                return _after_epoch(Decimal(text) * unit_ns)
+            return convert(text)
+        return None
+
+    cells = column.cast(pa.string()).dictionary_encode()
+    return pa.array(map(time_of, cells.dictionary.to_pylist()), _TIMES).take(cells.indices)
+
+
+def _after_epoch(nanoseconds: Decimal) -> datetime:
+    return EPOCH + timedelta(microseconds=int(nanoseconds // 1000))

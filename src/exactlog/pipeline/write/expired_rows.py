@@ -1,0 +1,83 @@
+"""Warns about written rows whose timestamps are already past their topic's retention.
+
+Retention goes by the records' timestamps, not by the time of the write. So the broker can delete a backfill at its next
+retention check, minutes after the job has reported success.
+"""
+
+import shlex
+from collections import Counter
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
+
+from exactlog.client.ports import TopicDescription
+
+if TYPE_CHECKING:
+    from exactlog.pipeline.write.encode import Int64s
+
+_RECENT_MS: Final = 60_000
+"""Newer rows are not checked, so that a stream which keeps up sends no further request."""
+_DEFAULT_RETENTION_MS: Final = 7 * 24 * 3_600_000
+
+
+class ExpiredRows(Struct, frozen=True):
+    """The number of one task's rows that are past a topic's `retention_ms`, which is None if it may not be read."""
+
+    topic: str
+    retention_ms: int | None
+    count: int
+
+
+class ExpiredRowCounter:
+    """Counts the expired rows of one task. It calls `describe` once for each topic that gets an old row."""
+
+    def __init__(self, describe: Callable[[str], TopicDescription], *, now_ms: int) -> None:
+        self._describe = describe
+        self._now_ms = now_ms
+        self._retentions_ms: dict[str, int | None] = {}
+        self._counts: Counter[str] = Counter()
+
+    def add(self, topic: str, timestamps_ms: "Int64s") -> None:
+        ages_ms = self._now_ms - timestamps_ms[timestamps_ms >= 0]  # A copied record may have no timestamp.
+        if not (ages_ms > _RECENT_MS).any():
+            return
+        if topic not in self._retentions_ms:
+            self._retentions_ms[topic] = _retention_ms(self._describe(topic))
+        retention_ms = self._retentions_ms[topic]
+        limit_ms = _DEFAULT_RETENTION_MS if retention_ms is None else retention_ms
+        if limit_ms >= 0:
+            self._counts[topic] += int((ages_ms > limit_ms).sum())
+
+    def result(self) -> tuple[ExpiredRows, ...]:
+        return tuple(ExpiredRows(topic, self._retentions_ms[topic], n) for topic, n in self._counts.items() if n)
+
+
+def warn_of_expired_rows(expired: Iterable[ExpiredRows], warn: Callable[[str], None], *, bootstrap: str) -> None:
+    """Warn once for each topic, with the total of all tasks."""
+    totals: Counter[tuple[str, int | None]] = Counter()
+    for each in expired:
+        totals[each.topic, each.retention_ms] += each.count
+    for (topic, retention_ms), count in totals.items():
+        limit = f"its retention (retention.ms={retention_ms})"
+        if retention_ms is None:
+            limit = "the default retention of 7 days (this user may not read the topic's own settings)"
+        warn(
+            f"{count} row(s) written to topic {topic} have timestamps older than {limit}, so the broker may delete "
+            f"them within minutes; to keep them, run `{keep_command(topic, bootstrap=bootstrap)}` now"
+        )
+
+
+def keep_command(topic: str, *, bootstrap: str) -> str:
+    """Return the command after which a topic's records do not expire."""
+    return f"exactlog topic alter {topic} -c retention.ms=-1 -b {shlex.quote(bootstrap)}"
+
+
+def _retention_ms(topic: TopicDescription) -> int | None:
+    """Return the age at which a written timestamp expires, -1 if it never does, or None if that is unknown."""
+    settings = {entry.name: entry.value for entry in topic.configs if entry.value is not None}
+    if "retention.ms" not in settings:
+        return None
+    deletes = "delete" in settings.get("cleanup.policy", "delete")
+    keeps_timestamps = settings.get("message.timestamp.type") != "LogAppendTime"
+    return int(settings["retention.ms"]) if deletes and keeps_timestamps else -1
