@@ -2,9 +2,13 @@
 
 A dead letter ends with six headers that name a failed record. A copy also has that record's key and value, and its
 headers in front of the six. A letter without a copy has a seventh header, with the id of the record's topic.
+
+A processor's letter is always a copy, and has no delivery count. When a redrive sends it back, one header names the
+group and the topic that it is for, so that the processors of other groups do not handle the record a second time.
 """
 
-from typing import Final
+from collections.abc import Iterable
+from typing import Final, TypeVar
 from uuid import UUID
 
 from msgspec import Struct
@@ -14,6 +18,9 @@ from exactlog.core.model.ids import TimestampMs, TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_format import Record
 
+_Value = TypeVar("_Value")
+
+_PREFIX: Final = "__dlq.errors."
 _TOPIC: Final = "__dlq.errors.topic"
 _PARTITION: Final = "__dlq.errors.partition"
 _OFFSET: Final = "__dlq.errors.offset"
@@ -21,6 +28,7 @@ GROUP_HEADER: Final = "__dlq.errors.group"
 _DELIVERY_COUNT: Final = "__dlq.errors.delivery.count"
 _MESSAGE: Final = "__dlq.errors.message"
 _TOPIC_ID: Final = "exactlog.dlq.topic.id"
+REDRIVE_HEADER: Final = "exactlog.redrive"
 
 MESSAGES: Final = {
     FailureCause.REJECTED: "Offset rejected by client.",
@@ -66,6 +74,15 @@ def encode_dead_letter(letter: DeadLetter, *, now_ms: TimestampMs) -> NewRecord:
     return NewRecord(copy.value, copy.key, (*copy.headers, *origin), now_ms)
 
 
+def processor_letter_headers(
+    headers: Iterable[tuple[str, bytes | None]], *, group_id: str, topic: str, partition: int, offset: int, message: str
+) -> list[tuple[str, bytes | None]]:
+    """Return the headers of a processor's letter, given those of the failed record. The key and value stay the same."""
+    fields = {_TOPIC: topic, _PARTITION: partition, _OFFSET: offset, GROUP_HEADER: group_id, _MESSAGE: message}
+    kept = [header for header in without_redrive_header(headers) if not header[0].startswith(_PREFIX)]
+    return [*kept, *((name, str(value).encode(errors="replace")) for name, value in fields.items())]
+
+
 def decode_dead_letter(record: Record) -> DeadLetter | None:
     """Return the dead letter in a record, or None if it is some other record."""
     # The failed record may itself be a dead letter, so only the last set of headers counts.
@@ -86,3 +103,26 @@ def decode_dead_letter(record: Record) -> DeadLetter | None:
         )
     except (KeyError, ValueError):
         return None
+
+
+def redrive_header(*, group_id: str, topic: str) -> tuple[str, bytes]:
+    """Return the header of a record that is sent back to `topic` for one group."""
+    return REDRIVE_HEADER, f"{topic}:{group_id}".encode()  # a topic's name has no colon
+
+
+def is_redriven_for_another_group(headers: Iterable[tuple[str, bytes | None]], *, group_id: str, topic: str) -> bool:
+    """Return whether the group must skip a record that it read from `topic`.
+
+    A header that names another topic was forwarded by an application. Such a record is new to every group.
+    """
+    for name, value in headers:
+        if name == REDRIVE_HEADER and value is not None:
+            named_topic, _, named_group = value.decode(errors="replace").partition(":")
+            if named_topic == topic and named_group:
+                return named_group != group_id
+    return False
+
+
+def without_redrive_header(headers: Iterable[tuple[str, _Value]]) -> list[tuple[str, _Value]]:
+    """Return the headers that may be forwarded to a new record, which no group may skip."""
+    return [header for header in headers if header[0] != REDRIVE_HEADER]
