@@ -3,7 +3,6 @@
 import socket
 import subprocess
 import sys
-import tarfile
 from contextlib import closing
 from pathlib import Path
 
@@ -42,6 +41,7 @@ from exactlog.testing import Broker
 from exactlog.testing.loop_thread import LoopThread
 from tests.backup.support import values
 from tests.cluster.support import new_producer, numbered, produce, replicated_files, values_of
+from tests.support.archives import unpack
 
 FIXTURE = Path(__file__).parent.parent / "compatibility" / "cluster_member_1.tar.gz"
 
@@ -88,12 +88,7 @@ def test_killed_single_node_becomes_a_cluster_and_a_single_node_again(tmp_path):
 
 def test_member_directory_of_format_1_keeps_its_records(tmp_path):
     """The fixture is a killed follower. Its partition files lack the last records, which only its log holds."""
-    with tarfile.open(FIXTURE) as archive:
-        for entry in archive:
-            path = tmp_path / entry.name
-            (path if entry.isdir() else path.parent).mkdir(parents=True, exist_ok=True)
-            if entry.isfile():
-                path.write_bytes(archive.extractfile(entry).read())
+    unpack(FIXTURE, tmp_path)
     detach_directory(tmp_path / "member", None)
     with Broker(data_dir=tmp_path / "member", config={"retention.ms": -1}) as broker:
         assert values_of(broker.bootstrap_servers, "orders") == numbered(0, 20)

@@ -1,6 +1,5 @@
 """The items that `write_applications_fixture.py` stored for release 0.4.0 keep their meaning."""
 
-import shutil
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -10,11 +9,12 @@ import pytest
 from exactlog.journal import CursorMismatch
 from exactlog.wal import RegionDataLostError, Wal
 from tests.compatibility.write_applications_fixture import REGION, TABLE, deposit, open_journals, view_of
+from tests.support.archives import unpack
 
 
 @pytest.fixture
 def folder(tmp_path):
-    shutil.unpack_archive(Path(__file__).with_name("applications_1.tar.gz"), tmp_path, filter="data")
+    unpack(Path(__file__).with_name("applications_1.tar.gz"), tmp_path)
     return tmp_path / "data"
 
 

@@ -1,6 +1,5 @@
 """The backup that `write_backup_fixture.py` wrote still verifies and restores."""
 
-import shutil
 from pathlib import Path
 
 import pytest
@@ -8,12 +7,13 @@ import pytest
 from exactlog.backup import restore_backup, verify_backup
 from exactlog.testing import Broker
 from tests.backup.support import values
+from tests.support.archives import unpack
 from tests.support.transactional_clients import committed_offset
 
 
 @pytest.mark.parametrize("archive", ["backup_1.tar.gz", "backup_1e03e828.tar.gz"])
 def test_backup_of_format_1_restores_both_of_its_cuts_with_records(tmp_path, archive):
-    shutil.unpack_archive(Path(__file__).with_name(archive), tmp_path, filter="data")
+    unpack(Path(__file__).with_name(archive), tmp_path)
     assert verify_backup(tmp_path / "backup").cuts_checked == 3
 
     restore_backup(tmp_path / "backup", tmp_path / "earlier", cut=2)

@@ -1,6 +1,5 @@
 """A stored member directory with users and ACLs keeps them, and the format that makes older releases reject it."""
 
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -15,18 +14,14 @@ from tests.cluster.test_admin import member_config, serve
 from tests.cluster.test_security import FETCH, create_error
 from tests.security.support import USERS, SecureClient, logged_in
 from tests.security.test_acls import format_of
+from tests.support.archives import unpack
 from tests.support.raw_client import offsets_and_values
 from tests.support.waiting import wait_until
 
 
 @pytest.fixture(params=["catalog_4.tar.gz", "catalog_4_accounts.tar.gz"])
 def member(request, tmp_path):
-    with tarfile.open(Path(__file__).with_name(request.param)) as archive:
-        for entry in archive:
-            path = tmp_path / entry.name
-            (path if entry.isdir() else path.parent).mkdir(parents=True, exist_ok=True)
-            if entry.isfile():
-                path.write_bytes(archive.extractfile(entry).read())
+    unpack(Path(__file__).with_name(request.param), tmp_path)
     assert format_of(tmp_path / "member") == 4
     return tmp_path / "member"
 

@@ -1,16 +1,16 @@
 """The stored close marker keeps its meaning. The fixture is a table that `open_partition` closed after two appends."""
 
-import shutil
 from pathlib import Path
 
 import pytest
 
 from exactlog.errors import DamageError
 from exactlog.storage.deltalog.table_reader import open_table
+from tests.support.archives import unpack
 
 
 def test_stored_marker_reveals_a_deleted_commit(tmp_path):
-    shutil.unpack_archive(Path(__file__).with_name("close_marker_1.tar.gz"), tmp_path, filter="data")
+    unpack(Path(__file__).with_name("close_marker_1.tar.gz"), tmp_path)
     directory = tmp_path / "topic=orders-part=0"
     assert [record.value for record in open_table(directory).read()] == [b"a", b"b"]
 

@@ -1,6 +1,5 @@
 """A member's files, the cluster state and the link's messages, as `write_cluster_2_fixtures.py` describes them."""
 
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -17,6 +16,7 @@ from exactlog.log import open_partition
 from exactlog.storage.fs.filesystem import OsFilesystem
 from tests.cluster.support import numbered
 from tests.compatibility.cluster_values import CHANGES, KNOWN_TO_VERSION_1, MEMBER, MESSAGES, STATE
+from tests.support.archives import unpack
 
 HERE = Path(__file__).parent
 DIGEST = 4826429442058633
@@ -24,8 +24,7 @@ DIGEST = 4826429442058633
 
 @pytest.fixture
 def member(tmp_path):
-    with tarfile.open(HERE / "cluster_member_2.tar.gz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(HERE / "cluster_member_2.tar.gz", tmp_path)
     return tmp_path / "member"
 
 

@@ -1,15 +1,15 @@
 """The directory that `write_erasure_fixture.py` wrote still gives its remaining events and its erasures."""
 
-import shutil
 from pathlib import Path
 
 from exactlog.cli.main import main
 from exactlog.journal import Erased, Journals
 from tests.compatibility.write_erasure_fixture import Paid
+from tests.support.archives import unpack
 
 
 def test_erased_appends_and_a_revised_event_keep_their_meaning(tmp_path):
-    shutil.unpack_archive(Path(__file__).with_name("erasure_1.tar.gz"), tmp_path, filter="data")
+    unpack(Path(__file__).with_name("erasure_1.tar.gz"), tmp_path)
 
     with Journals.open_sync(f"embedded:{tmp_path / 'broker'}", events=[Paid]) as journals:
         found = [(each.key_id, each.record.event) for each in journals.subscribe("people", follow=False, erasures=True)]

@@ -1,6 +1,5 @@
 """Stored exports resume at their offsets, and a stored upsert still knows its deleted keys."""
 
-import shutil
 from contextlib import closing, nullcontext
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from exactlog.errors import KeyOrderUnknownError
 from exactlog.pipeline.export.run.transform import Transformation
 from exactlog.testing import Broker
 from tests.compatibility.write_export_fixture import COLUMNS, HERE, TARGETS
+from tests.support.archives import unpack
 from tests.support.change_events import TEXT, SourceTable, decimal, findings
 from tests.support.export_targets import KINDS, Exporter, Record
 from tests.unit.pipeline.export.test_mirror import UNSENT, cells, change, columns_of, key_of
@@ -21,7 +21,7 @@ from tests.unit.pipeline.export.test_mirror import UNSENT, cells, change, column
 @pytest.mark.parametrize(("name", "numbers"), [("upsert", [1]), ("iceberg", [1, 2]), ("parquet", [1, 2])])
 @pytest.mark.parametrize("writer", ["1", "691448e3", "1e03e828"])
 def test_stored_export_resumes(tmp_path, monkeypatch, name, numbers, writer):
-    shutil.unpack_archive(Path(__file__).with_name(f"export_{writer}.tar.gz"), tmp_path, filter="data")
+    unpack(Path(__file__).with_name(f"export_{writer}.tar.gz"), tmp_path)
     monkeypatch.chdir(tmp_path)
     kind, options = TARGETS[name]
 
@@ -37,7 +37,7 @@ def test_stored_export_resumes(tmp_path, monkeypatch, name, numbers, writer):
 @pytest.mark.skipif(not Path(HERE).exists(), reason="the targets' paths need /proc")
 @pytest.mark.parametrize("version", [1, 2])
 def test_stored_delete_is_ordered_by_commit_only_if_its_mark_has_an_offset(tmp_path, monkeypatch, version):
-    shutil.unpack_archive(Path(__file__).with_name(f"export_{version}.tar.gz"), tmp_path, filter="data")
+    unpack(Path(__file__).with_name(f"export_{version}.tar.gz"), tmp_path)
     monkeypatch.chdir(tmp_path)
     kind, options = TARGETS["upsert"]
     target = kind.target(**options)
@@ -60,7 +60,7 @@ def test_stored_input_of_a_transform_is_read():
 @pytest.mark.parametrize("name", ["delta", "iceberg"])
 @pytest.mark.parametrize("writer", ["1", "1e03e828"])
 def test_stored_mirror_finds_its_rows_and_deleted_keys(tmp_path, monkeypatch, name, writer):
-    shutil.unpack_archive(Path(__file__).with_name(f"mirror_{writer}.tar.gz"), tmp_path, filter="data")
+    unpack(Path(__file__).with_name(f"mirror_{writer}.tar.gz"), tmp_path)
     monkeypatch.chdir(tmp_path)
     kind = KINDS[name](f"{HERE}/{name}")
 
@@ -77,7 +77,7 @@ def test_stored_mirror_finds_its_rows_and_deleted_keys(tmp_path, monkeypatch, na
     [("1", "0.1", {("column-outdated", "new")}), ("1e03e828", 0.1, {("type-kept", "wide"), ("column-dropped", "old")})],
 )
 def test_stored_mirror_follows_its_next_migration(tmp_path, writer, wide, remembered):
-    shutil.unpack_archive(Path(__file__).with_name(f"migrated_mirror_{writer}.tar.gz"), tmp_path, filter="data")
+    unpack(Path(__file__).with_name(f"migrated_mirror_{writer}.tar.gz"), tmp_path)
 
     with Broker(data_dir=tmp_path / "data") as broker:
         source = SourceTable(broker, KINDS["delta"](tmp_path / "table"))
@@ -90,7 +90,7 @@ def test_stored_mirror_follows_its_next_migration(tmp_path, writer, wide, rememb
 
 
 def test_end_of_a_snapshot_that_an_earlier_release_may_have_begun_removes_nothing(tmp_path):
-    shutil.unpack_archive(Path(__file__).with_name("migrated_mirror_1e03e828.tar.gz"), tmp_path, filter="data")
+    unpack(Path(__file__).with_name("migrated_mirror_1e03e828.tar.gz"), tmp_path)
 
     with Broker(data_dir=tmp_path / "data") as broker:
         source = SourceTable(broker, KINDS["delta"](tmp_path / "table"))

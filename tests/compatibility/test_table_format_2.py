@@ -1,17 +1,17 @@
 """The table that `write_table_fixture.py` wrote keeps its history, its records and its producers."""
 
-import shutil
 from pathlib import Path
 
 from exactlog.cli.main import main
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.testing import Broker
+from tests.support.archives import unpack
 from tests.support.transactions import BrokerWriter
 
 
 def test_compressed_history_and_rewritten_last_segment_open_and_accept_writes(tmp_path):
-    shutil.unpack_archive(Path(__file__).with_name("table_2.tar.gz"), tmp_path, filter="data")
+    unpack(Path(__file__).with_name("table_2.tar.gz"), tmp_path)
     directory = tmp_path / "broker" / "topic=state-part=0"
     large = [*directory.glob("_delta_log/*.compacted.json"), *directory.glob("_delta_log/*.checkpoint.json")]
     assert {path.read_bytes()[:2] for path in large} == {b"\x1f\x8b"}

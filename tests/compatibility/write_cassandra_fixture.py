@@ -4,7 +4,6 @@ The store is filled from the event journal log in the archive. `format_1.cql` wa
 never be regenerated.
 """
 
-import shutil
 import sys
 import tempfile
 from pathlib import Path
@@ -12,6 +11,7 @@ from pathlib import Path
 from cassandra.cluster import Cluster
 
 from exactlog.journal import Journals, JournalSettings, ReadBarrier
+from tests.support.archives import unpack
 
 KEYSPACE = "released"
 
@@ -38,7 +38,7 @@ def statements(session):
 if __name__ == "__main__":
     port, archive, target = sys.argv[1:]
     with tempfile.TemporaryDirectory() as folder:
-        shutil.unpack_archive(archive, folder, filter="data")
+        unpack(archive, folder)
         fill(port, Path(folder, "events", "log"))
     with Cluster(port=int(port)) as cluster:
         Path(target).write_text("".join(f"{text.removesuffix(';')};\n" for text in statements(cluster.connect())))

@@ -1,7 +1,5 @@
 """A checkpoint and the exports of an earlier release resume, and the exports gain a field."""
 
-import shutil
-
 import pytest
 from confluent_kafka import Producer
 from deltalake import DeltaTable
@@ -10,6 +8,7 @@ from exactlog.pipeline import export_delta, export_parquet, write_exactly_once
 from exactlog.testing import Broker
 from tests.http.support import committed_values
 from tests.peers import PROJECT
+from tests.support.archives import unpack
 
 pytestmark = pytest.mark.peer
 
@@ -18,7 +17,7 @@ FIXTURES = PROJECT / "tests" / "compatibility"
 
 @pytest.mark.parametrize("archive", ["spark_1.tar.gz", "spark_2.tar.gz", "spark_1e03e828.tar.gz"])
 def test_released_checkpoint_and_exports_resume(spark, tmp_path, archive):
-    shutil.unpack_archive(FIXTURES / archive, tmp_path, filter="data")
+    unpack(FIXTURES / archive, tmp_path)
     streamed = []
     with Broker(data_dir=tmp_path / "data") as broker:
         producer = Producer({"bootstrap.servers": broker.bootstrap_servers})
@@ -41,7 +40,7 @@ def test_released_checkpoint_and_exports_resume(spark, tmp_path, archive):
 
 @pytest.mark.parametrize("archive", ["spark_2.tar.gz", "spark_1e03e828.tar.gz"])
 def test_released_upsert_and_sink_resume(spark, tmp_path, archive):
-    shutil.unpack_archive(FIXTURES / archive, tmp_path, filter="data")
+    unpack(FIXTURES / archive, tmp_path)
     with Broker(data_dir=tmp_path / "data") as broker:
         producer = Producer({"bootstrap.servers": broker.bootstrap_servers})
         producer.produce("orders", b'{"id": 2}', key="a")

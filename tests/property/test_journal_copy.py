@@ -1,7 +1,6 @@
 """A copy of a journal topic reads like its source, whatever the history and the partition counts."""
 
 import json
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -9,6 +8,7 @@ import pytest
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal import HeadLost, Journals
 from exactlog.testing import Broker
+from tests.support.archives import unpack
 from tests.support.journal_histories import content_of, write_history
 from tests.unit.journal.replicating import pointer_at, replicating
 
@@ -56,8 +56,7 @@ async def test_copy_reads_and_continues_like_its_source(seed, is_trimmed):
 
 @pytest.mark.parametrize("name", ["journal_1.tar.gz", "journal_2.tar.gz", "journal_1e03e828.tar.gz"])
 async def test_stored_topic_is_read_and_copied_to_another_log(tmp_path, name):
-    with tarfile.open(Path(__file__).parents[1] / "compatibility" / name) as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(Path(__file__).parents[1] / "compatibility" / name, tmp_path)
     expected = json.loads((tmp_path / "content.json").read_text())
     async with (
         Journals.open(f"embedded:{tmp_path}/log", store=f"sqlite:///{tmp_path}/store.db") as old,

@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import tarfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import partial
@@ -35,6 +34,7 @@ from exactlog.pipeline.locations import parse_location
 from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.storage.fs.sync import sync_descriptor
 from tests.support import export_targets
+from tests.support.archives import unpack
 from tests.support.export_targets import commit, exported
 
 PLAIN = (
@@ -573,8 +573,7 @@ def test_export_creates_the_table_after_a_run_died_while_creating_it(path):
 
 def test_table_of_the_first_release_resumes_at_its_offset_also_after_a_restore(tmp_path):
     """The fixture holds two exports by 8c57efa, of offsets 0 to 2 and 3 to 5."""
-    with tarfile.open(Path(__file__).with_name("released_delta_export.tar.gz")) as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(Path(__file__).with_name("released_delta_export.tar.gz"), tmp_path)
     path = tmp_path / "lake"
     actions = map(json.loads, (path / "_delta_log" / f"{1:020d}.json").read_text().splitlines())
     topic_id = next(action["txn"]["appId"] for action in actions if "txn" in action).split("/")[1]
