@@ -12,9 +12,9 @@ from tests.compatibility.write_applications_fixture import REGION, TABLE, deposi
 from tests.support.archives import unpack
 
 
-@pytest.fixture
-def folder(tmp_path):
-    unpack(Path(__file__).with_name("applications_1.tar.gz"), tmp_path)
+@pytest.fixture(params=["applications_1.tar.gz", "applications_021ffc9e.tar.gz"])
+def folder(request, tmp_path):
+    unpack(Path(__file__).with_name(request.param), tmp_path)
     return tmp_path / "data"
 
 

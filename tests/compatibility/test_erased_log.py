@@ -2,14 +2,17 @@
 
 from pathlib import Path
 
+import pytest
+
 from exactlog.cli.main import main
 from exactlog.journal import Erased, Journals
 from tests.compatibility.write_erasure_fixture import Paid
 from tests.support.archives import unpack
 
 
-def test_erased_appends_and_a_revised_event_keep_their_meaning(tmp_path):
-    unpack(Path(__file__).with_name("erasure_1.tar.gz"), tmp_path)
+@pytest.mark.parametrize("archive", ["erasure_1.tar.gz", "erasure_021ffc9e.tar.gz"])
+def test_erased_appends_and_a_revised_event_keep_their_meaning(tmp_path, archive):
+    unpack(Path(__file__).with_name(archive), tmp_path)
 
     with Journals.open_sync(f"embedded:{tmp_path / 'broker'}", events=[Paid]) as journals:
         found = [(each.key_id, each.record.event) for each in journals.subscribe("people", follow=False, erasures=True)]

@@ -15,7 +15,7 @@ from tests.support.export_targets import Delta, Exporter
 from tests.support.written_topics import committed_in, committed_values
 
 
-@pytest.fixture(params=["pipeline_1.tar.gz", "pipeline_1e03e828.tar.gz"])
+@pytest.fixture(params=["pipeline_1.tar.gz", "pipeline_1e03e828.tar.gz", "pipeline_021ffc9e.tar.gz"])
 def folder(request, tmp_path, monkeypatch):
     unpack(Path(__file__).with_name(request.param), tmp_path)
     monkeypatch.chdir(tmp_path)

@@ -9,7 +9,7 @@ from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION
 from tests.compatibility.public_api import STORED_SETTINGS, command_entries, setting_entries, signature_of
 
 RELEASED = Path(__file__).with_name("released_api.txt").read_text().splitlines()
-RELEASED_CLUSTER_FORMAT = 3
+RELEASED_CLUSTER_FORMAT = 4
 
 
 def parse_signature(parameters):

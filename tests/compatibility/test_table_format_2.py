@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from exactlog.cli.main import main
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.storage.deltalog.table_reader import open_table
@@ -9,12 +11,15 @@ from exactlog.testing import Broker
 from tests.support.archives import unpack
 from tests.support.transactions import BrokerWriter
 
+GZIP, JSON = b"\x1f\x8b", b'{"'
 
-def test_compressed_history_and_rewritten_last_segment_open_and_accept_writes(tmp_path):
-    unpack(Path(__file__).with_name("table_2.tar.gz"), tmp_path)
+
+@pytest.mark.parametrize(("archive", "forms"), [("table_2.tar.gz", {GZIP}), ("table_021ffc9e.tar.gz", {GZIP, JSON})])
+def test_compressed_history_and_rewritten_last_segment_open_and_accept_writes(tmp_path, archive, forms):
+    unpack(Path(__file__).with_name(archive), tmp_path)
     directory = tmp_path / "broker" / "topic=state-part=0"
     large = [*directory.glob("_delta_log/*.compacted.json"), *directory.glob("_delta_log/*.checkpoint.json")]
-    assert {path.read_bytes()[:2] for path in large} == {b"\x1f\x8b"}
+    assert {path.read_bytes()[:2] for path in large} == forms
 
     settings = {"log.cleaner.enable": False}
     with Broker(tmp_path / "broker", config=settings) as broker:

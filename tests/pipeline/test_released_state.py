@@ -15,7 +15,9 @@ pytestmark = pytest.mark.peer
 FIXTURES = PROJECT / "tests" / "compatibility"
 
 
-@pytest.mark.parametrize("archive", ["spark_1.tar.gz", "spark_2.tar.gz", "spark_1e03e828.tar.gz"])
+@pytest.mark.parametrize(
+    "archive", ["spark_1.tar.gz", "spark_2.tar.gz", "spark_1e03e828.tar.gz", "spark_021ffc9e.tar.gz"]
+)
 def test_released_checkpoint_and_exports_resume(spark, tmp_path, archive):
     unpack(FIXTURES / archive, tmp_path)
     streamed = []
@@ -38,7 +40,7 @@ def test_released_checkpoint_and_exports_resume(spark, tmp_path, archive):
         assert table.sort_by("offset")["value"].to_pylist() == expected
 
 
-@pytest.mark.parametrize("archive", ["spark_2.tar.gz", "spark_1e03e828.tar.gz"])
+@pytest.mark.parametrize("archive", ["spark_2.tar.gz", "spark_1e03e828.tar.gz", "spark_021ffc9e.tar.gz"])
 def test_released_upsert_and_sink_resume(spark, tmp_path, archive):
     unpack(FIXTURES / archive, tmp_path)
     with Broker(data_dir=tmp_path / "data") as broker:
