@@ -99,7 +99,7 @@ class RecordRows(msgspec.Struct, frozen=True):
             return Compression.NONE
         sizes = np.bincount(self.codecs.to_numpy(), weights=self.sizes())
         sizes[Compression.NONE] = 0
-        return Compression(int(sizes.argmax()))
+        return Compression(int(np.argmax(sizes)))
 
     def sizes(self) -> "Int64s":
         """Return an upper bound on the encoded size of each record."""
