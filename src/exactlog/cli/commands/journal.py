@@ -40,8 +40,9 @@ from exactlog.journal.replication.quarantine import SkippedRecord
 from exactlog.journal.replication.replicator import Replicator
 from exactlog.journal.settings import JournalSettings
 from exactlog.journal.store_ports import JournalStore
-from exactlog.journal.stores.store_url import journal_store, redacted_url, sqlite_path
+from exactlog.journal.stores.store_url import journal_store, redacted_url
 from exactlog.node.clock import SystemClock
+from exactlog.sql.locations import sqlite_path
 from exactlog.user_paths import user_path
 
 _log = logging.getLogger(__name__)

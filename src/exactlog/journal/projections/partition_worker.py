@@ -24,8 +24,9 @@ from exactlog.journal.projections.log_changes import (
     skipped_reason,
 )
 from exactlog.journal.projections.partition_feed import PartitionFeed
-from exactlog.journal.projections.target import Call, Claim, Conflicts, ContentionError, RejectedError, Target
+from exactlog.journal.projections.target import Call, Claim, Conflicts, Target
 from exactlog.journal.scans.event_feed import Step
+from exactlog.sql.errors import ContentionError, RejectedError
 
 _log = logging.getLogger(__name__)
 

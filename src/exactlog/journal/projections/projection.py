@@ -3,11 +3,10 @@
 import asyncio
 import inspect
 import re
-import sys
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Final, Literal, TypedDict, TypeGuard, cast
+from typing import TYPE_CHECKING, Final, Literal, TypedDict, cast
 
 from msgspec.structs import replace
 
@@ -26,23 +25,21 @@ from exactlog.journal.parts import Parts
 from exactlog.journal.projections.definition import Definition, MissingForget
 from exactlog.journal.projections.position_watch import PositionWatch
 from exactlog.journal.projections.set_aside import SetAsideRetry
-from exactlog.journal.projections.sql_target import Database, SqlTarget
-from exactlog.journal.projections.sqlite_database import SqliteDatabase
+from exactlog.journal.projections.sql_target import SqlTarget
 from exactlog.journal.projections.status import PartitionStatus, status_of
-from exactlog.journal.projections.target import Handler, RejectedError, Reset, Target, checked_header
+from exactlog.journal.projections.target import Handler, Reset, Target, checked_header
 from exactlog.journal.projections.topic_target import TopicTarget
 from exactlog.journal.projections.worker import Worker
 from exactlog.journal.scans.event_feed import EventFeed
-from exactlog.journal.stores.errors import StoreRejectedError, StoreUrlError
-from exactlog.journal.stores.postgres_location import POSTGRES_SCHEMES
-from exactlog.journal.stores.store_url import sqlite_path
+from exactlog.journal.stores.errors import StoreRejectedError
+from exactlog.sql.errors import RejectedError
+from exactlog.sql.locations import URL_HINT, check_are_async, database_at, is_async_engine
 
 if TYPE_CHECKING:
     from sqlalchemy import Engine
     from sqlalchemy.ext.asyncio import AsyncEngine
 
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,200}")
-_URL_HINT: Final = "for example sqlite:///view.db or postgresql://USER@HOST:PORT/DATABASE"
 _STOP_POLL_S: Final = 0.1
 
 
@@ -115,10 +112,10 @@ class Projection:
             _check_function(reset, what="reset", parameters=("db",))
         if database is not None:
             database_at(database)
-            if _is_async_engine(database):
-                _check_are_async(handle=handle, forget=forget, reset=reset)
+            if is_async_engine(database):
+                check_are_async(handle=handle, forget=forget, reset=reset)
         elif reset is not None:
-            raise JournalInputError("reset needs a database", hint=f"pass database=URL, {_URL_HINT}")
+            raise JournalInputError("reset needs a database", hint=f"pass database=URL, {URL_HINT}")
         if check_text("on_error", on_error) not in {"stop", "set_aside"}:
             raise JournalInputError(f'on_error must be "stop" or "set_aside", not {on_error!r:.80}')
         if check_text("start", start) not in {"earliest", "latest"}:
@@ -306,29 +303,6 @@ def target_of(
     return TopicTarget(parts, name) if database is None else SqlTarget(database_at(database), name, reset)
 
 
-def database_at(location: object) -> Database:
-    """Return the database of a URL or an engine, without connecting to it. Raises the errors of `Projection`."""
-    if _is_async_engine(location):
-        from exactlog.journal.projections import async_engine_database  # noqa: PLC0415  optional dependency
-
-        return async_engine_database.async_engine_database(location)
-    if not isinstance(location, str) and "sqlalchemy" in sys.modules:
-        from exactlog.journal.projections.engine_database import engine_database  # noqa: PLC0415  optional dependency
-
-        return engine_database(location)
-    url = check_text("database, which is a URL,", location)
-    scheme, _, rest = url.partition(":")
-    scheme = scheme.partition("+")[0]  # an engine's URL also names a driver
-    url = f"{scheme}:{rest}"
-    if scheme == "sqlite" and ":memory:" not in rest:
-        return SqliteDatabase(sqlite_path(url, rest))
-    if scheme not in POSTGRES_SCHEMES:
-        raise StoreUrlError("a projection's database must be a SQLite file or a PostgreSQL URL", hint=_URL_HINT)
-    from exactlog.journal.projections.postgres_database import PostgresDatabase  # noqa: PLC0415  optional dependency
-
-    return PostgresDatabase(url)
-
-
 def check_name(name: object) -> str:
     """Return a projection's name. It becomes part of topic, group and transactional ids."""
     text = check_text("a projection's name", name)
@@ -337,21 +311,6 @@ def check_name(name: object) -> str:
             f"the projection name {text!r:.80} is invalid", hint="use 1 to 200 ASCII letters, digits, '.', '_' and '-'"
         )
     return text
-
-
-def _is_async_engine(database: object) -> TypeGuard["AsyncEngine"]:
-    module = sys.modules.get("sqlalchemy.ext.asyncio")
-    return module is not None and isinstance(database, module.AsyncEngine)
-
-
-def _check_are_async(**functions: Handler | Reset | None) -> None:
-    """Reject a plain function. It cannot await its statements, so the position would commit without them."""
-    for what, function in functions.items():
-        if function is not None and not any(map(inspect.iscoroutinefunction, (function, type(function).__call__))):
-            raise JournalInputError(
-                f"{what} must be an async function, because the database is an AsyncEngine",
-                hint="define it with `async def`; `await db.run_sync(function)` calls blocking SQLAlchemy code",
-            )
 
 
 def _check_function(function: object, *, what: str, parameters: tuple[str, ...]) -> None:

@@ -14,10 +14,11 @@ from exactlog.core.model.errors import DecodeError, NotFoundError
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Parts
 from exactlog.journal.projections.definition import Definition, MissingForget
-from exactlog.journal.projections.target import Call, Conflicts, ContentionError, RejectedError, Target, checked_header
+from exactlog.journal.projections.target import Call, Conflicts, Target, checked_header
 from exactlog.journal.read.view import JournalView
 from exactlog.journal.scans.event_feed import SubscribedEvent, cursor_after
 from exactlog.journal.scans.retained_actions import RetainedJournal
+from exactlog.sql.errors import ContentionError, RejectedError
 
 _log = logging.getLogger(__name__)
 

@@ -1,20 +1,12 @@
 """The interface between a worker and the place where a projection's effects and positions commit together."""
 
-import asyncio
-import inspect
-from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Protocol, TypeAlias, TypeVar
+from collections.abc import Callable
+from typing import Any, Protocol, TypeAlias
 
-from exactlog.client.ports import AuthenticationError
-from exactlog.client.transactions import TransactionFailedError
 from exactlog.core.journal.conflict import Conflict
-from exactlog.core.journal.errors import JournalError, JournalInputError, Retriable
+from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.projection_format import FailedEvent, Header, Progress, decode_header
-from exactlog.core.model.errors import ExactlogError, OutcomeUnknownError
 from exactlog.journal.scans.event_feed import SubscribedEvent
-
-Result = TypeVar("Result")
 
 Handler: TypeAlias = Callable[[SubscribedEvent, Any], object]
 """Applies an event. Its second argument is a database connection or a `ProjectionTransaction`."""
@@ -24,23 +16,6 @@ Reset: TypeAlias = Callable[[Any], object]
 
 Call: TypeAlias = Callable[[Handler, SubscribedEvent], None]
 """Calls a handler inside the target's open transaction."""
-
-
-class RejectedError(Exception):
-    """A handler failed, or the target rejected what it wrote. Nothing was committed.
-
-    Attributes:
-        is_limit: whether the transaction exceeded a limit of time or size, which a smaller batch may meet.
-    """
-
-    def __init__(self, cause: Exception, *, is_limit: bool = False) -> None:
-        super().__init__(cause)
-        self.cause = cause
-        self.is_limit = is_limit
-
-
-class ContentionError(Retriable):
-    """A batch ran into another transaction's locks. Nothing was committed, and the claim may be used again."""
 
 
 class Conflicts:
@@ -122,59 +97,6 @@ class Target(Protocol):
 
     async def aclose(self) -> None:
         """Wait for a running handler, and close the connections."""
-
-
-class HandlerRunner(Protocol):
-    """Runs blocking code, one function at a time. `HandlerThread` describes the methods."""
-
-    async def run(self, work: Callable[[], Result]) -> Result: ...
-    def finish(self, result: object) -> None: ...
-    async def close(self, last: Callable[[], object]) -> None: ...
-
-
-class HandlerThread:
-    """The thread in which handlers and database calls run, so that they do not delay the group's heartbeats."""
-
-    def __init__(self, name: str) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._executor = ThreadPoolExecutor(1, thread_name_prefix=f"exactlog-projection-{name}")
-
-    async def run(self, work: Callable[[], Result]) -> Result:
-        """Return the result of a function that runs in the thread."""
-        return await self._loop.run_in_executor(self._executor, contained, work)
-
-    def finish(self, result: object) -> None:
-        """From the thread, complete a handler's call: run the result of an async handler on the event loop."""
-        if result is not None and inspect.isawaitable(result):
-            asyncio.run_coroutine_threadsafe(_awaited(result), self._loop).result()
-
-    async def close(self, last: Callable[[], object] = lambda: None) -> None:
-        """Run a last function after the pending ones, and end the thread."""
-        try:
-            await asyncio.shield(self.run(last))
-        finally:
-            self._executor.shutdown(wait=False)
-
-
-def contained(work: Callable[[], Result]) -> Result:
-    """Call a function that runs handlers. An exit would end the event loop, and its callers would hang."""
-    try:
-        return work()
-    except (SystemExit, KeyboardInterrupt) as error:
-        raise JournalError(
-            f"a projection's handler raised {error!r}", hint="call the projection's stop() instead"
-        ) from error
-
-
-async def _awaited(result: Awaitable[object]) -> None:
-    await result
-
-
-def is_outage(error: BaseException) -> bool:
-    """Return whether an error comes from the broker or the database being unavailable, and not from an event."""
-    if isinstance(error, OutcomeUnknownError | TransactionFailedError | AuthenticationError):
-        return True
-    return isinstance(error, ExactlogError) and error.retryable
 
 
 def checked_header(text: str, *, name: str, topic: str) -> Header:

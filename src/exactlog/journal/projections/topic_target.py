@@ -43,8 +43,11 @@ from exactlog.journal.commit.transactor import Transaction, Transactor
 from exactlog.journal.parts import Parts
 from exactlog.journal.projections.log_changes import deleted, positions_lost
 from exactlog.journal.projections.projection_transaction import ProjectionTransaction
-from exactlog.journal.projections.target import Call, Handler, HandlerThread, RejectedError, checked_header, is_outage
+from exactlog.journal.projections.target import Call, Handler, checked_header
 from exactlog.journal.scans.event_feed import SubscribedEvent
+from exactlog.sql.errors import RejectedError
+from exactlog.sql.failures import is_outage
+from exactlog.sql.runner import HandlerThread
 
 _RETRY: Final = "retry"
 _CONFIGS: Final = {"cleanup.policy": "compact", "segment.bytes": str(1024 * 1024)}
@@ -59,7 +62,7 @@ class TopicTarget:
         self._client: Client = parts.client
         self._name = name
         self._positions = TopicPartition(TOPIC_PREFIX + name, 0)
-        self._thread = HandlerThread(name)
+        self._thread = HandlerThread(f"projection-{name}")
         self._retrying: _TopicClaim | None = None
 
     async def open(self, new: Header, update: Callable[[Header], Header]) -> None:

@@ -34,8 +34,9 @@ from exactlog.journal.projections.definition import Definition
 from exactlog.journal.projections.log_changes import check_store, deleted, other_log, replay_impossible
 from exactlog.journal.projections.partition_feed import PartitionFeed
 from exactlog.journal.projections.partition_worker import PartitionWorker
-from exactlog.journal.projections.target import Target, is_outage
+from exactlog.journal.projections.target import Target
 from exactlog.journal.projections.topic_target import TopicTarget
+from exactlog.sql.failures import is_outage
 
 _log = logging.getLogger(__name__)
 

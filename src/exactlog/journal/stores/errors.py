@@ -1,18 +1,16 @@
 """The errors of event journal stores."""
 
 from exactlog.core.journal.errors import JournalError
+from exactlog.sql.errors import DriverMissingError, StoreAccessError, StoreRejectedError, StoreUrlError
 
-
-class StoreUrlError(JournalError):
-    """A store URL is malformed or has an unknown scheme."""
-
-    code = "store-url"
-
-
-class StoreAccessError(JournalError):
-    """The database server rejected the login, has no such database, or denied a privilege."""
-
-    code = "store-access"
+__all__ = [
+    "DriverMissingError",
+    "NewerSchemaError",
+    "StoreAccessError",
+    "StoreRejectedError",
+    "StoreSchemaError",
+    "StoreUrlError",
+]
 
 
 class StoreSchemaError(JournalError):
@@ -38,15 +36,3 @@ class NewerSchemaError(StoreSchemaError):
         )
         self.version = version
         self.known = known
-
-
-class StoreRejectedError(JournalError):
-    """The store rejected a statement or one of its values. Sending the same statement again fails again."""
-
-    code = "store-rejected"
-
-
-class DriverMissingError(JournalError):
-    """The store's database driver is not installed."""
-
-    code = "driver-missing"

@@ -21,11 +21,11 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from exactlog.journal.stores import postgres_format
-from exactlog.journal.stores.postgres_driver import is_pooled, psycopg
 from exactlog.journal.stores.postgres_format import TABLES, escape_text, lock_key, unescape_text
-from exactlog.journal.stores.postgres_location import PostgresLocation
 from exactlog.journal.stores.sql_connection import PAGE_BYTES_MAX, PAGE_ROWS_MAX, Columns, Table
 from exactlog.journal.stores.sql_tables import HEADS
+from exactlog.sql.postgres_driver import is_pooled, psycopg
+from exactlog.sql.postgres_location import PostgresLocation
 
 _T = TypeVar("_T")
 

@@ -9,8 +9,9 @@ from typing import Any, Final, TypeVar
 
 from exactlog.core.journal.errors import Retriable
 from exactlog.journal.stores.postgres_connection import PostgresConnection
-from exactlog.journal.stores.postgres_driver import connection_error, psycopg, statement_error
-from exactlog.journal.stores.postgres_location import PostgresLocation
+from exactlog.journal.stores.postgres_errors import statement_error
+from exactlog.sql.postgres_driver import connection_error, psycopg
+from exactlog.sql.postgres_location import PostgresLocation
 
 _T = TypeVar("_T")
 _Job = tuple[Callable[[PostgresConnection], Any], Future[Any]]

@@ -6,7 +6,6 @@ from exactlog.core.model.errors import NotFoundError
 from exactlog.journal.stores import sql_tables as tables
 from exactlog.journal.stores.errors import NewerSchemaError, StoreSchemaError
 from exactlog.journal.stores.postgres_connection import PostgresConnection
-from exactlog.journal.stores.postgres_driver import psycopg
 from exactlog.journal.stores.postgres_format import (
     CONTENT_COLUMNS,
     CREATE_STATEMENTS,
@@ -14,7 +13,8 @@ from exactlog.journal.stores.postgres_format import (
     SCHEMA_VERSION_KEY,
     TABLES,
 )
-from exactlog.journal.stores.postgres_location import PostgresLocation
+from exactlog.sql.postgres_driver import psycopg
+from exactlog.sql.postgres_location import PostgresLocation
 
 _log = logging.getLogger(__name__)
 

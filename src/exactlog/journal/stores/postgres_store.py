@@ -16,11 +16,11 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.stores import sql_tables as tables
 from exactlog.journal.stores.event_journal_store_format import STORE_ID_SETTING
 from exactlog.journal.stores.postgres_connection import PostgresConnection
-from exactlog.journal.stores.postgres_driver import check_parameters
-from exactlog.journal.stores.postgres_location import PostgresLocation
 from exactlog.journal.stores.postgres_pool import PostgresPool
 from exactlog.journal.stores.postgres_schema import drop_statistics, prepare_schema
 from exactlog.journal.stores.sql_store import SqlJournalStore
+from exactlog.sql.postgres_driver import check_parameters
+from exactlog.sql.postgres_location import PostgresLocation
 
 ROW_BYTES_MAX: Final = 100 << 20
 """JSON escapes can make a row six times larger, and a statement's parameter is limited to 1 GB."""

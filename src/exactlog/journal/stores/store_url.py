@@ -7,7 +7,7 @@
     postgresql://[user[:password]@]host[:port]/database[?option=value&...]
     cassandra://host[:port][,host[:port]...]/keyspace[?option=value&...]
 
-The PostgreSQL options are in `postgres_location.py`. The Cassandra options are `local_dc`, `replication_factor`,
+The PostgreSQL options are in `sql/postgres_location.py`. The Cassandra options are `local_dc`, `replication_factor`,
 `user`, `password`, and `tls=true` with the client's `ssl.*` properties (see `CassandraLocation`).
 """
 
@@ -23,8 +23,9 @@ from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.cassandra_location import CassandraLocation
 from exactlog.journal.stores.errors import StoreUrlError
 from exactlog.journal.stores.memory_store import MemoryJournalStore
-from exactlog.journal.stores.postgres_location import POSTGRES_SCHEMES, postgres_location
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
+from exactlog.sql.locations import sqlite_path
+from exactlog.sql.postgres_location import POSTGRES_SCHEMES, postgres_location
 
 _HINT: Final = "for example memory:, sqlite:journals.db, postgresql://USER@HOST/DATABASE or cassandra://HOST/KEYSPACE"
 _CASSANDRA_PORT: Final = 9042
@@ -134,16 +135,3 @@ def _contact_point(host: str) -> tuple[str, int]:
     if not (name and port.isascii() and port.isdecimal() and 0 < int(port) <= _PORT_MAX):
         raise ValueError(f"{host!r} is not a valid HOST or HOST:PORT")
     return name, int(port)
-
-
-def sqlite_path(url: str, rest: str) -> str:
-    path = rest
-    if rest.startswith("//"):
-        host, slash, path = rest.removeprefix("//").partition("/")
-        if host or not slash:
-            raise StoreUrlError(
-                f"the store URL {url!r} has a host, but a SQLite file must be local", hint="sqlite:///journals.db"
-            )
-    if not path or path == "/":
-        raise StoreUrlError(f"the store URL {url!r} has no file name", hint="sqlite:///journals.db")
-    return path

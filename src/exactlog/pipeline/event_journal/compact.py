@@ -18,7 +18,6 @@ from msgspec import Struct
 
 from exactlog.core.model.errors import UnsupportedError
 from exactlog.core.model.flags import check_flags
-from exactlog.journal.stores.postgres_location import POSTGRES_SCHEMES
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 from exactlog.pipeline.event_journal.sql_scan import SqliteKeyRange
 from exactlog.pipeline.event_journal.store_scan import (
@@ -28,6 +27,7 @@ from exactlog.pipeline.event_journal.store_scan import (
     replicated_topics,
 )
 from exactlog.pipeline.jobs.runner import Progress, run_in_waves, wait_for
+from exactlog.sql.postgres_location import POSTGRES_SCHEMES
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession

@@ -1,8 +1,8 @@
 """A PostgreSQL event journal store that a task scans by key range."""
 
-from exactlog.journal.stores.postgres_location import PostgresLocation
 from exactlog.journal.stores.postgres_store import PostgresJournalStore
 from exactlog.pipeline.event_journal.sql_scan import SqlKeyRange
+from exactlog.sql.postgres_location import PostgresLocation
 
 
 class PostgresKeyRange(SqlKeyRange, PostgresJournalStore):

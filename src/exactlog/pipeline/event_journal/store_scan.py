@@ -16,9 +16,9 @@ from exactlog.core.journal.segments import SEGMENTS, segments_of_partition
 from exactlog.core.model.errors import ConfigError, NotFoundError
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.errors import StoreUrlError
-from exactlog.journal.stores.postgres_location import POSTGRES_SCHEMES, postgres_location
 from exactlog.journal.stores.store_url import cassandra_place, journal_store
 from exactlog.pipeline.event_journal.sql_scan import SqliteKeyRange
+from exactlog.sql.postgres_location import POSTGRES_SCHEMES, postgres_location
 from exactlog.user_paths import user_path
 
 if TYPE_CHECKING:

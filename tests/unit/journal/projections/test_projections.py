@@ -441,7 +441,7 @@ async def test_postgresql_crash_in_a_handler_is_not_blamed_on_the_event(journals
 
 @pytest.mark.peer
 async def test_postgresql_ends_the_transaction_of_a_stalled_worker(journals, topic, postgres_view, monkeypatch):
-    monkeypatch.setattr("exactlog.journal.projections.postgres_rules.IDLE_MS_MAX", 1_000)
+    monkeypatch.setattr("exactlog.sql.postgres_rules.IDLE_MS_MAX", 1_000)
     is_stalled, may_continue = threading.Event(), threading.Event()
 
     def stalling(event, db):

@@ -7,9 +7,9 @@ import pytest
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.journal.stores.errors import StoreUrlError
 from exactlog.journal.stores.memory_store import MemoryJournalStore
-from exactlog.journal.stores.postgres_location import postgres_location
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 from exactlog.journal.stores.store_url import cassandra_place, journal_store, redacted_url
+from exactlog.sql.postgres_location import postgres_location
 
 
 def test_memory_url_creates_a_new_store_each_time():

@@ -1,17 +1,43 @@
-"""A projection's connection to PostgreSQL, with psycopg 3."""
+"""A connection to PostgreSQL, with psycopg 3."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Any, Final, Self, cast
 
-from exactlog.journal.projections import postgres_rules as rules
-from exactlog.journal.projections.sql_target import TABLE
-from exactlog.journal.projections.target import HandlerRunner, HandlerThread, RejectedError
-from exactlog.journal.stores.errors import StoreUrlError
-from exactlog.journal.stores.postgres_driver import check_parameters, connection_error, is_pooled, psycopg
-from exactlog.journal.stores.postgres_location import PostgresLocation, postgres_location
+from exactlog.sql import postgres_rules as rules
+from exactlog.sql.errors import RejectedError, StoreUrlError
+from exactlog.sql.isolation import SnapshotGuard
+from exactlog.sql.postgres_driver import check_parameters, connection_error, is_pooled, psycopg
+from exactlog.sql.postgres_location import PostgresLocation, postgres_location
+from exactlog.sql.runner import HandlerRunner, HandlerThread
 
 _DEFAULTS: Final = {"connect_timeout": 10, "keepalives_idle": 10, "tcp_user_timeout": 30_000}
+
+
+class _Connection(psycopg.Connection[Any]):
+    guard: SnapshotGuard
+
+
+class _Cursor(psycopg.Cursor[Any]):
+    """Reports statements and their errors to the connection's guard."""
+
+    def execute(self, query: Any, *args: Any, **options: Any) -> Self:  # noqa: ANN401  the driver's arguments
+        with self._guarded(query):
+            return super().execute(query, *args, **options)
+
+    def executemany(self, query: Any, *args: Any, **options: Any) -> None:  # noqa: ANN401  the driver's arguments
+        with self._guarded(query):
+            super().executemany(query, *args, **options)
+
+    @contextmanager
+    def _guarded(self, query: object) -> Iterator[None]:
+        guard = cast("_Connection", self.connection).guard
+        guard.note_statement(query.as_string(self) if isinstance(query, psycopg.sql.Composable) else str(query))
+        try:
+            yield
+        except psycopg.Error as error:
+            guard.note_error(error.sqlstate)
+            raise
 
 
 class PostgresDatabase:
@@ -21,6 +47,7 @@ class PostgresDatabase:
         StoreUrlError: the URL is malformed.
     """
 
+    dialect = "postgresql"
     error: type[Exception] = psycopg.Error
 
     def __init__(self, url: str) -> None:
@@ -28,11 +55,11 @@ class PostgresDatabase:
         if location != PostgresLocation(parameters=location.parameters):
             raise StoreUrlError(
                 f"the URL of {location} has an option that only a store has: schema or request_timeout",
-                hint="to select the schema of a view, add ?options=-csearch_path%3DSCHEMA",
+                hint="to select a schema, add ?options=-csearch_path%3DSCHEMA",
             )
         check_parameters(location)
         self.label = str(location)
-        self._connection: psycopg.Connection[Any] | None = None
+        self._connection: _Connection | None = None
 
     def execute(self, statement: str, parameters: Sequence[object] = ()) -> psycopg.Cursor[tuple[Any, ...]]:
         """See `Database`."""
@@ -43,22 +70,27 @@ class PostgresDatabase:
         """See `Database`."""
         return HandlerThread(name)
 
-    def has_table(self, name: str = TABLE) -> bool:
+    def has_table(self, name: str) -> bool:
         """See `Database`."""
         return bool(self.execute(rules.HAS_TABLE, [name]).fetchall())
 
-    def identity(self) -> str:
+    def identity(self, table: str) -> str:
         """See `Database`."""
-        return str(self.execute(rules.IDENTITY, [TABLE]).fetchall())
+        return str(self.execute(rules.IDENTITY, [table]).fetchall())
 
     @contextmanager
     def transaction(self, lock: str, *, is_exclusive: bool) -> Iterator[None]:
         """See `Database`."""
         is_committing = False
+        connection = self._connected()
+        level = rules.isolation_level(is_exclusive=is_exclusive)
+        connection.isolation_level = psycopg.IsolationLevel[level.replace(" ", "_")]
         try:
-            with self._connected().transaction():
+            with connection.transaction():
                 self.execute(rules.opening_statements(lock, is_exclusive=is_exclusive))
+                connection.guard.begin(is_exclusive=is_exclusive)
                 yield
+                connection.guard.check()
                 is_committing = True
         except psycopg.Error as error:
             if is_committing and not self.is_outage(error):  # a deferred constraint or trigger
@@ -103,15 +135,14 @@ class PostgresDatabase:
         if connection is not None:
             connection.close()
 
-    def _connected(self) -> psycopg.Connection[Any]:
+    def _connected(self) -> _Connection:
         if self._connection is None:
             options: dict[str, Any] = {**_DEFAULTS, **self._location.parameters}
             try:
-                self._connection = psycopg.connect(autocommit=True, **options)
+                self._connection = _Connection.connect(autocommit=True, cursor_factory=_Cursor, **options)
             except psycopg.Error as error:
                 raise connection_error(error, self._location) from None
-            # After waiting for a lock, each statement must see what the previous holder has committed.
-            self._connection.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
+            self._connection.guard = SnapshotGuard()
             if is_pooled(self._connection):
                 self._connection.prepare_threshold = None
         return self._connection

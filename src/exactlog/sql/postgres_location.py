@@ -8,7 +8,7 @@ from urllib.parse import unquote
 
 from msgspec import Struct
 
-from exactlog.journal.stores.errors import StoreUrlError
+from exactlog.sql.errors import StoreUrlError
 
 POSTGRES_SCHEMES: Final = ("postgresql", "postgres")
 SCHEMA_DEFAULT: Final = "exactlog"

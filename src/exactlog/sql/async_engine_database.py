@@ -1,4 +1,4 @@
-"""A projection's connection from an application's `AsyncEngine`.
+"""A connection from an application's `AsyncEngine`.
 
 An `AsyncEngine` wraps an ordinary engine, whose calls suspend a greenlet while the driver awaits. So the blocking code
 for ordinary engines runs unchanged, in a greenlet on the event loop instead of in a thread.
@@ -15,11 +15,11 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from exactlog.core.journal.errors import Retriable
-from exactlog.journal.projections import postgres_rules, sqlite_database
-from exactlog.journal.projections.engine_database import EngineDatabase, PostgresEngine, SqliteEngine, for_driver
-from exactlog.journal.projections.sql_target import Database
-from exactlog.journal.projections.target import HandlerRunner, RejectedError, contained
-from exactlog.journal.stores.errors import DriverMissingError
+from exactlog.sql import postgres_rules, sqlite_database
+from exactlog.sql.database import Database
+from exactlog.sql.engine_database import EngineDatabase, PostgresEngine, SqliteEngine, for_driver
+from exactlog.sql.errors import DriverMissingError, RejectedError
+from exactlog.sql.runner import HandlerRunner, contained
 
 Result = TypeVar("Result")
 
@@ -74,7 +74,9 @@ class _AsyncDatabase(EngineDatabase):
 class _Aiosqlite(_AsyncDatabase, SqliteEngine):
     def _configure(self) -> None:
         if not hasattr(self._driver, "set_authorizer"):
-            raise DriverMissingError("a projection needs aiosqlite 0.22 or later", hint="pip install -U aiosqlite")
+            raise DriverMissingError(
+                "an AsyncEngine for SQLite needs aiosqlite 0.22 or later", hint="pip install -U aiosqlite"
+            )
         await_only(self._driver.rollback())
         for pragma in sqlite_database.PRAGMAS:
             await_only(self._driver.execute_fetchall(f"PRAGMA {pragma}"))

@@ -1,4 +1,4 @@
-"""Warns about a handler's SQLAlchemy `Session` whose changes never reach the projection's transaction.
+"""Warns about a handler's SQLAlchemy `Session` whose changes never reach the batch's transaction.
 
 It is not an error, because closing a session is also a valid way to discard changes on purpose.
 """
@@ -25,7 +25,7 @@ def warning_about_unsaved_changes(connection: Connection) -> Iterator[None]:
         del _sessions[connection]
     if any(has_dropped or _has_pending_changes(session) for session, has_dropped in sessions.items()):
         warnings.warn(
-            "a projection's handler did not commit its Session, so the view lacks its changes; "
+            "a handler did not commit its Session, so the database lacks its changes; "
             "use `with Session(db) as session, session.begin():`",
             RuntimeWarning,
             stacklevel=1,

@@ -1,4 +1,4 @@
-"""A projection's connection from an application's SQLAlchemy engine, to SQLite or PostgreSQL."""
+"""A connection from an application's SQLAlchemy engine, to SQLite or PostgreSQL."""
 
 import re
 import sqlite3
@@ -11,12 +11,15 @@ from pathlib import Path
 from typing import Any, Final
 
 from sqlalchemy import Connection, Engine, Result, StaticPool, event, exc
+from sqlalchemy.engine import ExceptionContext
 
 from exactlog.core.journal.errors import JournalInputError, Retriable
-from exactlog.journal.projections import postgres_rules, sqlite_database
-from exactlog.journal.projections.sql_target import TABLE, Database
-from exactlog.journal.projections.target import HandlerRunner, HandlerThread, RejectedError
-from exactlog.journal.projections.unsaved_changes import warning_about_unsaved_changes
+from exactlog.sql import postgres_rules, sqlite_database
+from exactlog.sql.database import Database
+from exactlog.sql.errors import RejectedError
+from exactlog.sql.isolation import SnapshotGuard
+from exactlog.sql.runner import HandlerRunner, HandlerThread
+from exactlog.sql.unsaved_changes import warning_about_unsaved_changes
 
 _HINT: Final = "pass an engine for a SQLite file, or for PostgreSQL with psycopg, psycopg2 or asyncpg"
 _WRITE: Final = re.compile(r"\s*(INSERT|UPDATE|DELETE|MERGE|REPLACE)\b", re.IGNORECASE)
@@ -37,27 +40,47 @@ def engine_database(engine: object) -> Database:
 def for_driver(engine: Engine, classes: Mapping[str, Callable[[Engine], Database]]) -> Database:
     """Return the database of the class for an engine's driver. Raises `JournalInputError`."""
     if engine.driver not in classes:
-        raise JournalInputError(f"a projection cannot use the driver {engine.name}+{engine.driver}", hint=_HINT)
+        raise JournalInputError(f"exactlog cannot use the driver {engine.name}+{engine.driver}", hint=_HINT)
     is_in_memory = ":memory:" in (engine.url.database or ":memory:") or engine.url.query.get("mode") == "memory"
     if engine.name == "sqlite" and (is_in_memory or isinstance(engine.pool, StaticPool)):
         raise JournalInputError(
-            "a projection needs a connection of its own, which an in-memory database or a StaticPool lacks", hint=_HINT
+            "a worker needs a connection of its own, which an in-memory database or a StaticPool lacks", hint=_HINT
         )
     if not event.contains(engine, "before_cursor_execute", _warn_if_bypassing):
         event.listen(engine, "before_cursor_execute", _warn_if_bypassing)
+        event.listen(engine, "handle_error", _report_error)
     return classes[engine.driver](engine)
 
 
 def _warn_if_bypassing(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
-    """Issue a `RuntimeWarning` if a handler writes through another connection of its projection's engine."""
+    """Issue a `RuntimeWarning` if a handler writes through another connection of the same engine."""
     for lent in _lent.get():
         if connection is not lent and connection.engine is lent.engine and _WRITE.match(statement):
             warnings.warn(
-                "a projection's handler writes through a connection of its own, so the write is applied again if the "
+                "a handler writes through a connection of its own, so the write is applied again if the "
                 "batch is repeated; use Session(db), or pass bind=db to your sessionmaker's call",
                 RuntimeWarning,
                 stacklevel=1,
             )
+
+
+def _guard_of(connection: Connection) -> SnapshotGuard:
+    """Return a connection's guard, which is attached on first use."""
+    attached: SnapshotGuard | None = connection.get_execution_options().get("exactlog_guard")
+    if attached is not None:
+        return attached
+    guard = SnapshotGuard()
+    connection.execution_options(exactlog_guard=guard)
+    event.listen(
+        connection, "before_cursor_execute", lambda _db, _cursor, statement, *_: guard.note_statement(statement)
+    )
+    return guard
+
+
+def _report_error(context: ExceptionContext) -> None:
+    """Pass an error to its connection's guard. SQLAlchemy has this event only for a whole engine."""
+    if context.connection is not None and (guard := context.connection.get_execution_options().get("exactlog_guard")):
+        guard.note_error(_sqlstate(context.original_exception))
 
 
 class EngineDatabase(ABC):
@@ -70,6 +93,7 @@ class EngineDatabase(ABC):
 
     def __init__(self, engine: Engine) -> None:
         self.label = f"the database {engine.url.set(query={}).render_as_string(hide_password=True)}"
+        self.dialect = engine.name
         self._engine = engine
         self._connection: Connection | None = None
         self._driver: Any = None
@@ -84,7 +108,7 @@ class EngineDatabase(ABC):
             return self._connection.exec_driver_sql(statement, tuple(parameters))
         if self._is_lent and not self._connection.invalidated:
             raise RuntimeError(
-                "the handler or its failed Session has rolled back the projection's transaction; to continue after "
+                "the handler or its failed Session has rolled back the batch's transaction; to continue after "
                 "an error, put the statements in `with session.begin_nested():`"
             )
         with self._connection.begin():
@@ -93,7 +117,7 @@ class EngineDatabase(ABC):
     def runner(self, name: str) -> HandlerRunner:
         return HandlerThread(name)
 
-    def has_table(self, name: str = TABLE) -> bool:
+    def has_table(self, name: str) -> bool:
         return bool(self.execute(self._has_table, [name]).fetchall())
 
     @contextmanager
@@ -123,8 +147,7 @@ class EngineDatabase(ABC):
             self._is_lent = False
 
     def sqlstate(self, error: BaseException) -> str:
-        cause = _driver_error(error)
-        return getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None) or ""
+        return _sqlstate(error)
 
     def close(self) -> None:
         connection = self._connection
@@ -175,7 +198,7 @@ class SqliteEngine(EngineDatabase):
     _has_table = sqlite_database.HAS_TABLE
     _isolation_level = "SERIALIZABLE"
 
-    def identity(self) -> str:
+    def identity(self, table: str) -> str:  # noqa: ARG002
         file = self.execute("SELECT file FROM pragma_database_list WHERE name = 'main'").scalar_one()
         return str(Path(file).stat().st_ino)
 
@@ -214,8 +237,21 @@ class PostgresEngine(EngineDatabase):
     _has_table = postgres_rules.HAS_TABLE
     _isolation_level = "READ COMMITTED"
 
-    def identity(self) -> str:
-        return str([tuple(self.execute(postgres_rules.IDENTITY, [TABLE]).one())])
+    def identity(self, table: str) -> str:
+        return str([tuple(self.execute(postgres_rules.IDENTITY, [table]).one())])
+
+    @contextmanager
+    def transaction(self, lock: str, *, is_exclusive: bool) -> Iterator[None]:
+        connection = self._own_connection()
+        guard = _guard_of(connection)
+        # SET TRANSACTION would fail if the application's own listener has begun the transaction with a query.
+        level: Any = postgres_rules.isolation_level(is_exclusive=is_exclusive)
+        adapter: Any = connection.connection.dbapi_connection
+        connection.dialect.set_isolation_level(adapter, level)
+        with super().transaction(lock, is_exclusive=is_exclusive):
+            guard.begin(is_exclusive=is_exclusive)
+            yield
+            guard.check()
 
     @contextmanager
     def lent(self) -> Iterator[Any]:
@@ -240,7 +276,7 @@ class PostgresEngine(EngineDatabase):
 
     def _configure(self) -> None:
         if self._engine.driver == "psycopg":  # psycopg2 prepares no statements
-            from exactlog.journal.stores.postgres_driver import is_pooled  # noqa: PLC0415  optional dependency
+            from exactlog.sql.postgres_driver import is_pooled  # noqa: PLC0415  optional dependency
 
             if is_pooled(self._driver):
                 self._driver.prepare_threshold = None
@@ -252,3 +288,8 @@ class PostgresEngine(EngineDatabase):
 
 def _driver_error(error: BaseException) -> BaseException | None:
     return error.orig if isinstance(error, exc.DBAPIError) else error
+
+
+def _sqlstate(error: BaseException) -> str:
+    cause = _driver_error(error)
+    return getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None) or ""

@@ -1,4 +1,4 @@
-"""Imports psycopg, and translates its errors into exactlog errors."""
+"""Imports psycopg, and translates its connection errors into exactlog errors."""
 
 import re
 from typing import Any, Final
@@ -6,25 +6,24 @@ from typing import Any, Final
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.model.errors import ExactlogError
 from exactlog.extras import install_hint
-from exactlog.journal.stores.errors import (
+from exactlog.sql.errors import (
     DriverMissingError,
     StoreAccessError,
-    StoreRejectedError,
-    StoreSchemaError,
     StoreUrlError,
 )
-from exactlog.journal.stores.postgres_location import PostgresLocation
+from exactlog.sql.postgres_location import PostgresLocation
 
 try:
     import psycopg
+    import psycopg.sql
     import psycopg.types.string
 except ImportError as error:
     raise DriverMissingError(
-        "a PostgreSQL store needs psycopg 3 and its libpq",
+        "a PostgreSQL URL needs psycopg 3 and its libpq",
         hint=install_hint("postgres"),
     ) from error
 
-__all__ = ["check_parameters", "connection_error", "is_pooled", "psycopg", "statement_error"]
+__all__ = ["check_parameters", "connection_error", "is_pooled", "psycopg"]
 
 _LOGIN: Final = "check the user, and the password in the URL, in PGPASSWORD or in ~/.pgpass"
 _REJECTIONS: Final = (
@@ -35,14 +34,6 @@ _REJECTIONS: Final = (
     (r"certificate|does not support SSL", "check the options sslmode and sslrootcert, and the server's TLS settings"),
 )
 """libpq reports a failed connection without an error code, so the cause is recognized by its English message."""
-
-_PRIVILEGES: Final = (
-    "a reader needs USAGE on schema {schema} and SELECT on its tables, and replication, snapshots and erasure also "
-    "INSERT, UPDATE and DELETE; the first use needs CREATE on the database, or on the schema if it exists"
-)
-_TRANSIENT_CLASSES: Final = ("08", "25", "40", "53", "55", "57", "58")
-_REJECTED_VALUE_CLASSES: Final = ("22", "54")
-_CORRUPTION: Final = ("XX001", "XX002")
 
 
 def check_parameters(location: PostgresLocation) -> None:
@@ -73,22 +64,3 @@ def connection_error(error: psycopg.Error, location: PostgresLocation) -> Exactl
     if isinstance(error, psycopg.ProgrammingError) or re.search(r"invalid (\w+|integer) value", reason):
         return StoreUrlError(message, hint="correct the option in the URL or in the PG* variable")
     return Retriable(message, hint="check the host and port, and that a primary PostgreSQL server is running there")
-
-
-def statement_error(error: psycopg.Error, location: PostgresLocation) -> ExactlogError:
-    """Return the error to raise for a failed statement. It omits the server's details, which can quote a payload."""
-    code = error.sqlstate or ""
-    message = f"{location}: {error.diag.message_primary or ' '.join(str(error).split())}"
-    if isinstance(error, psycopg.errors.InsufficientPrivilege):
-        return StoreAccessError(message, hint=_PRIVILEGES.format(schema=location.schema))
-    if isinstance(error, psycopg.errors.ReadOnlySqlTransaction):
-        return StoreAccessError(message, hint="connect to the primary server, as a user that may write")
-    if code.startswith(_REJECTED_VALUE_CLASSES):
-        return StoreRejectedError(message, hint="store a smaller value")
-    if code in _CORRUPTION:
-        return StoreSchemaError(message, hint="restore the database, or replicate the log into a new schema")
-    if not code or code.startswith(_TRANSIENT_CLASSES):
-        return Retriable(message, hint="check the PostgreSQL server, and try again")
-    return StoreSchemaError(
-        message, hint=f"the tables in schema {location.schema} were changed; restore them, or use a new schema"
-    )

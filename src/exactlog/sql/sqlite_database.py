@@ -1,12 +1,12 @@
-"""A projection's connection to SQLite."""
+"""A connection to SQLite."""
 
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from exactlog.journal.projections.sql_target import TABLE
-from exactlog.journal.projections.target import HandlerRunner, HandlerThread, RejectedError
+from exactlog.sql.errors import RejectedError
+from exactlog.sql.runner import HandlerRunner, HandlerThread
 from exactlog.user_paths import user_path
 
 _BUSY_TIMEOUT_S: Final = 5.0
@@ -42,6 +42,7 @@ class _Connection(sqlite3.Connection):
 class SqliteDatabase:
     """A `Database` in a SQLite file. A write transaction locks the whole file, so it needs no named lock."""
 
+    dialect = "sqlite"
     error: type[Exception] = sqlite3.Error
 
     def __init__(self, path: str) -> None:
@@ -62,11 +63,11 @@ class SqliteDatabase:
         """See `Database`."""
         return HandlerThread(name)
 
-    def has_table(self, name: str = TABLE) -> bool:
+    def has_table(self, name: str) -> bool:
         """See `Database`."""
         return self._path.exists() and bool(self.execute(HAS_TABLE, [name]).fetchall())
 
-    def identity(self) -> str:
+    def identity(self, table: str) -> str:  # noqa: ARG002
         """See `Database`."""
         return str(self._path.stat().st_ino)
 
@@ -92,7 +93,7 @@ class SqliteDatabase:
             yield self._connected()
         except RejectedError as error:
             if self._has_denied:
-                reason = "the handler must not commit, roll back or use `with db:`, because the projection commits"
+                reason = "the handler must not commit, roll back or use `with db:`, because exactlog commits"
                 raise RejectedError(sqlite3.ProgrammingError(reason)) from error
             raise
         finally:

@@ -1,0 +1,57 @@
+"""The interface of a connection, whichever driver it uses."""
+
+from collections.abc import Sequence
+from contextlib import AbstractContextManager
+from typing import Any, Protocol
+
+from exactlog.sql.runner import HandlerRunner
+
+
+class Database(Protocol):
+    """One connection to a SQL database. It is opened on first use, and again after `close`.
+
+    Attributes:
+        label: the database's name in messages, without a password.
+        dialect: "sqlite" or "postgresql".
+        error: the base class of the driver's errors.
+    """
+
+    label: str
+    dialect: str
+    error: type[Exception]
+
+    def execute(self, statement: str, parameters: Sequence[str] = ()) -> Any:  # noqa: ANN401  the driver's cursor
+        """Run a statement whose parameters are written as `?`, and return a cursor of tuples."""
+
+    def runner(self, name: str) -> HandlerRunner:
+        """Return a new runner, in which all other methods must be called."""
+
+    def has_table(self, name: str) -> bool:
+        """Return whether a table or a view exists. This creates nothing."""
+
+    def identity(self, table: str) -> str:
+        """Return a text that differs between this database and a copy of it. The table must exist."""
+
+    def transaction(self, lock: str, *, is_exclusive: bool) -> AbstractContextManager[None]:
+        """Run a transaction that holds a named lock, either alone or shared with other such transactions.
+
+        `isolation.py` describes both kinds. After an error, the caller must call `close`.
+        """
+
+    def lent(self) -> AbstractContextManager[Any]:
+        """Yield the driver's connection for user code, which cannot commit the open transaction."""
+
+    def is_in_transaction(self) -> bool:
+        """Return whether the transaction is still open and can commit."""
+
+    def sqlstate(self, error: BaseException) -> str:
+        """Return PostgreSQL's code of an error, or an empty text."""
+
+    def is_outage(self, error: Exception) -> bool:
+        """Return whether an error is due to the state of the database, and not to the statement."""
+
+    def is_denied(self, error: Exception) -> bool:
+        """Return whether an error is due to a missing right."""
+
+    def close(self) -> None:
+        """Close the connection, which rolls back an open transaction."""
