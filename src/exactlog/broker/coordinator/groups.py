@@ -18,6 +18,7 @@ from exactlog.broker.topics.topic_registry import Topic, TopicRegistry
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import InvalidConfig
 from exactlog.core.config.topic_configs import TopicConfig, validate_topic_config
+from exactlog.core.group.group_record import OffsetCommitRecord
 from exactlog.core.group.shard import GroupLimits, GroupShard
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.decisions import Decision
@@ -120,7 +121,7 @@ class GroupCoordinator(Shards[GroupShard]):
     def _expire(self, runner: Runner) -> None:
         if runner.is_usable:
             if not is_in_doubt(self._clock):
-                _clean_up(runner, lambda shard, groups, now_ms: shard.expire_offsets(groups, now_ms=now_ms))
+                _clean_up(runner, _expire_offsets)
             self._expire_regularly(runner)
 
     def _on_any_topic_deleted(self, topic: Topic) -> None:
@@ -142,6 +143,22 @@ class GroupCoordinator(Shards[GroupShard]):
     def count_groups(self) -> int:
         """Count the groups of all loaded shards."""
         return sum(runner.machine.group_count for runner in self.runners())
+
+
+def _expire_offsets(shard: GroupShard, group_ids: list[str], now_ms: int) -> Decision:
+    decision = shard.expire_offsets(group_ids, now_ms=now_ms)
+    topics: dict[str, set[str]] = {}
+    for record in decision.records:
+        if isinstance(record, OffsetCommitRecord):
+            topics.setdefault(record.group_id, set()).add(record.topic_partition.topic)
+    for group_id, names in topics.items():
+        _logger.warning(
+            "the unused offsets of group %r in %s have expired (offsets.retention.minutes), so its consumers will "
+            "start as auto.offset.reset says",
+            group_id,
+            ", ".join(sorted(names)),
+        )
+    return decision
 
 
 def _delete_topic(runner: Runner, topic: str, topic_id: UUID) -> None:
@@ -166,7 +183,7 @@ def _clean_next(runner: Runner, work: _Cleanup, slices: Iterator[list[str]]) -> 
 
 
 def _clean_next_soon(runner: Runner, work: _Cleanup, slices: Iterator[list[str]], error: ErrorCode) -> None:
-    if error is ErrorCode.NONE:  # Otherwise the disk is failing, and the offsets stay until they expire.
+    if error is ErrorCode.NONE:  # Otherwise the disk is failing, and the offsets stay.
         asyncio.get_running_loop().call_soon(_clean_next, runner, work, slices)
 
 
@@ -178,6 +195,7 @@ def _limits(config: BrokerConfig) -> GroupLimits:
         members_max=config.group_max_size,
         offset_metadata_bytes_max=config.offset_metadata_max_bytes,
         offsets_retention_ms=config.offsets_retention_minutes * 60_000,
+        keeps_transactional_offsets=config.offsets_retention_keep_transactional,
         consumer_session_timeout_ms=config.group_consumer_session_timeout_ms,
         consumer_heartbeat_interval_ms=config.group_consumer_heartbeat_interval_ms,
         consumer_members_max=config.group_consumer_max_size,

@@ -330,6 +330,9 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
         1, "The partition count that `__consumer_offsets` is created with.", Between(1)
     )
     offsets_retention_minutes: int = setting(10_080, "The retention time of the offsets of an empty group.", Between(1))
+    offsets_retention_keep_transactional: bool = setting(
+        True, "Never expire the offsets of a group that has committed one in a transaction. False acts as Kafka."
+    )
     offsets_retention_check_interval_ms: Long = setting(
         600_000, "The time between checks for expired offsets.", Between(1)
     )

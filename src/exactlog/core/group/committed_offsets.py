@@ -9,7 +9,7 @@ from exactlog.core.group.classic_group import NO_TIMESTAMP, ClassicGroup, GroupS
 from exactlog.core.group.consumer_group import ConsumerGroup
 from exactlog.core.group.draft import Draft
 from exactlog.core.group.group_record import GroupMetadataRecord, OffsetCommitRecord
-from exactlog.core.group.limits import REDRIVE_SUFFIX, SINK_PREFIX
+from exactlog.core.group.limits import REDRIVE_SUFFIX, SINK_PREFIX, GroupLimits
 from exactlog.core.group.pending_offsets import pending_bytes
 from exactlog.core.group.rebalancing import restart_session
 from exactlog.core.group.requests import (
@@ -117,16 +117,23 @@ def check_fetcher(group: ConsumerGroup, member_id: str | None, member_epoch: int
     return ErrorCode.NONE if member_epoch == group.assignment(member_id).epoch else ErrorCode.STALE_MEMBER_EPOCH
 
 
+def is_kept(group_id: str, offsets: Offsets, limits: GroupLimits) -> bool:
+    """Return whether a group's offsets stay until their topic or the group is deleted, because they prevent duplicates.
+
+    One transactional offset keeps them all. A quiet partition may still have the plain offset of a reset or a copy.
+    """
+    if group_id.startswith(SINK_PREFIX) or group_id.endswith(REDRIVE_SUFFIX):
+        return bool(offsets)
+    return limits.keeps_transactional_offsets and any(committed.is_transactional for committed in offsets.values())
+
+
 def expire_offsets(group: Group, offsets: Offsets, pending: Collection[TopicPartition], draft: Draft) -> None:
     """Delete expired offsets (KIP-211), and the group itself if it has neither members nor offsets.
 
     Retention counts from the time that the group became empty, or from the commit if that time is unknown. Offsets do
     not expire during a rebalance, in subscribed topics, or in partitions that have an offset in an open transaction.
-    A sink's offsets stay until their topic or the group is deleted, because a repeated write would duplicate its rows.
-    So do those of a redrive.
     """
-    is_permanent = group.group_id.startswith(SINK_PREFIX) or group.group_id.endswith(REDRIVE_SUFFIX)
-    if not _may_expire(group) or (offsets and is_permanent):
+    if not _may_expire(group) or is_kept(group.group_id, offsets, draft.limits):
         return
     in_use = group.topics_in_use(topic for topic, _ in offsets)
     expired = [

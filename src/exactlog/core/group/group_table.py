@@ -1,17 +1,22 @@
 """The newest value of each key in the group coordinator's log.
 
 A shard keeps two tables. One includes uncommitted records, and the other holds only committed records.
+
+A commit marker makes its offsets transactional, and every later offset of their keys inherits that. The log shows this
+by itself, also a log of an older release. Only a rewrite drops the markers, so only its records store the flag.
 """
 
 from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import Final, TypeVar
 
+from msgspec.structs import replace
+
 from exactlog.core.group.consumer_group_format import ConsumerGroupRecord
 from exactlog.core.group.group_metadata_format import GroupMetadata
 from exactlog.core.group.group_record import GroupMetadataRecord, GroupRecord, OffsetCommitRecord
 from exactlog.core.group.pending_offsets import PendingOffsets
-from exactlog.core.group.requests import CommittedOffset
+from exactlog.core.group.requests import NO_EXPIRY, CommittedOffset
 from exactlog.core.model.decisions import UnknownRecord
 from exactlog.core.model.ids import ProducerId, TopicPartition
 
@@ -56,8 +61,10 @@ class GroupTable:
     def end_transaction(self, producer_id: ProducerId, *, is_commit: bool) -> list[str]:
         """Apply or discard a producer's pending offsets, and return the groups whose offsets changed."""
         applied = self.pending.end(producer_id, is_commit=is_commit)
-        for group_id, topic_partition, committed in applied:
-            self._offsets.setdefault(group_id, {})[topic_partition] = committed
+        for group_id, topic_partition, pending in applied:
+            offsets = self._offsets.setdefault(group_id, {})
+            newest = offsets[topic_partition] if pending.is_superseded else pending.committed
+            offsets[topic_partition] = _transactional(newest)
         return [group_id for group_id, _, _ in applied]
 
     def copy(self) -> "GroupTable":
@@ -100,7 +107,10 @@ class GroupTable:
     def _put_offset(self, group_id: str, topic_partition: TopicPartition, committed: CommittedOffset) -> None:
         """Set a group's offset. An identical value is a rewrite of the log, so it supersedes no pending offset."""
         offsets = self._offsets.setdefault(group_id, {})
-        if self.pending and offsets.get(topic_partition) != committed:
+        previous = offsets.get(topic_partition)
+        if previous is not None and previous.is_transactional:
+            committed = _transactional(committed)
+        if self.pending and previous != committed:
             self.pending.supersede(group_id, topic_partition)
         offsets[topic_partition] = committed
 
@@ -110,6 +120,11 @@ class GroupTable:
             offsets.pop(topic_partition, None)
             if not offsets:
                 del self._offsets[group_id]
+
+
+def _transactional(committed: CommittedOffset) -> CommittedOffset:
+    """Flag an offset. It loses its own expiry time, because no record version has both."""
+    return replace(committed, is_transactional=True, expire_timestamp_ms=NO_EXPIRY)
 
 
 def _put(values: dict[K, V], key: K, value: V | None) -> None:

@@ -28,7 +28,7 @@ def is_sink_record(group_id: str) -> bool:
 
 
 class GroupLimits(Struct, frozen=True):
-    """Kafka's group settings. The defaults are Kafka's, except for the initial rebalance delay."""
+    """Kafka's group settings. The defaults are Kafka's, except for the initial rebalance delay and kept offsets."""
 
     session_timeout_ms_min: int = 6_000
     session_timeout_ms_max: int = 1_800_000
@@ -36,6 +36,7 @@ class GroupLimits(Struct, frozen=True):
     members_max: int = 2**31 - 1
     offset_metadata_bytes_max: int = 4_096
     offsets_retention_ms: int = 7 * 24 * 60 * 60 * 1_000
+    keeps_transactional_offsets: bool = True
     consumer_session_timeout_ms: int = 45_000
     consumer_heartbeat_interval_ms: int = 5_000
     consumer_members_max: int = 2**31 - 1

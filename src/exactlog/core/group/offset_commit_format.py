@@ -9,9 +9,10 @@
                                       int64   commit_timestamp
                                       int64   expire_timestamp      1
                                       uuid    topic_id              4+, tag 0
+                                      bool    is_transactional      4+, tag 10000
 
 Value version 4 is flexible (KIP-482). Like Apache Kafka 4.4, exactlog writes key version 1 and value version 4, or
-value version 1 if the offset has its own expiry time.
+value version 1 if the offset has its own expiry time. Tag 10000 is exactlog's own, and other readers skip it.
 """
 
 import struct
@@ -19,10 +20,11 @@ from typing import Annotated, Final
 
 from exactlog.core.codec.message_codec import decode, encode_bytes
 from exactlog.core.codec.message_schema import Message
-from exactlog.core.codec.wire_types import Field, Int32, Int64, String, Uuid
+from exactlog.core.codec.wire_types import Bool, Field, Int32, Int64, String, Uuid
 from exactlog.core.group.requests import NO_EXPIRY, CommittedOffset
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import ZERO_UUID, Offset
+from exactlog.core.protocol.messages.produce import FIRST_TAG_OF_OUR_OWN
 
 KEY_VERSIONS: Final = (0, 1)
 _KEY_VERSION: Final = 1
@@ -50,6 +52,7 @@ class OffsetCommitValue(Message):
     commit_timestamp: Int64 = 0
     expire_timestamp: Annotated[Int64, Field("1", ignorable=True)] = -1
     topic_id: Annotated[Uuid, Field("4+", tag=0, ignorable=True)] = ZERO_UUID
+    is_transactional: Annotated[Bool, Field("4+", tag=FIRST_TAG_OF_OUR_OWN)] = False
 
 
 def encode_offset_commit_key(key: OffsetCommitKey) -> bytes:
@@ -76,6 +79,7 @@ def encode_committed_offset(committed: CommittedOffset) -> bytes:
         commit_timestamp=committed.commit_timestamp_ms,
         expire_timestamp=committed.expire_timestamp_ms,
         topic_id=committed.topic_id,
+        is_transactional=committed.is_transactional,
     )
     return _VERSION.pack(version) + encode_bytes(value, version)
 
@@ -96,4 +100,5 @@ def decode_committed_offset(value: bytes) -> CommittedOffset:
         commit_timestamp_ms=decoded.commit_timestamp,
         expire_timestamp_ms=decoded.expire_timestamp,
         topic_id=decoded.topic_id,
+        is_transactional=decoded.is_transactional,
     )

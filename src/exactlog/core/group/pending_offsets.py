@@ -85,16 +85,17 @@ class PendingOffsets:
             if not keys:
                 del self._keys_by_producer[producer_id]
 
-    def end(self, producer_id: ProducerId, *, is_commit: bool) -> list[tuple[str, TopicPartition, CommittedOffset]]:
-        """End the producer's transaction, and return the offsets that take effect."""
-        winners = []
+    def end(self, producer_id: ProducerId, *, is_commit: bool) -> list[tuple[str, TopicPartition, PendingOffset]]:
+        """End the producer's transaction, and return the offsets that it commits, including superseded ones."""
+        committed = []
         for group_id, topic_partition in self._keys_by_producer.pop(producer_id, {}):
             pending = self._groups[group_id][topic_partition][producer_id]
+            if is_commit:
+                committed.append((group_id, topic_partition, pending))
             if is_commit and not pending.is_superseded:
-                winners.append((group_id, topic_partition, pending.committed))
                 self._supersede_before(producer_id, self._groups[group_id][topic_partition])
             self._remove(producer_id, group_id, topic_partition)
-        return winners
+        return committed
 
     def records(
         self, group_id: str, topic_partition: TopicPartition

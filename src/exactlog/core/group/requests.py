@@ -186,6 +186,8 @@ class CommittedOffset(Struct, frozen=True, gc=False):
     commit_timestamp_ms: int
     expire_timestamp_ms: int = NO_EXPIRY
     topic_id: UUID = ZERO_UUID
+    is_transactional: bool = False
+    """Whether a transaction committed this offset, or one that it has replaced. `GroupTable` derives it."""
 
 
 class MemberDescription(Struct, frozen=True, kw_only=True):

@@ -100,7 +100,8 @@ def test_offset_keeps_its_epoch_metadata_and_topic_id(after):
     group.commit_in_transaction((NewOffset(CAL, 42, 5, "note", UUID(int=7)),))
     after(group)
     group.end_transaction()
-    assert group.shard.offsets("g") == {CAL: CommittedOffset(42, 5, "note", group.now_ms, topic_id=UUID(int=7))}
+    expected = CommittedOffset(42, 5, "note", group.now_ms, topic_id=UUID(int=7), is_transactional=True)
+    assert group.shard.offsets("g") == {CAL: expected}
 
 
 def test_marker_ends_only_its_own_producers_offsets():
@@ -302,6 +303,66 @@ def test_group_does_not_expire_while_it_has_pending_offsets():
     assert group.state() == "Empty"
     group.end_transaction()
     assert group.offset() == 3
+
+
+def expire_after_a_year(group):
+    group.advance(52 * RETENTION_MS)
+    group.expire_offsets()
+
+
+def test_transactional_offset_keeps_all_offsets_of_its_group(after):
+    group = GroupRuntime()
+    group.commit_offset(1, topic="quiet")
+    group.commit_offset(2, group_id="other")
+    group.commit_in_transaction(3)
+    group.end_transaction()
+    after(group)
+    expire_after_a_year(group)
+    assert (group.offset(), group.offset("quiet"), group.offset(group_id="other")) == (3, 1, None)
+
+
+@pytest.mark.parametrize("retention_ms", [None, 1_000])
+def test_transactional_offset_is_kept_after_a_reset(after, retention_ms):
+    group = GroupRuntime()
+    group.commit_in_transaction(3)
+    group.end_transaction()
+    after(group)
+    group.commit_offset(1, retention_ms=retention_ms)
+    after(group)
+    expire_after_a_year(group)
+    assert group.offset() == 1
+
+
+@pytest.mark.parametrize(("is_commit", "kept"), [(True, 4), (False, None)])
+def test_offset_that_supersedes_a_pending_one_is_kept_if_that_commits(after, is_commit, kept):
+    group = GroupRuntime()
+    group.commit_in_transaction(3)
+    group.commit_offset(4)
+    after(group)
+    group.end_transaction(is_commit=is_commit)
+    after(group)
+    expire_after_a_year(group)
+    assert group.offset() == kept
+
+
+def test_deleted_group_is_no_longer_kept(after):
+    group = GroupRuntime()
+    group.commit_in_transaction(3)
+    group.end_transaction()
+    group.delete_group()
+    group.commit_offset(1)
+    after(group)
+    expire_after_a_year(group)
+    assert (group.offset(), group.state()) == (None, None)
+
+
+@pytest.mark.parametrize(("group_id", "kept"), [("g", None), ("exactlog-sink-a", 3), ("a.exactlog-redrive", 3)])
+def test_kafka_expiry_keeps_only_the_groups_that_are_exempt_by_name(group_id, kept):
+    group = GroupRuntime(keeps_transactional_offsets=False)
+    group.commit_in_transaction(3, group_id=group_id)
+    group.end_transaction()
+    expire_after_a_year(group)
+    assert group.offset(group_id=group_id) == kept
 
 
 # --- membership checks --------------------------------------------------------------------------------------------
