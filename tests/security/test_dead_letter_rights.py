@@ -4,7 +4,8 @@ import pytest
 
 from exactlog.client import adapters
 from exactlog.client.ports import ClientSettings
-from exactlog.client.redrive import Redrive, plan_redrive
+from exactlog.client.redrive import Redrive
+from exactlog.client.redrive_plan import plan_redrive
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.testing import Broker, Security

@@ -1,6 +1,6 @@
 """A topic with a share group and a dead-letter topic, driven by single requests."""
 
-from exactlog.core.group.share.dead_letter_format import decode_dead_letter
+from exactlog.core.group.share.dead_letter_format import decode_dead_letter, processor_letter_headers
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest
 from exactlog.core.protocol.messages.describe_share_group_offsets import DescribeShareGroupOffsetsRequest, RequestGroup
 from exactlog.core.protocol.messages.incremental_alter_configs import (
@@ -89,3 +89,9 @@ class JobQueue(ShareMember):
 
     def jobs(self):
         return [record.value for record in self.broker.records(self.topic.name)]
+
+
+def add_processor_letter(broker, letter_topic, value, *, group="billing", topic="orders", partition=0):
+    """Write the letter that a Processor writes for a record at offset 0."""
+    headers = processor_letter_headers([], group_id=group, topic=topic, partition=partition, offset=0, message="Error")
+    broker.produce(letter_topic, value, key="key", headers=dict(headers))

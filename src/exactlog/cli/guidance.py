@@ -29,7 +29,7 @@ EXAMPLES: Final = {
     "group describe": ("billing",),
     "group reset-offsets": ("billing orders --to earliest", "billing orders:0 --to @-1h --dry-run"),
     "group config": ("workers -c share.auto.offset.reset=earliest",),
-    "group redrive": ("workers --dry-run", "workers"),
+    "group redrive": ("workers --dry-run", "workers", "billing --topic orders.failed"),
     "group delete": ("billing --yes",),
     "txn list": ("--state ongoing --duration 5m",),
     "txn abort": ("checkout-1 --yes",),

@@ -1,4 +1,4 @@
-"""Sends the jobs in a share group's dead-letter topic back to their partitions, for the command line and the console.
+"""Sends the jobs in a group's dead-letter topic back to their partitions, for the command line and the console.
 
 The progress is a consumer group's offsets in the dead-letter topic. They commit in the same transaction as the resent
 jobs, so a repeated run continues after them. The transactional id is fixed, so a second run fences the first.
@@ -6,22 +6,24 @@ jobs, so a repeated run continues after them. The transactional id is fixed, so 
 
 import shlex
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
 from msgspec import Struct
 
-from exactlog.client.offset_reset import offsets_of
+from exactlog.client.groups import CommittedOffset
+from exactlog.client.offset_reset import TO_END, ResetTarget, reset_offsets
 from exactlog.client.ports import EARLIEST, LATEST, Client, IsolationLevel
+from exactlog.client.redrive_plan import RedrivePlan, offsets_at
 from exactlog.client.transactions import OPEN_STATES, PREPARE_COMMIT, TransactionalProducer
 from exactlog.core.codec.compression import Compression
-from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
 from exactlog.core.group.limits import REDRIVE_SUFFIX
-from exactlog.core.group.share.dead_letter_format import DeadLetter, copy_of, decode_dead_letter
+from exactlog.core.group.share.dead_letter_format import DeadLetter, copy_of, decode_dead_letter, redriven_record
+from exactlog.core.group.share.redrive_progress_format import RedriveProgress, decode_redrive_progress, encode_skipped
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, KafkaError, NotFoundError
-from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
+from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_format import Record
@@ -33,85 +35,32 @@ _PROGRESS_DENIALS: Final = (ErrorCode.GROUP_AUTHORIZATION_FAILED, ErrorCode.TRAN
 _COMMITTED: Final = IsolationLevel.READ_COMMITTED
 
 
-class RedrivePlan(Struct, frozen=True, kw_only=True):
-    """What a redrive covers. The ends are fixed in advance, so a job that fails again waits for the next redrive.
-
-    Attributes:
-        topic: the dead-letter topic.
-        sources: the partitions that the group reads. A letter is only a record, so it may not name any other.
-        reads_aborted: whether the workers also get the jobs of aborted transactions.
-    """
-
-    group_id: str
-    topic: str
-    ends: Mapping[TopicPartition, Offset]
-    sources: frozenset[TopicPartition]
-    reads_aborted: bool
-
-
 class RedriveCounts(Struct):
-    """The jobs that were resent, that no longer exist, and that belong to a topic which the group does not read."""
+    """The jobs that were resent, that no longer exist, and that are left for a later redrive."""
 
     resent: int = 0
     expired: int = 0
     skipped: int = 0
 
 
-async def plan_redrive(client: Client, group_id: str) -> RedrivePlan:
-    """Find a group's dead-letter topic and its current end.
-
-    Raises:
-        NotFoundError: the group or that topic does not exist.
-        ConfigError: it is not a share group, or has no dead-letter topic.
-    """
-    offsets = (await client.describe_group(group_id)).share_offsets
-    if offsets is None:
-        raise ConfigError(f"{group_id} is a consumer group, and only share groups have dead letters")
-    settings = await client.describe_group_configs(group_id)
-    topic = settings.get(DEAD_LETTER_TOPIC_KEY)
-    if not topic:
-        hint = f"Set {DEAD_LETTER_TOPIC_KEY} with `exactlog group config`. The broker's log names earlier failures."
-        raise ConfigError(f"share group {group_id} has no dead-letter topic", hint=hint)
-    described = await client.describe_topic(topic, configs="none")
-    partitions = [TopicPartition(topic, each.partition) for each in described.partitions]
-    ends = await _offsets_at(client, partitions, LATEST, _COMMITTED)
-    reads_aborted = settings.get("share.isolation.level") != "read_committed"
-    return RedrivePlan(
-        group_id=group_id, topic=topic, ends=ends, sources=frozenset(offsets), reads_aborted=reads_aborted
-    )
-
-
-async def other_readers(client: Client, plan: RedrivePlan) -> list[str]:
-    """Return the other groups that read one of the group's topics, as far as the user may see them."""
-    topics = {each.topic for each in plan.sources}
-    readers = []
-    for listing in await client.list_groups():
-        if listing.group_id == plan.group_id:
-            continue
-        try:
-            group = await client.describe_group(listing.group_id)
-            partitions = list(await offsets_of(client, group))
-        except NotFoundError:
-            continue  # it was deleted after the listing
-        except KafkaError as error:
-            if error.kafka_error in (ErrorCode.GROUP_AUTHORIZATION_FAILED, ErrorCode.TOPIC_AUTHORIZATION_FAILED):
-                continue
-            raise
-        partitions += [each for member in group.members for each in member.assigned or ()]
-        if any(each.topic in topics for each in partitions):
-            readers.append(group.group_id)
-    return readers
-
-
 class Redrive:
     """One run. `report` gets a sentence for each job that cannot be resent, and one if jobs may run twice.
 
+    The letters before `start` are given up. A start never causes a letter to be resent twice.
+
     Attributes:
         counts: the totals of the transactions that are known to be committed, also after an error.
+        topics: the topics that got the counted jobs.
     """
 
-    def __init__(self, client: Client, plan: RedrivePlan, report: Callable[[str], None]) -> None:
+    def __init__(
+        self, client: Client, plan: RedrivePlan, report: Callable[[str], None], *, start: ResetTarget | None = None
+    ) -> None:
         self.counts = RedriveCounts()
+        self.topics: set[str] = set()
+        self._start = start
+        self._compacted: set[str] = set()
+        self._progress: dict[TopicPartition, RedriveProgress] = {}
         self._client = client
         self._plan = plan
         self._report = report
@@ -130,6 +79,15 @@ class Redrive:
             async with self._client.transactional_producer(self._progress_id) as producer:
                 await producer.init()  # before the progress is read, because this ends an earlier run's transaction
                 await self._run(producer)
+
+    def check_no_compacted_source(self) -> None:
+        """Raise `ConfigError` if the run has skipped a processor's letters because their topic is compacted."""
+        if self._compacted:
+            raise ConfigError(
+                f"cannot redrive to the compacted topic {', '.join(sorted(self._compacted))}, because an old record "
+                "would replace the newest value of its key",
+                hint="Produce the current values of those keys again. Then give up their letters with --from end.",
+            )
 
     @contextmanager
     def _explaining_denials(self) -> Iterator[None]:
@@ -162,54 +120,115 @@ class Redrive:
             )
 
     async def _run(self, producer: TransactionalProducer | None) -> None:
-        starts = await self._starts(is_stable=producer is not None)
-        async for partition, records in self._client.consume_lists(starts, ends=self._plan.ends, isolation=_COMMITTED):
-            for letters, next_offset in _transactions(records, self._plan.group_id):
-                await self._resend(letters, {partition: next_offset}, producer)
+        plan = self._plan
+        await self._load_progress(is_stable=producer is not None)
+        unfinished = {at for at, each in self._progress.items() if each.first_pending < plan.ends[at]}
+        await self._pass_expired_letters()
+        if self._start is not None:
+            await self._pass_letters_before(self._start)
+        starts = {partition: Offset(each.first_pending) for partition, each in self._progress.items()}
+        async for partition, records in self._client.consume_lists(starts, ends=plan.ends, isolation=_COMMITTED):
+            async for letters, next_offset in self._transactions(records, self._progress[partition]):
+                self._progress[partition].advance(next_offset, plan.sources)
+                await self._resend(letters, partition, producer)
+        # This passes the markers and other groups' letters at the end, whose expiry would be reported as a loss.
+        for partition in sorted(unfinished):
+            progress = self._progress[partition]
+            progress.advance(plan.ends[partition], plan.sources)
+            if self._start is not None or not progress.skipped:
+                await self._resend([], partition, producer)
 
-    async def _starts(self, *, is_stable: bool) -> dict[TopicPartition, Offset]:
-        progress = await self._client.list_committed_offsets(self._progress_id, is_stable=is_stable)
-        starts = await _offsets_at(self._client, self._plan.ends, EARLIEST)
-        for partition, log_start in starts.items():
-            position = progress[partition].offset if partition in progress else Offset(0)
-            if position < log_start:
-                self._report(f"offsets {position} to {log_start - 1} of {partition} have expired without a redrive")
-            starts[partition] = max(position, log_start)
-        return starts
+    async def _load_progress(self, *, is_stable: bool) -> None:
+        committed = await self._client.list_committed_offsets(self._progress_id, is_stable=is_stable)
+        for partition in self._plan.ends:
+            self._progress[partition] = progress_in(committed, partition)
+
+    async def _pass_expired_letters(self) -> None:
+        for partition, log_start in (await offsets_at(self._client, self._plan.ends, EARLIEST)).items():
+            self._give_up(partition, log_start, "have expired without a redrive")
+
+    async def _pass_letters_before(self, start: ResetTarget) -> None:
+        ends = self._plan.ends
+        if start != TO_END and start.offset > max(ends.values()):
+            raise ConfigError(
+                f"the start {start.offset} is beyond the end of {self._plan.topic}, which is {max(ends.values())}",
+                hint="Pass the offset of a dead letter, not that of the failed record.",
+            )
+        for each in await reset_offsets(self._client, self._progress_id, dict.fromkeys(ends, start), is_applied=False):
+            partition = TopicPartition(each.topic, each.partition)
+            end = min(each.new_offset, ends[partition])
+            self._give_up(partition, end, "are before the start, so later redrives leave them out too")
+
+    def _give_up(self, partition: TopicPartition, end: int, reason: str) -> None:
+        progress = self._progress[partition]
+        if progress.first_pending < end:
+            self._report(f"offsets {progress.first_pending} to {end - 1} of {partition} {reason}")
+            progress.advance(end)
+
+    async def _transactions(
+        self, records: Sequence[Record], progress: RedriveProgress
+    ) -> AsyncIterator[tuple[list[DeadLetter], int]]:
+        """Divide the pending letters into transactions, each with the offset at which the next begins.
+
+        A transaction has one topic. If a topic rejects the user, no other topic then gets aborted jobs in each attempt.
+        """
+        letters: list[DeadLetter] = []
+        for record in records:
+            letter = decode_dead_letter(record)
+            if letter is None or letter.group_id != self._plan.group_id:
+                continue
+            if not progress.is_pending(letter.source, record.offset):
+                continue
+            if letter.source not in self._plan.sources:
+                await self._skip(letter, record.offset, progress)
+                continue
+            is_full = len(letters) >= JOBS_PER_TRANSACTION_MAX
+            if is_full or (letters and letter.source.topic != letters[0].source.topic):
+                yield letters, record.offset
+                letters = []
+            letters.append(letter)
+        if letters:
+            yield letters, records[-1].offset + 1
 
     async def _resend(
-        self,
-        letters: Sequence[DeadLetter],
-        progress: Mapping[TopicPartition, Offset],
-        producer: TransactionalProducer | None,
+        self, letters: Sequence[DeadLetter], partition: TopicPartition, producer: TransactionalProducer | None
     ) -> None:
+        """Commit the letters' jobs together with the progress in their partition of the dead-letter topic."""
         by_source: defaultdict[TopicPartition, list[DeadLetter]] = defaultdict(list)
-        skipped = 0
         for letter in letters:
-            if letter.source in self._plan.sources:
-                by_source[letter.source].append(letter)
-            else:
-                await self._skip(letter)
-                skipped += 1
+            by_source[letter.source].append(letter)
         jobs = {source: await self._jobs_of(source, own) for source, own in by_source.items()}
         if producer is not None:
+            progress = self._progress[partition]
+            offsets = {partition: Offset(progress.offset)}
             async with producer.transaction():
-                await producer.send_offsets(self._progress_id, progress)  # first, so that a denial sends no job
+                # The progress is first, so that a denial sends no job.
+                await producer.send_offsets(self._progress_id, offsets, metadata=encode_skipped(progress))
                 for (topic, index), records in jobs.items():
                     if records:  # a large job may fit its topic only if it is compressed
                         await producer.produce(topic, records, partition=index, compression=Compression.GZIP)
         resent = sum(map(len, jobs.values()))
+        self.topics.update(source.topic for source in jobs)
         self.counts.resent += resent
-        self.counts.skipped += skipped
-        self.counts.expired += len(letters) - resent - skipped
+        self.counts.expired += len(letters) - resent
 
-    async def _skip(self, letter: DeadLetter) -> None:
-        if reason_name_is_invalid(letter.source.topic) is None:
+    async def _skip(self, letter: DeadLetter, offset: int, progress: RedriveProgress) -> None:
+        topic = letter.source.topic
+        reason = "the group does not read there"
+        if topic in self._plan.compacted:
+            reason = "the topic is compacted"
+            self._compacted.add(topic)
+        if reason_name_is_invalid(topic) is None:
             with suppress(NotFoundError):  # this fails if the topic is only hidden from the user
-                await self._client.describe_topic(letter.source.topic, configs="none")
-        self._report(f"the job at offset {letter.offset} of {letter.source} is skipped: the group does not read there")
+                await self._client.describe_topic(topic, configs="none")
+            progress.skipped.setdefault(letter.source, offset)
+            reason += "; the next redrive tries it again"
+        self.counts.skipped += 1
+        self._report(f"the job at offset {letter.offset} of {letter.source} is skipped: {reason}")
 
     async def _jobs_of(self, source: TopicPartition, letters: Sequence[DeadLetter]) -> list[NewRecord]:
+        if not self._plan.is_share_group:
+            return [redriven_record(letter.copy or NewRecord(None), letter) for letter in letters]
         topic_id = (await self._client.describe_topic(source.topic, configs="none")).topic_id
         originals = await self._read(source, {letter.offset for letter in letters if letter.copy is None})
         jobs = []
@@ -230,34 +249,13 @@ class Redrive:
         """Return the records that still exist at these offsets."""
         if not offsets:
             return {}
-        start = (await _offsets_at(self._client, [source], EARLIEST))[source]
-        end = (await _offsets_at(self._client, [source], LATEST))[source]
+        start = (await offsets_at(self._client, [source], EARLIEST))[source]
+        end = (await offsets_at(self._client, [source], LATEST))[source]
         present = sorted(offset for offset in offsets if start <= offset < end)
         return {each.record.offset: copy_of(each.record) async for each in self._client.consume_at(source, present)}
 
 
-def _transactions(records: Sequence[Record], group_id: str) -> Iterator[tuple[list[DeadLetter], Offset]]:
-    """Divide a group's letters into transactions, each with the offset at which the next begins.
-
-    A transaction has one topic. If a topic rejects the user, no other topic then gets aborted jobs in each attempt.
-    """
-    letters: list[DeadLetter] = []
-    for record in records:
-        letter = decode_dead_letter(record)
-        if letter is None or letter.group_id != group_id:
-            continue
-        if letters and (len(letters) >= JOBS_PER_TRANSACTION_MAX or letter.source.topic != letters[0].source.topic):
-            yield letters, record.offset
-            letters = []
-        letters.append(letter)
-    yield letters, Offset(records[-1].offset + 1)
-
-
-async def _offsets_at(
-    client: Client,
-    partitions: Collection[TopicPartition],
-    time: TimestampMs,
-    isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
-) -> dict[TopicPartition, Offset]:
-    listed = await client.list_offsets(dict.fromkeys(partitions, time), isolation=isolation)
-    return {partition: each.offset or Offset(0) for partition, each in listed.items()}
+def progress_in(committed: Mapping[TopicPartition, CommittedOffset], partition: TopicPartition) -> RedriveProgress:
+    """Return the progress in a partition of the dead-letter topic, given the offsets of the group that records it."""
+    found = committed.get(partition)
+    return RedriveProgress() if found is None else decode_redrive_progress(found.offset, found.metadata)

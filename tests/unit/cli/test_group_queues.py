@@ -100,6 +100,21 @@ def test_redrive_takes_no_job_from_a_recreated_topic_for_an_old_letter(queue, re
     assert queue.jobs() == [b"a", b"b", b"copied", b"a", b"b"]
 
 
+def test_redrive_keeps_the_letters_until_the_group_reads_its_recreated_topic(run, queue, redrive):
+    queue.fail(b"job")
+    run("topic", "delete", queue.topic.name, "--yes")
+    queue.broker.create_topic(queue.topic.name)
+    assert counts(redrive()) == [0, 0, 1]
+    run("group", "reset-offsets", queue.group, queue.topic.name, "--to", "start")
+    assert counts(redrive()) == [1, 0, 0]
+    assert queue.jobs() == [b"job"]
+
+
+def test_redrive_of_a_share_group_accepts_only_its_own_letter_topic(queue, redrive):
+    assert redrive("--topic", queue.topic.name).error["code"] == "invalid-config"
+    assert counts(redrive("--topic", queue.letter_topic.name)) == [0, 0, 0]
+
+
 def test_redrive_remembers_its_progress_for_longer_than_offsets_are_retained(queue, redrive):
     queue.fail(b"job")
     redrive()

@@ -4,6 +4,7 @@ from collections import defaultdict, deque
 from collections.abc import Collection, Mapping
 
 from exactlog.cli.arguments.positions import AtOffset, AtTime, End, Position, Start
+from exactlog.client.offset_reset import TO_END, TO_START, ResetTarget
 from exactlog.client.ports import EARLIEST, LATEST, Client, IsolationLevel
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
@@ -92,3 +93,15 @@ async def _offsets_at(
         topic_partition: Offset(0) if listed.offset is None else listed.offset
         for topic_partition, listed in found.items()
     }
+
+
+def reset_target(position: Position) -> ResetTarget:
+    match position:
+        case Start():
+            return TO_START
+        case End():
+            return TO_END
+        case AtOffset(offset=offset):
+            return ResetTarget(offset=offset)
+        case AtTime(timestamp_ms=timestamp_ms):
+            return ResetTarget(timestamp_ms=timestamp_ms)

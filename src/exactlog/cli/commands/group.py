@@ -11,8 +11,8 @@ from msgspec.structs import asdict
 
 from exactlog.cli.arguments.completion_names import complete_groups, complete_topics
 from exactlog.cli.arguments.configuration import split_setting
-from exactlog.cli.arguments.offsets import ends_of, find_partitions
-from exactlog.cli.arguments.positions import AtOffset, AtTime, End, Position, Start, parse_position
+from exactlog.cli.arguments.offsets import ends_of, find_partitions, reset_target
+from exactlog.cli.arguments.positions import Position, parse_position
 from exactlog.cli.arguments.targets import split_target
 from exactlog.cli.client import run_with_client
 from exactlog.cli.commands.group_copy import copy_offsets
@@ -258,21 +258,9 @@ async def reset_group(
     topic_partitions: set[TopicPartition] = set()
     for topic, partition in targets:
         topic_partitions.update(await find_partitions(client, topic, () if partition is None else (partition,)))
-    wanted = dict.fromkeys(topic_partitions, _reset_target(position))
+    wanted = dict.fromkeys(topic_partitions, reset_target(position))
     resets = await offset_reset.reset_offsets(client, group_id, wanted, is_applied=is_applied)
     return [{**asdict(each), "applied": is_applied} for each in resets]
-
-
-def _reset_target(position: Position) -> offset_reset.ResetTarget:
-    match position:
-        case Start():
-            return offset_reset.TO_START
-        case End():
-            return offset_reset.TO_END
-        case AtOffset(offset=offset):
-            return offset_reset.ResetTarget(offset=offset)
-        case AtTime(timestamp_ms=timestamp_ms):
-            return offset_reset.ResetTarget(timestamp_ms=timestamp_ms)
 
 
 def _total(rows: Iterable[Row], name: str) -> int | None:

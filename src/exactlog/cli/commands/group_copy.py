@@ -10,12 +10,14 @@ from exactlog.cli.client import open_client, run_with_client, target_settings
 from exactlog.cli.client_properties import target_options
 from exactlog.cli.formats.output import Row, write_rows
 from exactlog.cli.settings import Command, Settings
-from exactlog.client.groups import ShareOffset
+from exactlog.client.groups import GroupDescription, ShareOffset
 from exactlog.client.offset_translation import TranslatedOffset, translate_group
 from exactlog.client.ports import Client
+from exactlog.client.redrive import progress_in
 from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
 from exactlog.core.group.limits import REDRIVE_SUFFIX
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import ExactlogError, KafkaError
 from exactlog.core.model.ids import TopicPartition
 
 _COLUMNS: Final = ("topic", "partition", "source_offset", "target_offset", "unread", "applied")
@@ -42,8 +44,8 @@ def copy_offsets(
     """Translate the offsets of GROUP to topics that `pipeline copy` has copied, and commit them there.
 
     Stop the producers and the group, and finish the copy first. The command compares each unread record with its copy,
-    and commits nothing if one differs. Without TOPIC, it translates all offsets of the group. A share group
-    also gets its settings and the progress of its redrives.
+    and commits nothing if one differs. Without TOPIC, it translates all offsets of the group. It also copies the
+    progress of the group's redrives, and a share group's settings.
     """
 
     async def copy(source: Client) -> list[Row]:
@@ -54,7 +56,8 @@ def copy_offsets(
             if group.share_offsets is not None:
                 await _copy_settings(settings, source, target, group_id, is_applied=not dry_run)
                 _report_repeats(settings, group.share_offsets, translated)
-                await _copy_redrive_progress(settings, source, target, group_id, is_applied=not dry_run)
+            for topic in await _dead_letter_topics(source, group):
+                await _copy_redrive_progress(settings, source, target, group_id, topic=topic, is_applied=not dry_run)
             if not offsets:
                 settings.say(f"group {group_id} has no offsets to copy")
             elif not dry_run:
@@ -85,17 +88,30 @@ async def _copy_settings(
     settings.say(f"{'copied' if is_applied else 'would copy'} the settings {', '.join(sorted(copied))}")
 
 
+async def _dead_letter_topics(source: Client, group: GroupDescription) -> list[str]:
+    if group.share_offsets is not None:
+        topic = (await source.describe_group_configs(group.group_id)).get(DEAD_LETTER_TOPIC_KEY)
+        return [topic] if topic else []
+    try:
+        return sorted({each.topic for each in await source.list_committed_offsets(group.group_id + REDRIVE_SUFFIX)})
+    except KafkaError as error:
+        if error.kafka_error is ErrorCode.GROUP_AUTHORIZATION_FAILED:
+            return []  # most consumer groups have no redrives, so their move must not need this permission
+        raise
+
+
 async def _copy_redrive_progress(
-    settings: Settings, source: Client, target: Client, group_id: str, *, is_applied: bool
+    settings: Settings, source: Client, target: Client, group_id: str, *, topic: str, is_applied: bool
 ) -> None:
     """Keep a redrive on the target from resending the copies of letters that were redriven on the source."""
-    topic = (await source.describe_group_configs(group_id)).get(DEAD_LETTER_TOPIC_KEY)
-    if not topic:
-        return
     progress_id = group_id + REDRIVE_SUFFIX
     try:
-        if not any(each.topic == topic for each in await source.list_committed_offsets(progress_id)):
+        committed = await source.list_committed_offsets(progress_id)
+        progress = [progress_in(committed, each) for each in committed if each.topic == topic]
+        if not progress:
             return
+        if any(each.skipped for each in progress):
+            settings.say(f"a redrive has skipped letters in {topic}, and redrives on the target will leave them out")
         translated = await translate_group(source, target, await source.describe_group(progress_id), [topic])
         if is_applied:
             await target.commit_offsets(progress_id, {at: each.target for at, each in translated.items()})

@@ -1,53 +1,82 @@
-"""`exactlog group redrive`: send a share group's failed jobs back to its topics."""
+"""`exactlog group redrive`: send the failed records of a share group or a processor back to their topics."""
 
 import sys
+import time
 
 import click
 from msgspec.structs import asdict
 
-from exactlog.cli.arguments.completion_names import complete_groups
+from exactlog.cli.arguments.completion_names import complete_groups, complete_topics
+from exactlog.cli.arguments.offsets import reset_target
+from exactlog.cli.arguments.positions import parse_position
 from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError, PartlyDoneError
 from exactlog.cli.formats.output import write_object
 from exactlog.cli.settings import Command, Settings
 from exactlog.client.ports import Client
-from exactlog.client.redrive import Redrive, RedriveCounts, RedrivePlan, other_readers, plan_redrive
+from exactlog.client.redrive import Redrive, RedriveCounts
+from exactlog.client.redrive_plan import RedrivePlan, other_readers, plan_redrive
 from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.ids import TimestampMs
 
 
 @click.command(cls=Command)
 @click.argument("group_id", metavar="GROUP", shell_complete=complete_groups)
+@click.option("--topic", metavar="TOPIC", shell_complete=complete_topics, help="The dead-letter topic of a Processor.")
+@click.option("--from", "position", metavar="POSITION", help="Give up the letters before this offset, @TIME or end.")
 @click.option("--dry-run", is_flag=True, help="Count the jobs without sending them.")
-@click.option("--yes", is_flag=True, help="Do not ask on a terminal, even if other groups would read the jobs.")
+@click.option("--yes", is_flag=True, help="Continue even if other groups would read the jobs.")
 @click.pass_obj
-def redrive(settings: Settings, /, *, group_id: str, dry_run: bool, yes: bool) -> None:
-    """Send the jobs in the dead-letter topic of the share group GROUP back to their partitions, each one once.
+def redrive(
+    settings: Settings, /, *, group_id: str, topic: str | None, position: str | None, dry_run: bool, yes: bool
+) -> None:
+    """Send the dead letters of GROUP, a share group or a Processor's group, back to their partitions, each one once.
 
     The workers can keep running. A resent job is a new record, so the command first names the other groups that would
-    read it. A dead letter without a copy is resent from its source topic, unless it has expired there.
+    read it. If there are any, a Processor's redrive needs --yes, and a share group's asks on a terminal. A dead letter
+    without a copy is resent from its source topic, unless it has expired there.
     """
+    now_ms = TimestampMs(time.time_ns() // 1_000_000)
+    start = None if position is None else reset_target(parse_position(position, now_ms=now_ms))
 
     async def prepare(client: Client) -> tuple[RedrivePlan, list[str]]:
-        plan = await plan_redrive(client, group_id)
-        return plan, await other_readers(client, plan)
+        plan = await plan_redrive(client, group_id, topic)
+        readers = await other_readers(client, plan)
+        if plan.is_share_group or not readers:
+            return plan, list(readers)
+        trial = Redrive(client, plan, lambda _: None, start=start)  # the real run has the details
+        await trial.preview()
+        return plan, [reader for reader, topics in readers.items() if topics & trial.topics]
 
     async def send(client: Client) -> RedriveCounts:
-        run = Redrive(client, plan, settings.say)
+        run = Redrive(client, plan, settings.say, start=start)
+        outcome = "stopped after {} jobs, and another run continues it"
         try:
             await (run.preview() if dry_run else run.apply())
+            outcome = "resent the {} jobs of other topics"
+            run.check_no_compacted_source()
         except ExactlogError as error:
             if dry_run or not run.counts.resent:
                 raise
-            message = f"the redrive stopped after {run.counts.resent} jobs, and another run continues it: {error}"
-            raise PartlyDoneError(message, error) from error
+            raise PartlyDoneError(f"the redrive {outcome.format(run.counts.resent)}: {error}", error) from error
         return run.counts
 
     plan, others = run_with_client(settings, prepare)
     if others:
         settings.say(f"these groups would also read the resent jobs: {', '.join(others)}")
-        should_ask = not (yes or dry_run) and sys.stdin.isatty()
-        if should_ask and not click.confirm("Resend the jobs to the other groups too?", err=True):
-            raise InvalidUsageError("the redrive was not confirmed, so nothing was sent")
+        if not (yes or dry_run):
+            _confirm(plan)
     counts = run_with_client(settings, send)
     result = {"group": group_id, "dead_letter_topic": plan.topic, **asdict(counts), "other_groups": others}
     write_object({**result, "applied": not dry_run}, output=settings.output_of_list())
+
+
+def _confirm(plan: RedrivePlan) -> None:
+    if not plan.is_share_group:
+        raise InvalidUsageError(
+            f"other groups read the topics of {plan.group_id}, so nothing was sent",
+            hint="Their Processors skip the resent records, from exactlog 0.5 on. Any other consumer gets them a "
+            "second time. Add --yes to confirm.",
+        )
+    if sys.stdin.isatty() and not click.confirm("Resend the jobs to the other groups too?", err=True):
+        raise InvalidUsageError("the redrive was not confirmed, so nothing was sent")

@@ -7,7 +7,8 @@ from msgspec import Struct
 from starlette.responses import Response
 
 from exactlog.client.groups import CommittedOffset
-from exactlog.client.redrive import Redrive, other_readers, plan_redrive
+from exactlog.client.redrive import Redrive, progress_in
+from exactlog.client.redrive_plan import other_readers, plan_redrive
 from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
 from exactlog.core.group.limits import REDRIVE_SUFFIX
 from exactlog.core.group.share.dead_letter_format import GROUP_HEADER, MESSAGES, DeadLetter, decode_dead_letter
@@ -100,7 +101,7 @@ async def _newest_letters(exchange: Exchange, group_id: str, topic: str, header:
         letter = decode_dead_letter(found.record)
         if letter is None or letter.group_id != group_id:
             continue
-        position = progress.get(TopicPartition(topic, partition))
+        position = progress_in(progress, TopicPartition(topic, partition))
         row = _LetterRow(
             partition=partition,
             record=found.record,
@@ -108,7 +109,7 @@ async def _newest_letters(exchange: Exchange, group_id: str, topic: str, header:
             cause=_CAUSES.get(letter.message, "failed"),
             key=formats.readable(found.record.key, parts.key),
             value=formats.readable(found.record.value, parts.value),
-            is_redriven=position is not None and found.record.offset < position.offset,
+            is_redriven=not position.is_pending(letter.source, found.record.offset),
         )
         rows.append(row)
     return rows
@@ -125,7 +126,7 @@ async def _confirm_redrive(exchange: Exchange) -> Response:
     plan = await plan_redrive(client, exchange.query(IdQuery).id)
     run = Redrive(client, plan, keep_first)
     await exchange.unless_disconnected(run.preview())
-    others = await other_readers(client, plan)
+    others = list(await other_readers(client, plan))
     return render(exchange, "group_redrive", plan=plan, counts=run.counts, notes=notes, others=others)
 
 

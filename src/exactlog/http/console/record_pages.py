@@ -9,10 +9,12 @@ from msgspec.structs import asdict
 from starlette.responses import Response
 
 from exactlog.broker.topics.topic_registry import Topic
+from exactlog.client.redrive_plan import redrive_command
 from exactlog.client.transactions import ONGOING
 from exactlog.core.group.share.dead_letter_format import DeadLetter, decode_dead_letter
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.errors import ExactlogError, NotFoundError
+from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.http.caller import Caller
 from exactlog.http.console import formats
 from exactlog.http.console.produce_pages import ProduceForm, may_write, subjects_of
@@ -185,8 +187,11 @@ async def find_record(caller: Caller, name: str, query: RecordQuery) -> Found:
 
 
 def dead_letter_in(topic: Topic, found: Found) -> DeadLetter | None:
-    """Return None outside dead-letter topics, because a job can have a letter's headers too."""
-    return decode_dead_letter(found.record) if topic.config.errors_deadletterqueue_group_enable else None
+    """Return a record's dead letter. A job can have a letter's headers too, so the topic must fit them."""
+    letter = decode_dead_letter(found.record)
+    if letter is None or topic.config.errors_deadletterqueue_group_enable:
+        return letter
+    return letter if letter.is_from_processor and letter.source.topic != topic.name else None
 
 
 def _may_resend(caller: Caller, topic: Topic, found: Found) -> bool:
@@ -208,9 +213,13 @@ async def _record(exchange: Exchange) -> Response:
 
     key, value, shown_headers = await asyncio.to_thread(format_all)
     topic = caller.topic(name, Operation.READ)
+    letter = dead_letter_in(topic, found)
     return render(
         exchange,
         "record",
+        letter=letter,
+        is_source_linked=letter is not None and reason_name_is_invalid(letter.source.topic) is None,
+        redrive_command=None if letter is None else redrive_command(letter.group_id, name),
         topic=topic,
         may_write=may_write(caller, topic) and not found.batch.is_control,
         may_resend=_may_resend(caller, topic, found),

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from exactlog.broker.topics.topic_registry import Topic
-from exactlog.client.offset_reset import offsets_of
-from exactlog.core.group.share.dead_letter_format import DeadLetter
+from exactlog.client.redrive_plan import topics_read_by
+from exactlog.core.group.share.dead_letter_format import DeadLetter, redriven_record
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.errors import EncodeError, NotFoundError
 from exactlog.core.record.batch_builder import NewRecord
@@ -62,6 +62,7 @@ class _Original(Struct, frozen=True):
     subjects: dict[str, str]
     target: Topic
     target_partition: int
+    letter: DeadLetter | None
 
 
 async def _load(exchange: Exchange, *, follows_letter: bool = True) -> _Original:
@@ -71,7 +72,8 @@ async def _load(exchange: Exchange, *, follows_letter: bool = True) -> _Original
     if found.batch.is_control:
         raise invalid(f"offset {query.offset} holds a transaction marker, not a record")
     partition = query.partition
-    if follows_letter and (letter := dead_letter_in(topic, found)):
+    letter = dead_letter_in(topic, found) if follows_letter else None
+    if letter is not None:
         found = await _job_of(caller, letter, found)
         name, partition = letter.source
     target = writable_topic(caller, name)
@@ -88,7 +90,7 @@ async def _load(exchange: Exchange, *, follows_letter: bool = True) -> _Original
         if (version := decoder.version_of(each, f"{name}-{part}")) is not None:
             subjects[part] = version.subject
     editable = {part: text for part, text in texts.items() if text is not None}
-    return _Original(topic, query, found.record, editable, subjects, target, partition)
+    return _Original(topic, query, found.record, editable, subjects, target, partition, letter)
 
 
 async def _job_of(caller: Caller, letter: DeadLetter, found: Found) -> Found:
@@ -97,10 +99,13 @@ async def _job_of(caller: Caller, letter: DeadLetter, found: Found) -> Found:
     topic = writable_topic(caller, source.topic)
     client = await caller.client()
     # Any producer can write a letter's headers, so they must not direct the user's write to just any topic.
-    if source not in await offsets_of(client, await client.describe_group(letter.group_id)):
+    topics = await topics_read_by(client, await client.describe_group(letter.group_id))
+    if source.topic not in topics or source.partition not in range(topic.partition_count):
         raise invalid(f"the dead letter names {source}, which group {letter.group_id} does not read")
-    if letter.copy is not None:
-        return replace(found, record=replace(found.record, headers=letter.copy.headers))
+    if letter.is_from_processor and "compact" in topic.config.cleanup_policy:
+        raise invalid(f"topic {topic.name} is compacted, so an old record would replace the newest value of its key")
+    if letter.copy is not None or letter.is_from_processor:
+        return replace(found, record=replace(found.record, headers=letter.copy.headers if letter.copy else ()))
     if not letter.may_be_from(topic.topic_id):
         raise NotFoundError(f"the dead letter has no copy, and topic {topic.name} has since been recreated or moved")
     return await find_record(caller, topic.name, RecordQuery(partition=source.partition, offset=letter.offset))
@@ -163,6 +168,8 @@ async def _edited(exchange: Exchange, original: _Original, form: _EditForm) -> N
         if part in changed and getattr(record, part) is not None
     ]
     (record,) = await encode_parts(exchange.caller, [record], typed, is_json=False)
+    if original.letter is not None and original.letter.is_from_processor:
+        return redriven_record(record, original.letter)
     return record
 
 

@@ -48,6 +48,10 @@ class DeadLetter(Struct, frozen=True, kw_only=True):
     copy: NewRecord | None
     topic_id: UUID | None = None
 
+    @property
+    def is_from_processor(self) -> bool:
+        return self.delivery_count == 0
+
     def may_be_from(self, topic_id: UUID | None) -> bool:
         """Return False if the topic was recreated or moved, so that `offset` names another record there."""
         return self.topic_id is None or self.topic_id == topic_id  # Apache Kafka's letters have no id
@@ -108,6 +112,12 @@ def decode_dead_letter(record: Record) -> DeadLetter | None:
 def redrive_header(*, group_id: str, topic: str) -> tuple[str, bytes]:
     """Return the header of a record that is sent back to `topic` for one group."""
     return REDRIVE_HEADER, f"{topic}:{group_id}".encode()  # a topic's name has no colon
+
+
+def redriven_record(record: NewRecord, letter: DeadLetter) -> NewRecord:
+    """Return the record to send back for a processor's letter."""
+    header = redrive_header(group_id=letter.group_id, topic=letter.source.topic)
+    return NewRecord(record.value, record.key, (*without_redrive_header(record.headers), header))
 
 
 def is_redriven_for_another_group(headers: Iterable[tuple[str, bytes | None]], *, group_id: str, topic: str) -> bool:

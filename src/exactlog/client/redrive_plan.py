@@ -1,0 +1,138 @@
+"""Finds a group's dead letters, the partitions to which they may be resent, and the other readers of those."""
+
+import shlex
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+
+from msgspec import Struct
+
+from exactlog.client.groups import GroupDescription
+from exactlog.client.offset_reset import offsets_of
+from exactlog.client.ports import LATEST, Client, IsolationLevel, TopicDescription
+from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import ConfigError, KafkaError, NotFoundError
+from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
+
+
+class RedrivePlan(Struct, frozen=True, kw_only=True):
+    """What a redrive covers. The ends are fixed in advance, so a job that fails again waits for the next redrive.
+
+    Attributes:
+        topic: the dead-letter topic.
+        sources: the partitions that the group reads. A letter is only a record, so it may not name any other.
+        compacted: a processor's compacted topics, which are left out of `sources`.
+        reads_aborted: whether the workers also get the jobs of aborted transactions.
+    """
+
+    group_id: str
+    topic: str
+    ends: Mapping[TopicPartition, Offset]
+    sources: frozenset[TopicPartition]
+    is_share_group: bool
+    compacted: frozenset[str] = frozenset()
+    reads_aborted: bool = False
+
+
+def redrive_command(group_id: str, topic: str) -> str:
+    """Return the shell command that redrives a group's letters in a topic."""
+    arguments = ["--topic", topic, "--", group_id] if group_id.startswith("-") else [group_id, "--topic", topic]
+    return shlex.join(["exactlog", "group", "redrive", *arguments])
+
+
+async def plan_redrive(client: Client, group_id: str, topic: str | None = None) -> RedrivePlan:
+    """Find a group's sources and the current end of its dead-letter topic, which only a processor's group must name.
+
+    Raises:
+        NotFoundError: the group or that topic does not exist.
+        ConfigError: the dead-letter topic is unknown, or is not the one that the share group has.
+    """
+    group = await client.describe_group(group_id)
+    if group.share_offsets is None:
+        return await _plan_for_processor(client, group, topic)
+    settings = await client.describe_group_configs(group_id)
+    configured = settings.get(DEAD_LETTER_TOPIC_KEY)
+    if not configured:
+        hint = f"Set {DEAD_LETTER_TOPIC_KEY} with `exactlog group config`. The broker's log names earlier failures."
+        raise ConfigError(f"share group {group_id} has no dead-letter topic", hint=hint)
+    if topic not in {None, configured}:
+        problem = f"the dead-letter topic of share group {group_id} is {configured}, not {topic}"
+        raise ConfigError(problem, hint="Leave out --topic.")
+    return RedrivePlan(
+        group_id=group_id,
+        topic=configured,
+        ends=await _stable_ends(client, configured),
+        sources=frozenset(group.share_offsets),
+        is_share_group=True,
+        reads_aborted=settings.get("share.isolation.level") != "read_committed",
+    )
+
+
+async def _plan_for_processor(client: Client, group: GroupDescription, topic: str | None) -> RedrivePlan:
+    if not topic:
+        raise ConfigError(
+            f"{group.group_id} is a consumer group, so the broker does not know its dead-letter topic",
+            hint=f"Name the Processor's dead_letter_topic: `{redrive_command(group.group_id, 'TOPIC')}`.",
+        )
+    sources: set[TopicPartition] = set()
+    compacted = set()
+    for name in await topics_read_by(client, group):
+        with suppress(NotFoundError):  # an assignment can outlast its topic
+            described = await client.describe_topic(name)
+            if any(each.name == "cleanup.policy" and "compact" in (each.value or "") for each in described.configs):
+                compacted.add(name)
+            else:
+                sources.update(_partitions_of(described))
+    return RedrivePlan(
+        group_id=group.group_id,
+        topic=topic,
+        ends=await _stable_ends(client, topic),
+        sources=frozenset(sources),
+        is_share_group=False,
+        compacted=frozenset(compacted),
+    )
+
+
+async def topics_read_by(client: Client, group: GroupDescription) -> set[str]:
+    """Return the topics in which a group has offsets or assigned partitions."""
+    assigned = [each for member in group.members for each in member.assigned or ()]
+    return {each.topic for each in [*await offsets_of(client, group), *assigned]}
+
+
+async def other_readers(client: Client, plan: RedrivePlan) -> dict[str, set[str]]:
+    """Return the other groups that the user may see, each with the topics that it has in common with the group."""
+    topics = {each.topic for each in plan.sources}
+    readers = {}
+    for listing in await client.list_groups():
+        if listing.group_id == plan.group_id:
+            continue
+        try:
+            common = topics & await topics_read_by(client, await client.describe_group(listing.group_id))
+        except NotFoundError:
+            continue  # it was deleted after the listing
+        except KafkaError as error:
+            if error.kafka_error in (ErrorCode.GROUP_AUTHORIZATION_FAILED, ErrorCode.TOPIC_AUTHORIZATION_FAILED):
+                continue
+            raise
+        if common:
+            readers[listing.group_id] = common
+    return readers
+
+
+async def _stable_ends(client: Client, topic: str) -> dict[TopicPartition, Offset]:
+    partitions = _partitions_of(await client.describe_topic(topic, configs="none"))
+    return await offsets_at(client, partitions, LATEST, IsolationLevel.READ_COMMITTED)
+
+
+def _partitions_of(topic: TopicDescription) -> list[TopicPartition]:
+    return [TopicPartition(topic.name, each.partition) for each in topic.partitions]
+
+
+async def offsets_at(
+    client: Client,
+    partitions: Collection[TopicPartition],
+    time: TimestampMs,
+    isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
+) -> dict[TopicPartition, Offset]:
+    listed = await client.list_offsets(dict.fromkeys(partitions, time), isolation=isolation)
+    return {partition: each.offset or Offset(0) for partition, each in listed.items()}

@@ -1,0 +1,62 @@
+"""The progress of a group's redrives in one partition of a dead-letter topic, as a committed offset and its metadata.
+
+A letter may be impossible to resend now, but possible later, as when its source topic is being recreated. It must not
+be lost, and must not hold up the letters of other sources. So the metadata keeps a lower offset for each such source.
+"""
+
+from collections.abc import Container
+from typing import Final
+
+import msgspec
+
+from exactlog.core.model.errors import DecodeError
+from exactlog.core.model.ids import TopicPartition
+
+_PREFIX: Final = "exactlog.redrive/"
+_VERSION_1: Final = _PREFIX + "1 "
+
+
+class RedriveProgress(msgspec.Struct):
+    """All letters below `offset` are finished, except that those of a source in `skipped` start at its offset."""
+
+    offset: int = 0
+    skipped: dict[TopicPartition, int] = {}
+
+    @property
+    def first_pending(self) -> int:
+        return min([self.offset, *self.skipped.values()])
+
+    def is_pending(self, source: TopicPartition, offset: int) -> bool:
+        """Return whether the letter at `offset` has yet to be resent."""
+        return offset >= self.skipped.get(source, self.offset)
+
+    def advance(self, end: int, sources: Container[TopicPartition] | None = None) -> None:
+        """Finish the letters below `end`. A skipped source stays behind, unless `sources` has it or is None."""
+        self.offset = max(self.offset, end)
+        for source, first in list(self.skipped.items()):
+            if sources is not None and source not in sources:
+                continue
+            self.skipped[source] = max(first, end)
+            if end == self.offset:
+                del self.skipped[source]
+
+
+def encode_skipped(progress: RedriveProgress) -> str:
+    """Return the metadata to commit with the offset."""
+    topics: dict[str, dict[int, int]] = {}
+    for (topic, partition), first in sorted(progress.skipped.items()):
+        topics.setdefault(topic, {})[partition] = first
+    return _VERSION_1 + msgspec.json.encode(topics).decode() if topics else ""
+
+
+def decode_redrive_progress(offset: int, metadata: str) -> RedriveProgress:
+    """Decode a committed offset. Other tools' metadata is ignored. Raises `DecodeError` for an unknown version."""
+    if not metadata.startswith(_PREFIX):
+        return RedriveProgress(offset)
+    try:
+        topics = msgspec.json.decode(metadata.removeprefix(_VERSION_1), type=dict[str, dict[int, int]])
+    except msgspec.DecodeError:
+        hint = "Use the release of exactlog that ran the last redrive."
+        raise DecodeError(f"the progress of redrives has an unknown format: {metadata!r}", hint=hint) from None
+    skipped = {TopicPartition(topic, index): first for topic, own in topics.items() for index, first in own.items()}
+    return RedriveProgress(offset, skipped)

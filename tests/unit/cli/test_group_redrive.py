@@ -1,0 +1,119 @@
+"""`exactlog group redrive` for a Processor. `test_group_queues.py` covers share groups."""
+
+from functools import partial
+
+import pytest
+
+from exactlog.core.record.batch_builder import build_batch
+from exactlog.testing import Broker
+from tests.http.support import commit_offset
+from tests.support.broker_fixtures import NO_RETENTION
+from tests.support.job_queues import add_processor_letter
+from tests.support.raw_client import RawClient
+from tests.unit.cli.test_group_queues import counts
+
+
+@pytest.fixture
+def exactlog_broker():
+    with Broker(config=NO_RETENTION) as broker:
+        for topic in ("orders", "refunds"):
+            broker.create_topic(topic, partitions=2)
+        commit_offset(broker, "billing", "orders", 0)
+        yield broker
+
+
+@pytest.fixture
+def add_letter(exactlog_broker):
+    return partial(add_processor_letter, exactlog_broker, "failed")
+
+
+@pytest.fixture
+def redrive(run):
+    return partial(run, "group", "redrive", "billing", "--topic", "failed", "--json")
+
+
+@pytest.fixture
+def values(exactlog_broker):
+    return lambda topic: b"".join(each.value for each in exactlog_broker.records(topic))
+
+
+def test_letters_return_to_their_partitions_once(exactlog_broker, add_letter, redrive):
+    add_letter("a", partition=1)
+    add_letter("b", group="shipping")
+    add_letter("c")
+
+    assert counts(redrive("--dry-run")) == counts(redrive()) == [2, 0, 0]
+    assert counts(redrive()) == counts(redrive("--from", "start")) == [0, 0, 0]
+    assert sorted((each.partition, each.value) for each in exactlog_broker.records("orders")) == [(0, b"c"), (1, b"a")]
+
+
+def test_letter_topic_must_be_named_and_exist(run, redrive):
+    assert "--topic" in run("group", "redrive", "billing", "--json").error["hint"]
+    assert redrive().error["code"] == "not-found"
+
+
+@pytest.mark.parametrize(("start", "resent"), [("1", b"bc"), ("@2200-01-01T00:00:00Z", b""), ("end", b"")])
+def test_start_gives_up_the_earlier_letters(add_letter, redrive, values, start, resent):
+    for value in "abc":
+        add_letter(value)
+
+    assert redrive("--from", "4").error["code"] == "invalid-config"
+    assert counts(redrive("--from", "end", "--dry-run")) == [0, 0, 0]
+    assert "before the start" in redrive("--from", start).err
+    assert counts(redrive()) == [0, 0, 0]
+    assert values("orders") == resent
+
+
+def test_other_reader_of_a_source_requires_yes(exactlog_broker, add_letter, redrive, values):
+    for group in ("billing", "audit"):
+        commit_offset(exactlog_broker, group, "refunds", 0)
+    add_letter("a")
+    assert counts(redrive()) == [1, 0, 0]
+    add_letter("b", topic="refunds")
+
+    assert redrive("--dry-run").value["other_groups"] == ["audit"]
+    assert (redrive().code, values("refunds")) == (2, b"")
+    assert (redrive("--yes").code, values("refunds")) == (0, b"b")
+
+
+def test_compacted_source_is_rejected_and_holds_up_no_other(exactlog_broker, run, add_letter, redrive, values):
+    run("topic", "create", "prices", "-c", "cleanup.policy=compact,delete")
+    commit_offset(exactlog_broker, "billing", "prices", 0)
+    add_letter("a", topic="prices")
+    assert "invalid-config" in redrive("--yes").err
+    add_letter("b")
+
+    assert "partly-done" in redrive().err
+    assert counts(redrive("--from", "end")) == counts(redrive()) == [0, 0, 0]
+    assert (values("prices"), values("orders")) == (b"", b"b")
+
+
+@pytest.mark.parametrize("jobs_max", [1, 100])
+def test_skipped_letters_are_resent_once_the_group_reads_their_topic(
+    exactlog_broker, add_letter, redrive, values, *, monkeypatch, jobs_max
+):
+    monkeypatch.setattr("exactlog.client.redrive.JOBS_PER_TRANSACTION_MAX", jobs_max)
+    for value, topic in zip("abcde", ["orders", "refunds", "orders", "refunds", "deleted"], strict=True):
+        add_letter(value, topic=topic)
+    assert counts(redrive()) == [2, 0, 3]
+    assert counts(redrive()) == [0, 0, 3]
+    add_letter("f")
+    add_letter("g", topic="refunds")
+    commit_offset(exactlog_broker, "billing", "refunds", 0)
+
+    with exactlog_broker.faults.fail("Produce", "INVALID_RECORD", topic="orders"):
+        assert "partly-done" in redrive().err
+    assert counts(redrive()) == [2, 0, 1]
+    assert counts(redrive()) == [0, 0, 1]
+    assert (values("orders"), values("refunds")) == (b"acf", b"bdg")
+
+
+def test_copy_offsets_moves_the_progress_of_redrives(exactlog_broker, run, add_letter, redrive):
+    add_letter("a")
+    redrive()
+    with Broker(config=NO_RETENTION) as target, RawClient(target.port) as raw:
+        for topic in ("orders", "failed"):
+            raw.produce(raw.create_topic(topic), build_batch(exactlog_broker.records(topic)))
+
+        assert run("group", "copy-offsets", "billing", "--to", target.bootstrap_servers).code == 0
+        assert counts(redrive("-b", target.bootstrap_servers)) == [0, 0, 0]
