@@ -14,6 +14,7 @@ from pyspark.sql.datasource import (
 from exactlog.pipeline.capabilities import has_admission_control
 from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.read.catalog_tables import is_table_creation, table_schema, with_table_options
+from exactlog.pipeline.tasks import freeze_modules
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
@@ -32,6 +33,7 @@ class ExactlogDataSource(DataSource):
         super().__init__(options)
         self._frame_id = uuid4().hex
         self._plan: ColumnPlan | None = None  # Spark does not call `schema` if the user passes one.
+        freeze_modules()
 
     @classmethod
     def name(cls) -> str:
@@ -55,6 +57,7 @@ class ExactlogDataSource(DataSource):
         return BatchReader(schema, with_table_options(self.options, schema), frame_id=self._frame_id, plan=self._plan)
 
     def streamReader(self, schema: "StructType") -> DataSourceStreamReader:  # noqa: N802  Spark's name
+        freeze_modules()  # Spark calls this in a reused worker for each micro-batch.
         options = with_table_options(self.options, schema)
         if has_admission_control():
             from exactlog.pipeline.read.limited_stream_reader import StreamReader  # noqa: PLC0415  needs Spark 4.2

@@ -15,6 +15,7 @@ from exactlog.pipeline.read.row_layout import ColumnPlan, RowLayout
 from exactlog.pipeline.read.source import Slice
 from exactlog.pipeline.schema import arrow_schema
 from exactlog.pipeline.session_zone import warn_of_zoneless_options
+from exactlog.pipeline.tasks import freeze_modules
 from exactlog.pipeline.worker_warnings import warn_from_worker
 
 if TYPE_CHECKING:
@@ -69,3 +70,4 @@ class BatchReader(DataSourceReader):
             return
         with preserve_hints():
             yield from self._scan.read([partition.pieces])
+        freeze_modules()

@@ -1,14 +1,19 @@
 """Assigns slices to tasks. Large slices are split between batches, and small ones of one partition are combined.
 
-A task reads only one partition, so there are at least as many tasks as partitions with rows.
+A task of a batch read has only one partition. The small partitions of a micro-batch share a task.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
+from typing import Final
 
 from msgspec.structs import replace
 
 from exactlog.pipeline.read.source import Slice, Source
+
+SHARED_OFFSETS_MAX: Final = 10_000
+SHARED_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The limits of a task with several partitions. Reading that much costs about as much as starting a Python task."""
 
 
 def plan_tasks(
@@ -68,6 +73,26 @@ def pack(pieces: Sequence[Slice], *, bytes_max: int) -> Iterator[tuple[Slice, ..
         size += piece.size_bytes
     if task:
         yield tuple(task)
+
+
+def share_tasks(
+    tasks: Iterable[tuple[Slice, ...]], *, bytes_max: int, offsets_max: int | None
+) -> list[tuple[Slice, ...]]:
+    """Join small tasks, within the limits of one task. Only neighbors are joined, so the rows keep their order."""
+    bytes_max = min(bytes_max, SHARED_BYTES_MAX)
+    offsets_max = min(offsets_max or SHARED_OFFSETS_MAX, SHARED_OFFSETS_MAX)
+    shared: list[list[Slice]] = []
+    bytes_left = offsets_left = 0
+    for task in tasks:
+        size = sum(piece.size_bytes for piece in task)
+        offsets = sum(piece.end_offset - piece.start_offset for piece in task)
+        if not shared or size > bytes_left or offsets > offsets_left:
+            shared.append([])
+            bytes_left, offsets_left = bytes_max, offsets_max
+        shared[-1] += task
+        bytes_left -= size
+        offsets_left -= offsets
+    return list(map(tuple, shared))
 
 
 def number_rows(source: Source, pieces: Sequence[Slice], *, first_row: int) -> list[Slice]:

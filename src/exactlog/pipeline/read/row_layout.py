@@ -190,7 +190,7 @@ class RowLayout:
         decoder = self._decoder() if self._value_type.names else None
         keys = self._key_decoder()
         corrupt_count, example = 0, ""
-        where = f"topic {pieces[0].topic}, partition {pieces[0].partition}" if pieces else ""
+        where = _named(pieces)
         batches = read_rows(guarded, pieces, self._read_type)
         for batch in batches if select is None else select(batches):
             read = dict(zip(batch.schema.names, batch.columns, strict=True))
@@ -244,11 +244,20 @@ class RowLayout:
         return KeyDecoder(key_type, self._options.value_format, self._plan, marks_unknown=not self._is_projection)
 
 
+def _topics(pieces: Sequence[Slice]) -> str:
+    return "topic " + " or ".join(sorted({piece.topic for piece in pieces}))
+
+
+def _named(pieces: Sequence[Slice]) -> str:
+    """Name the topics of a task, and its partition if it has only one."""
+    partitions = {piece.partition for piece in pieces}
+    return f"{_topics(pieces)}, partition {min(partitions)}" if len(partitions) == 1 else _topics(pieces)
+
+
 def _reject_new_fields(paths: Sequence[str], pieces: Sequence[Slice]) -> None:
     if paths:
-        topics = " or ".join(sorted({piece.topic for piece in pieces}))
         raise ValueSchemaError(
-            f"records of topic {topics} have fields that were unknown when the stream was loaded: "
+            f"records of {_topics(pieces)} have fields that were unknown when the stream was loaded: "
             f"{', '.join(map(ascii, paths))}; the stream stopped before it committed this micro-batch",
             hint="Restart the program, or call load() and start() again, with the same checkpoint. That adds the "
             "fields of all versions of the subjects TOPIC-value and TOPIC-key. To continue without the fields, or to "

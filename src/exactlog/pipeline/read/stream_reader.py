@@ -8,7 +8,8 @@ two offsets of a batch, and reports it. So the checkpoint needs no record of it,
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from itertools import groupby
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import pyspark
 from msgspec.structs import replace
@@ -27,7 +28,7 @@ from exactlog.core.model.errors import NotFoundError, VersionExpiredError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.errors import InvalidOptionError, preserve_hints
 from exactlog.pipeline.read.lost_records import ACCEPT_LOSS, GuardedSource, LostRange, warn_of_loss
-from exactlog.pipeline.read.planning import plan_tasks
+from exactlog.pipeline.read.planning import plan_tasks, share_tasks
 from exactlog.pipeline.read.read_options import absolute_path, parse_read_options
 from exactlog.pipeline.read.row_layout import ColumnPlan, RowLayout
 from exactlog.pipeline.read.source import Extent, Slice
@@ -45,6 +46,7 @@ from exactlog.pipeline.read.stream_offsets import (
 from exactlog.pipeline.read.stream_source import StreamSource, open_stream_source
 from exactlog.pipeline.schema import arrow_schema
 from exactlog.pipeline.session_zone import warn_of_zoneless_options
+from exactlog.pipeline.tasks import freeze_modules
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -53,14 +55,21 @@ if TYPE_CHECKING:
 ROW_COLUMN: Final = "row_seq"
 
 
-class StreamTask(InputPartition):
-    """The slices of one task, all of one partition, and the positions before and after them at planning time."""
+class _PlannedRead(NamedTuple):
+    """A task's first slice of a partition, and the positions before and after its slices at planning time."""
 
-    def __init__(self, pieces: Sequence[Slice], start: ReadPosition, end: ReadPosition) -> None:
+    first: Slice
+    start: ReadPosition
+    end: ReadPosition
+
+
+class StreamTask(InputPartition):
+    """The slices of one task, and the planned read of each of their partitions."""
+
+    def __init__(self, pieces: Sequence[Slice], reads: Mapping[TopicPartition, _PlannedRead]) -> None:
         super().__init__(None)
         self.pieces = tuple(pieces)
-        self.start = start
-        self.end = end
+        self.reads = reads
 
 
 class BaseStreamReader(DataSourceStreamReader):
@@ -109,7 +118,7 @@ class BaseStreamReader(DataSourceStreamReader):
             return self._offset(positions, is_initial=True).document()
 
     def partitions(self, start: dict[str, Any], end: dict[str, Any]) -> list[InputPartition]:
-        """Plan one task for each partition with new data, or several if there is much of it."""
+        """Plan the tasks. Partitions with few new records share one, unless `minPartitions` requests more tasks."""
         with preserve_hints():
             first, last = parse_offset(start), parse_offset(end)
             extents = self._last_poll()
@@ -132,6 +141,12 @@ class BaseStreamReader(DataSourceStreamReader):
                 tasks_min=self._options.tasks_min,
                 offsets_max=self._options.offsets_per_task_max,
             )
+            if self._options.tasks_min == 1:
+                tasks = share_tasks(
+                    tasks,
+                    bytes_max=self._options.bytes_per_partition_max,
+                    offsets_max=self._options.offsets_per_task_max,
+                )
             return [self._task(task, first) for task in tasks]
 
     def read(self, partition: InputPartition) -> "Iterator[pa.RecordBatch]":
@@ -147,6 +162,7 @@ class BaseStreamReader(DataSourceStreamReader):
                     self._check_task(source, partition)
             finally:
                 source.close()
+        freeze_modules()
 
     def stop(self) -> None:
         if self._source is not None:
@@ -187,19 +203,21 @@ class BaseStreamReader(DataSourceStreamReader):
         return replace(position, rows=0) if self._counts_rows else position
 
     def _task(self, pieces: Sequence[Slice], start: StreamOffset) -> StreamTask:
-        topic_partition = TopicPartition(pieces[0].topic, pieces[0].partition)
-        history, before = self._histories[topic_partition], start.positions.get(topic_partition, Position(0))
-        first = history.advance(before.in_topic(None), pieces[0].start_offset)
-        return StreamTask(pieces, first, history.advance(first, pieces[-1].end_offset))
+        reads = {}
+        for topic_partition, group in groupby(pieces, lambda piece: TopicPartition(piece.topic, piece.partition)):
+            own = list(group)
+            history, before = self._histories[topic_partition], start.positions.get(topic_partition, Position(0))
+            first = history.advance(before.in_topic(None), own[0].start_offset)
+            reads[topic_partition] = _PlannedRead(own[0], first, history.advance(first, own[-1].end_offset))
+        return StreamTask(pieces, reads)
 
     def _check_task(self, source: StreamSource, task: StreamTask) -> None:
         """Verify that the log has not changed since a task was planned. The read itself notices deleted records."""
-        piece = task.pieces[0]
-        topic_partition = TopicPartition(piece.topic, piece.partition)
-        history = source.histories([topic_partition])[topic_partition]
-        change = check_planned_read(task.start, task.end, history, needs_tombstones=self._options.fail_on_data_loss)
-        if change is not None:
-            raise rejection(topic_partition, Position(piece.start_offset, piece.version), change)
+        histories = source.histories(task.reads)
+        for name, (piece, start, end) in task.reads.items():
+            change = check_planned_read(start, end, histories[name], needs_tombstones=self._options.fail_on_data_loss)
+            if change is not None:
+                raise rejection(name, Position(piece.start_offset, piece.version), change)
 
     def _offset(
         self,
