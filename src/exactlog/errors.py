@@ -109,7 +109,7 @@ if TYPE_CHECKING:
         ReadOnlyError,
         TransactionEndedError,
     )
-    from exactlog.pipeline.errors import InvalidOptionError
+    from exactlog.pipeline.errors import InvalidOptionError, OpenTransactionError
     from exactlog.pipeline.event_journal.checkpoint import OtherQueryError
     from exactlog.pipeline.event_journal.tasks import OtherReplicatorError
     from exactlog.pipeline.export.delta.log import DeltaError
@@ -183,6 +183,7 @@ __all__ = [
     "NotFoundError",
     "NotYetReplicated",
     "OffsetOutOfRangeError",
+    "OpenTransactionError",
     "OtherLogError",
     "OtherQueryError",
     "OtherReplicatorError",
@@ -340,7 +341,7 @@ _NAMES_BY_MODULE = {
         "ReadOnlyError",
         "TransactionEndedError",
     ],
-    "exactlog.pipeline.errors": ["InvalidOptionError"],
+    "exactlog.pipeline.errors": ["InvalidOptionError", "OpenTransactionError"],
     "exactlog.pipeline.event_journal.checkpoint": ["OtherQueryError"],
     "exactlog.pipeline.event_journal.tasks": ["OtherReplicatorError"],
     "exactlog.pipeline.export.delta.log": ["DeltaError"],

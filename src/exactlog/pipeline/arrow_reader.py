@@ -1,5 +1,6 @@
 """Reads topics as Arrow batches in this process, with the reader of Spark's tasks and without Spark."""
 
+import logging
 from collections.abc import Iterator, Sequence
 from datetime import date
 from pathlib import Path
@@ -10,7 +11,7 @@ from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.read.lost_records import ACCEPT_LOSS
 from exactlog.pipeline.read.option_names import naming_options
-from exactlog.pipeline.read.read_options import options_of_log, parse_read_options
+from exactlog.pipeline.read.read_options import TransactionWait, options_of_log, options_of_wait, parse_read_options
 from exactlog.pipeline.schema import COLUMN_NAMES
 from exactlog.pipeline.spark.spark_requirements import require_arrow
 from exactlog.pipeline.typed.value_conventions import ValueFormat, ValueFormatArguments
@@ -19,10 +20,13 @@ from exactlog.pipeline.typed.value_schema import CORRUPT, CORRUPT_KEY, DELETED, 
 if TYPE_CHECKING:
     import pyarrow as pa
 
+_log = logging.getLogger("exactlog.pipeline")
+
 _OWN_WORDS: Final = {
     ACCEPT_LOSS: "To continue without the missing records, pass fail_on_data_loss=False.",
     "timestampAsOf": "timestamp_as_of",
     "versionAsOf": "version_as_of",
+    "waitForTransactions": "wait_for_transactions",
 }
 
 
@@ -39,6 +43,7 @@ def read_arrow(
     version_as_of: int | None = None,
     timestamp_as_of: str | int | None = None,
     fail_on_data_loss: bool = True,
+    wait_for_transactions: TransactionWait = None,
     **value_format: Unpack[ValueFormatArguments],
 ) -> "pa.RecordBatchReader":
     """Return the records that are committed now, as a stream of Arrow batches for pandas, polars or DuckDB.
@@ -60,10 +65,13 @@ def read_arrow(
         version_as_of: read this version of each partition. Requires `path`.
         timestamp_as_of: read the log as it was at this time: ISO 8601, epoch milliseconds or `-1h`. Requires `path`.
         fail_on_data_loss: whether to fail if records are deleted before the stream reaches them.
+        wait_for_transactions: how long to wait, such as `15m`, if an open transaction hides committed records. The
+            read then fails. By default it waits five seconds, and then logs a warning. False does neither.
         value_format: how the values are written, as for `export_delta`.
 
     Raises:
         InvalidOptionError, ValueSchemaError: the arguments are invalid.
+        OpenTransactionError: committed records are still hidden after `wait_for_transactions`.
         ExactlogError: the log cannot be read. The stream can raise it too.
     """
     check_flags(flatten=flatten, fail_on_data_loss=fail_on_data_loss)
@@ -89,6 +97,7 @@ def read_arrow(
         "failOnDataLoss": fail_on_data_loss,
     }
     given = {name: str(value) for name, value in named.items() if value is not None}
+    given |= options_of_wait(wait_for_transactions)
     with naming_options(_OWN_WORDS):
         options = parse_read_options(options_of_log(path, bootstrap, topics) | given | stated.options())
         plan = ColumnPlan(registry_plan(options))
@@ -100,7 +109,7 @@ def read_arrow(
             hint = f"They have {', '.join(COLUMN_NAMES)}. For the fields of the values, pass schema."
             raise InvalidOptionError(f"the rows have no column {fields[0]}: {error}", hint=hint) from error
         layout = RowLayout(available, options, plan=plan, is_nested=not flatten, selected=columns)
-        scan = BatchScan(layout, options)
+        scan = BatchScan(layout, options, warn=_log.warning)
         tasks = scan.plan()
 
     def batches() -> "Iterator[pa.RecordBatch]":

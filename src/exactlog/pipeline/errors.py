@@ -70,6 +70,12 @@ class InvalidOptionError(ExactlogError):
     code = "invalid-option"
 
 
+class OpenTransactionError(ExactlogError):
+    """An open transaction still hides committed records from a batch read after `waitForTransactions`."""
+
+    code = "open-transaction"
+
+
 class SparkFailedError(ExactlogError):
     """A Spark job failed for a reason outside exactlog. The message is Spark's."""
 

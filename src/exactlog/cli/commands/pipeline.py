@@ -148,6 +148,11 @@ connector_option = click.option(
     show_default=True,
     help="Source that reads the broker. kafka is Spark's own and needs its jars.",
 )
+wait_option = click.option(
+    "--wait-for-transactions",
+    metavar="DURATION",
+    help="Time to wait, such as 15m, before failing if an open transaction hides committed records. Default: warn.",
+)
 as_of_option = click.option(
     "--as-of", metavar="VERSION|TIMESTAMP", help="Version or time at which to read the log. Requires --path."
 )
@@ -300,7 +305,14 @@ def naming_as_of() -> AbstractContextManager[None]:
     from exactlog.pipeline.read.lost_records import ACCEPT_LOSS  # noqa: PLC0415  keeps startup fast
     from exactlog.pipeline.read.option_names import naming_options  # noqa: PLC0415  keeps startup fast
 
-    return naming_options({ACCEPT_LOSS: "", "timestampAsOf": "--as-of TIMESTAMP", "versionAsOf": "--as-of VERSION"})
+    return naming_options(
+        {
+            ACCEPT_LOSS: "",
+            "timestampAsOf": "--as-of TIMESTAMP",
+            "versionAsOf": "--as-of VERSION",
+            "waitForTransactions": "--wait-for-transactions",
+        }
+    )
 
 
 def as_of_options(text: str | None) -> dict[str, str]:

@@ -15,6 +15,7 @@ from exactlog.cli.commands.pipeline import (
     running,
     single_writer_option,
     version_and_time,
+    wait_option,
     write_report,
 )
 from exactlog.cli.exit_codes import ExitCode
@@ -34,6 +35,7 @@ _TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "may_differ", "of
 
 @click.command(cls=Command)
 @as_of_option
+@wait_option
 @connector_option
 @click.option(
     "--target",

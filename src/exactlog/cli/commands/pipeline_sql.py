@@ -14,7 +14,15 @@ import click
 
 from exactlog.cli.arguments.value_options import value_format_options
 from exactlog.cli.client import run_with_client
-from exactlog.cli.commands.pipeline import Job, as_of_option, as_of_options, job_options, naming_as_of, running
+from exactlog.cli.commands.pipeline import (
+    Job,
+    as_of_option,
+    as_of_options,
+    job_options,
+    naming_as_of,
+    running,
+    wait_option,
+)
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import encode_json, is_terminal, write_bytes, write_line, write_rows
 from exactlog.cli.formats.records import encode_bytes
@@ -32,6 +40,7 @@ _NEEDS_QUOTES: Final = re.compile(r'[",\r\n]|^$|^\s|\s$')
 @click.command(cls=QueryCommand)
 @click.argument("query")
 @as_of_option
+@wait_option
 @click.option("--since", metavar="TIME", help="Read the records whose timestamp is at or after this time, such as -1h.")
 @click.option("--until", metavar="TIME", help="Read the records whose timestamp is before this time.")
 @click.option(
@@ -52,6 +61,7 @@ def sql(
     job: Job,
     query: str,
     as_of: str | None,
+    wait_for_transactions: str | None,
     since: str | None,
     until: str | None,
     schemas: tuple[str, ...],
@@ -65,7 +75,7 @@ def sql(
     """
     from exactlog.pipeline.errors import explain  # noqa: PLC0415  keeps startup fast
     from exactlog.pipeline.jobs.tables import create_views, list_topics, view_names  # noqa: PLC0415
-    from exactlog.pipeline.read.read_options import options_of_log  # noqa: PLC0415
+    from exactlog.pipeline.read.read_options import options_of_log, options_of_wait  # noqa: PLC0415
     from exactlog.pipeline.typed.value_conventions import ValueFormat  # noqa: PLC0415
 
     stated = ValueFormat(**value_format)
@@ -74,16 +84,16 @@ def sql(
     if job.path is None:
         run_with_client(settings, lambda client: client.describe_cluster())  # Report a missing broker immediately.
     times = {name: text for name, text in (("since", since), ("until", until)) if text is not None}
-    past = as_of_options(as_of) | times
+    selection = as_of_options(as_of) | times | options_of_wait(wait_for_transactions)
     with naming_as_of():
-        views = view_names(list_topics(options_of_log(job.path, job.bootstrap, job.topics) | past))
+        views = view_names(list_topics(options_of_log(job.path, job.bootstrap, job.topics) | selection))
     value_schemas = _schemas_by_topic(schemas, views, default=None if raw else stated.implied_schema)
     used = _mentioned(query, views)
     with naming_as_of(), running(settings, job) as (spark, _):
         from exactlog.pipeline.jobs.queries import analyzed, corrupt_warnings, observe_corrupt  # noqa: PLC0415
         from exactlog.pipeline.python_rows import python_rows  # noqa: PLC0415
 
-        options = options_of_log(job.path, job.bootstrap, ()) | past | stated.options()
+        options = options_of_log(job.path, job.bootstrap, ()) | selection | stated.options()
         options |= {"subscribe": ",".join(used), "includeHeaders": "true", "warnOnCorrupt": "false"}
         typed = create_views(spark, options, used, value_schemas, finish=observe_corrupt) if used else {}
         try:

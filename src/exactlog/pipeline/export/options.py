@@ -11,16 +11,17 @@ from msgspec import Struct
 from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.formats import CODECS
-from exactlog.pipeline.read.read_options import BYTES_PER_PARTITION_DEFAULT
+from exactlog.pipeline.read.read_options import BYTES_PER_PARTITION_DEFAULT, TransactionWait
 from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 
 
 class TableArguments(ValueFormatArguments, total=False):
-    """The keyword arguments that every export passes on by name, to `TableOptions` or to `ValueFormat`."""
+    """The keyword arguments that every export passes on by name, to `TableOptions`, `ValueFormat` or its read."""
 
     compression: str | None
     single_writer: bool
     remove_stale_rows: bool
+    wait_for_transactions: TransactionWait
 
 
 class TableOptions(Struct, frozen=True, kw_only=True):

@@ -13,12 +13,9 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.core.model.isolation_level import IsolationLevel
-from exactlog.core.record.batch_format import BATCH_OVERHEAD, LENGTH_OVERHEAD
-from exactlog.core.record.control_record_format import decode_marker
-from exactlog.core.record.record_format import decode_records
 from exactlog.pipeline.errors import preserve_hints
+from exactlog.pipeline.read.batch_records import is_commit, visible_records
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Slice, VisibleBatch
 from exactlog.pipeline.read.source_factory import open_source
@@ -80,9 +77,8 @@ def count_undecided(piece: Slice, options: ReadOptions) -> Counter[str]:
             header = batch.header
             if header.is_control:
                 counts["markers"] += header.record_count
-                is_commit = _is_commit(batch)
-                if is_commit is not None:
-                    counts["waiting" if is_commit else "aborted"] += pending.pop(header.producer_id, 0)
+                if (commits := is_commit(batch)) is not None:
+                    counts["waiting" if commits else "aborted"] += pending.pop(header.producer_id, 0)
             elif header.is_transactional:
                 pending[header.producer_id] += _records_in(batch)
             else:
@@ -101,22 +97,9 @@ def _count(piece: Slice, options: ReadOptions) -> int:
         return source.count_rows(piece)
 
 
-def _is_commit(batch: VisibleBatch) -> bool | None:
-    """Return whether a control batch commits or aborts, or None if it is not a transaction marker."""
-    try:
-        records = list(decode_records(bytes(BATCH_OVERHEAD) + batch.records, header=batch.header))
-        marker = decode_marker(records[0]) if records else None
-    except DecodeError as error:
-        raise DamageError(f"the control batch at offset {batch.header.base_offset} is malformed: {error}") from error
-    return None if marker is None else marker.is_commit
-
-
 def _records_in(batch: VisibleBatch) -> int:
     """Count a batch's visible records. Only a batch that the slice cuts is decoded."""
     header = batch.header
     if batch.start_offset <= header.base_offset and header.last_offset < batch.end_offset:
         return header.record_count
-    content = bytes(BATCH_OVERHEAD) + batch.records
-    plain = replace(header, attributes=0, batch_length=len(content) - LENGTH_OVERHEAD)
-    found = decode_records(content, header=plain)
-    return sum(batch.start_offset <= record.offset < batch.end_offset for record in found)
+    return sum(1 for _ in visible_records(batch))

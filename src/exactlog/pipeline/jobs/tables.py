@@ -17,6 +17,7 @@ from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.errors import InvalidOptionError, explain
 from exactlog.pipeline.jobs.partition_profile import COUNTS, COUNTS_DDL, CountedSlice, count_slices
 from exactlog.pipeline.read.backup_source import choose_cut
+from exactlog.pipeline.read.hidden_records import batch_extents
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.planning import plan_tasks
@@ -45,7 +46,16 @@ _log = logging.getLogger("exactlog.pipeline")
 
 _UNSUPPORTED: Final = re.compile(r"[^A-Za-z0-9_]")
 _SET_FOR_EACH_VIEW: Final = frozenset(
-    {"topics", "subscribe", "subscribepattern", "assign", "valueschema", *map(str.lower, OPTION_NAMES), *LOGIN_OPTIONS}
+    {
+        "topics",
+        "subscribe",
+        "subscribepattern",
+        "assign",
+        "valueschema",
+        "waitfortransactions",
+        *map(str.lower, OPTION_NAMES),
+        *LOGIN_OPTIONS,
+    }
 )
 _EXTENTS_DDL: Final = (
     "topic string, partition int, version bigint, log_start_offset bigint, last_stable_offset bigint, "
@@ -147,9 +157,10 @@ def create_views(
         value_schema = parsed.value_format.implied_schema
     typed = {}
     with closing(open_source(parsed)) as source:
-        extents = source.extents_at_one_moment() if isinstance(source, PathSource) else source.extents()
+        extents = batch_extents(source, parsed, _log.warning)
         moment_ms = source.moment_ms if isinstance(source, PathSource) else None
     shared = {name: value for name, value in options.items() if name.lower() not in _SET_FOR_EACH_VIEW}
+    shared["waitForTransactions"] = "false"  # A view ends at these extents, so no later transaction hides its rows.
     try:
         for topic, name in names.items():
             of_topic = {each: extent for each, extent in extents.items() if each.topic == topic}

@@ -3,7 +3,7 @@
 The plan fixes the offsets and the version of each partition, so all tasks see one state of it.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -14,6 +14,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.backup_source import choose_cut
 from exactlog.pipeline.read.bounds import bounded_extents, check_start
 from exactlog.pipeline.read.broker_source import BrokerSource
+from exactlog.pipeline.read.hidden_records import batch_extents
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.pinned_extents import pinned, pinned_extents
@@ -23,6 +24,7 @@ from exactlog.pipeline.read.row_layout import RowLayout
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.read.time_range import extents_since, rows_in_range
+from exactlog.pipeline.worker_warnings import warn_from_worker
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -35,9 +37,17 @@ class BatchScan:
 
     Args:
         frame_id: identifies a DataFrame, so that all its plans use the same extents. None reads the current ones.
+        warn: receives the warning that an open transaction hides committed records.
     """
 
-    def __init__(self, layout: RowLayout, options: ReadOptions, *, frame_id: str | None = None) -> None:
+    def __init__(
+        self,
+        layout: RowLayout,
+        options: ReadOptions,
+        *,
+        frame_id: str | None = None,
+        warn: Callable[[str], None] = warn_from_worker,
+    ) -> None:
         if options.path is not None:
             options = replace(options, path=absolute_path(options.path))
         if options.reads_backup:  # All plans and tasks read one cut.
@@ -50,6 +60,7 @@ class BatchScan:
             options = replace(options, since_ms=since_ms, until_ms=until_ms)
         self.options = options
         self._frame_id = frame_id
+        self._warn = warn
         self._layout = layout
         self._columns = layout.log_names
 
@@ -82,9 +93,9 @@ class BatchScan:
         return GuardedSource(source, fail_on_data_loss=self.options.fail_on_data_loss)
 
     def _extents(self, source: BrokerSource | PathSource) -> Mapping[TopicPartition, Extent]:
+        extents = batch_extents(source, self.options, self._warn)
         if not isinstance(source, PathSource):
-            return extents_since(source, bounded_extents(self.options, source.extents(), source), self.options)
-        extents = source.extents_at_one_moment()
+            return extents_since(source, bounded_extents(self.options, extents, source), self.options)
         if isinstance(version := self.options.starting_version, int) and version:  # Version 0 means earliest.
             for topic_partition, extent in extents.items():
                 start = source.first_added(topic_partition, version)

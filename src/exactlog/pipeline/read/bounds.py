@@ -54,12 +54,10 @@ def bounded_extents(
         InvalidOptionError: see `starting_offsets`. Also if a partition's start is after its end.
         OffsetOutOfRangeError, OffsetBeyondEndError: the range includes offsets that the partition does not have.
     """
-    starts = starting_offsets(options, extents, index)
-    ends = _resolve(options.ending_offsets or "latest", extents, index)
+    requested = requested_offsets(options, extents, index)
     bounded = {}
     for topic_partition, extent in extents.items():
-        start, end = starts[topic_partition], ends[topic_partition]
-        end = extent.end_offset if end is None else end
+        start, end = requested[topic_partition].start, requested[topic_partition].stop
         if start > end >= extent.start_offset:
             raise InvalidOptionError(
                 f"the read of {_named(topic_partition)} starts at offset {start}, after its end at offset {end}"
@@ -69,6 +67,15 @@ def bounded_extents(
         size = extent.size_bytes * (end - start) // max(1, extent.end_offset - extent.start_offset)
         bounded[topic_partition] = Extent(min(start, end), end, extent.version, max(0, size))
     return bounded
+
+
+def requested_offsets(
+    options: ReadOptions, extents: Mapping[TopicPartition, Extent], index: TimeIndex
+) -> dict[TopicPartition, range]:
+    """Return the offsets that the starting and ending options select, whether the partitions have them or not."""
+    starts = starting_offsets(options, extents, index)
+    ends = _resolve(options.ending_offsets or "latest", extents, index)
+    return {name: range(starts[name], extents[name].end_offset if end is None else end) for name, end in ends.items()}
 
 
 def check_start(options: ReadOptions, topic_partition: TopicPartition, extent: Extent, start: int, end: int) -> None:

@@ -21,10 +21,12 @@ from exactlog.client.wire.admin import WireAdmin
 from exactlog.client.wire.cluster import describe, topic_error
 from exactlog.client.wire.commit_spans import request_commit_spans
 from exactlog.client.wire.consumer import FetchLoop
+from exactlog.client.wire.coordinators import Coordinated, Coordinators
 from exactlog.client.wire.fetched_batches import FetchedBatch
 from exactlog.client.wire.histories import WireHistories
 from exactlog.client.wire.record_counts import request_record_count
 from exactlog.client.wire.retries import retry
+from exactlog.client.wire.transaction_admin import WireTransactionAdmin
 from exactlog.core.log.commit_spans import CommitSpan
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.errors import (
@@ -104,6 +106,21 @@ class BrokerSource:
 
     def histories(self, topic_partitions: Collection[TopicPartition]) -> Mapping[TopicPartition, PartitionHistory]:
         return self._run(self._histories.describe_histories(topic_partitions))
+
+    def log_ends(self, topic_partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:
+        """Return the high watermark of each partition."""
+        listed = self._run(self._admin.list_offsets(dict.fromkeys(topic_partitions, LATEST)))
+        return {topic_partition: found.offset or 0 for topic_partition, found in listed.items()}
+
+    def transactional_id(self, producer_id: int) -> str | None:
+        """Return a producer's transactional id, or None if the broker does not show it to this user."""
+        coordinators = Coordinators(self._cluster, Coordinated.TRANSACTION)
+        admin = WireTransactionAdmin(self._cluster, coordinators, replace(self._settings, deadline_ms=CONTACT_MS_MAX))
+        try:
+            listed = self._run(admin.list_transactions(producer_ids=[producer_id]))
+        except (KafkaError, UnavailableError, UnsupportedError):
+            return None
+        return listed[0].transactional_id if listed else None
 
     def commit_spans(self, topic_partition: TopicPartition, offsets: Sequence[int]) -> list[CommitSpan]:
         """Return when the broker accepted each offset. Only an exactlog broker knows it."""

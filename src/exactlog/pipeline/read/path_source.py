@@ -21,6 +21,7 @@ from exactlog.core.deltalog.log_path import (
     print_partition_directory_name,
 )
 from exactlog.core.deltalog.table_history import table_history
+from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.log.commit_spans import CommitSpan
 from exactlog.core.log.cutoff import Cutoff
 from exactlog.core.log.positions import PartitionHistory
@@ -129,6 +130,14 @@ class PathSource:
     def histories(self, topic_partitions: Collection[TopicPartition]) -> Mapping[TopicPartition, PartitionHistory]:
         with correcting_advice(self._path):
             return {name: table_history(self._newest(name).snapshot()) for name in topic_partitions}
+
+    def log_ends(self, topic_partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:
+        """Return the offset after each partition's last record, whether that is committed or not."""
+        return {name: self._newest(name).snapshot().next_offset for name in topic_partitions}
+
+    def written_ms(self, topic_partition: TopicPartition) -> int:
+        """Return the time of a partition's newest version."""
+        return parse_timestamp(self._newest(topic_partition).snapshot().timestamp)
 
     def commit_spans(self, topic_partition: TopicPartition, offsets: Sequence[int]) -> list[CommitSpan]:
         """Return when the broker committed each offset."""

@@ -6,7 +6,7 @@ Spark passes option names in lower case. Errors use the documented spelling.
 import re
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
-from datetime import datetime
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Final, Literal, TypeVar
 from urllib.parse import unquote, urlsplit
@@ -52,6 +52,9 @@ T = TypeVar("T")
 Start = Literal["earliest", "latest"]
 """A named starting position of a stream."""
 
+TransactionWait = str | timedelta | Literal[False] | None
+"""A duration such as `15m`, False for no wait and no warning, or None for a short wait and a warning."""
+
 BYTES_PER_PARTITION_DEFAULT: Final = 64 * 1024 * 1024
 """The approximate amount of the log that one task reads."""
 
@@ -69,7 +72,15 @@ _STARTING_OPTIONS: Final = ("startingTimestamp", "startingOffsetsByTimestamp", "
 _ENDING_OPTIONS: Final = ("endingTimestamp", "endingOffsetsByTimestamp", "endingOffsets")
 """Both are in Spark's order of precedence."""
 _BACKUP_OPTIONS: Final = ("backupCut", "backupTime")
-_BATCH_OPTIONS: Final = (*_PAST_OPTIONS, *_BACKUP_OPTIONS, "pushDown", *_ENDING_OPTIONS, "since", "until")
+_BATCH_OPTIONS: Final = (
+    *_PAST_OPTIONS,
+    *_BACKUP_OPTIONS,
+    "pushDown",
+    *_ENDING_OPTIONS,
+    "since",
+    "until",
+    "waitForTransactions",
+)
 _TIME_OPTIONS: Final = ("since", "until", "timestampAsOf", "backupTime", "startingTimestamp", "endingTimestamp")
 _STREAM_OPTIONS: Final = ("maxRowsPerTrigger", "maxBytesPerTrigger")
 _KAFKA_NAMES: Final = {"kafka.bootstrap.servers": "bootstrap", "kafka.isolation.level": "isolation"}
@@ -98,6 +109,7 @@ READ_OPTION_NAMES: Final = (
     "maxRecordsPerPartition",
     "includeHeaders",
     "failOnDataLoss",
+    "waitForTransactions",
     "valueSchema",
     *OPTION_NAMES,
     *LOGIN_OPTIONS,
@@ -122,6 +134,8 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         value_format: how the JSON values are written.
         warns_on_corrupt: whether a task logs how many of its values did not fit.
         fail_on_data_loss: see `lost_records`.
+        waits_for_transactions: whether a batch read waits for committed records that an open transaction hides.
+        transaction_wait_ms: how long it waits before it fails. None waits briefly, and then only warns.
         since_ms, until_ms: the range of the record timestamps to read. `until_ms` is exclusive.
         zoneless_times: the options whose time has no zone, and so was read as UTC.
         version_as_of: the delta version at which each partition is read.
@@ -161,6 +175,8 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
     value_format: ValueFormat = PLAIN
     warns_on_corrupt: bool = True
     fail_on_data_loss: bool = True
+    waits_for_transactions: bool = True
+    transaction_wait_ms: int | None = None
     since_ms: int | None = None
     until_ms: int | None = None
     zoneless_times: tuple[str, ...] = ()
@@ -240,6 +256,12 @@ def options_of_log(
     return broker | {name: value for name, value in named.items() if value is not None}
 
 
+def options_of_wait(wait: TransactionWait) -> dict[str, str]:
+    """Convert the argument `wait_for_transactions` to the options of a read."""
+    text = f"{wait // timedelta(milliseconds=1)}ms" if isinstance(wait, timedelta) else str(wait)
+    return {} if wait is None else {"waitForTransactions": text}
+
+
 def absolute_path(path: str | Path) -> str:
     """Make a path absolute, because workers may have another working directory. A URL stays as it is."""
     return path if isinstance(path, str) and "://" in path else str(user_path(path))
@@ -280,6 +302,7 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = F
     assigned = tuple(sorted({topic for topic, _ in assignment or ()}))
     starts_at_latest = is_stream and has_kafka_columns and "path" not in given
     row_limits = [_parse(given, name, _parse_positive) for name in ("maxRowsPerTrigger", "maxOffsetsPerTrigger")]
+    waits = given.get("waitForTransactions", "").strip().lower() != "false"
     parsed = ReadOptions(
         path=_parse(given, "path", _parse_path),
         bootstrap=_parse(given, "bootstrap", _parse_text),
@@ -293,6 +316,8 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = F
         value_format=_parse_value_format(given),
         warns_on_corrupt=_parse_or(given, "warnOnCorrupt", _parse_boolean, default=True),
         fail_on_data_loss=_parse_or(given, "failOnDataLoss", _parse_boolean, default=True),
+        waits_for_transactions=waits,
+        transaction_wait_ms=_parse(given, "waitForTransactions", _parse_wait) if waits else None,
         since_ms=_parse(given, "since", _parse_time),
         until_ms=_parse(given, "until", _parse_time),
         zoneless_times=tuple(name for name in _TIME_OPTIONS if _lacks_zone(given.get(name, ""))),
@@ -491,6 +516,13 @@ def _parse_duration(name: str, text: str) -> int:
     if duration_ms is None:
         raise InvalidOptionError(f"{name} must be a duration, not {text!r}", hint="For example 500ms, 30s or 15m.")
     return duration_ms
+
+
+def _parse_wait(name: str, text: str) -> int:
+    """Parse a duration that needs a unit, because a bare 900 could be meant as seconds or as milliseconds."""
+    if whole_number(text):
+        raise InvalidOptionError(f"{name} {text} has no unit", hint="For example 500ms, 30s or 15m.")
+    return _parse_duration(name, text)
 
 
 def _parse_text(name: str, text: str) -> str:

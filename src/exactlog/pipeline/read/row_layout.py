@@ -9,6 +9,7 @@ which keeps its bytes. A stream stops instead if the record's schema declares th
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import closing
 from typing import TYPE_CHECKING, NamedTuple
 
 import pyarrow as pa
@@ -16,10 +17,12 @@ from msgspec.structs import replace
 
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.read.arrow_rows import read_rows
+from exactlog.pipeline.read.hidden_records import batch_extents
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.schema_check import check_schema, require_nullable
 from exactlog.pipeline.read.source import Slice, Source
+from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.schema import CODEC, COLUMNS, KAFKA_COLUMNS, Column, ddl_of
 from exactlog.pipeline.typed.ddl import ddl_type, parse_type, type_name
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
@@ -323,6 +326,9 @@ def _sampled_ddl(options: ReadOptions) -> str:
     from exactlog.pipeline.read.inference import is_empty, sample_fields  # noqa: PLC0415  only inference needs these
     from exactlog.pipeline.typed.shapes import fields_ddl  # noqa: PLC0415
 
+    if options.transaction_wait_ms is not None:  # The hidden records may have other fields.
+        with closing(open_source(options)) as source:
+            batch_extents(source, options, warn_from_worker)
     options = replace(options, starting_version=None)
     ddl = fields_ddl(sample_fields(options), unknown="string")
     if not ddl and not is_empty(options):

@@ -409,6 +409,25 @@ def test_many_small_segments_are_one_task(log):
     assert len(pickle.dumps(task)) < 1_000
 
 
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ({}, [[0, 1, 2]]),
+        ({"minPartitions": 2}, [[0], [1], [2]]),
+        ({"maxRecordsPerPartition": 4}, [[0, 1], [2]]),
+        ({"maxBytesPerPartition": 1}, [[0], [0], [1], [1], [2], [2]]),
+    ],
+)
+def test_small_partitions_share_a_task_within_its_limits(log, options, expected):
+    partitions = [log.add_partition(number) for number in range(3)]
+    for partition in partitions:
+        log.write_versions(partition, 2)
+    query = StreamQuery(path=log.root, **options)
+    query.run_batch()
+    assert [[piece.partition for piece in task.pieces] for task in tasks_of(query)] == expected
+    assert [rows_of(query, partition) for partition in partitions] == list(map(log.rows, partitions))
+
+
 def test_large_batch_is_split_into_tasks_with_continuous_row_seq(log):
     place = log.add_partition(0)
     log.write_versions(place, 60)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.connection import Connection
+from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.columns.names import DATE, flat_name
 from exactlog.pipeline.export.formats import table_format
 from exactlog.pipeline.export.losses import accepted_losses
@@ -17,7 +18,7 @@ from exactlog.pipeline.export.settings import ExportSettings, Transform
 from exactlog.pipeline.export.table.partitioning import column_list
 from exactlog.pipeline.metrics_server import parse_metrics_address
 from exactlog.pipeline.read.kafka_connector import Connector
-from exactlog.pipeline.read.read_options import options_of_log, parse_read_options
+from exactlog.pipeline.read.read_options import options_of_log, options_of_wait, parse_read_options
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 
 
@@ -85,10 +86,16 @@ def export_settings(
     chosen = table_format(kind, upsert=upsert, catalog=catalog)
     value_format: dict[str, Any] = dict(others)
     passed_on = {name: value_format.pop(name) for name in others if name in TableOptions.__struct_fields__}
+    given |= options_of_wait(value_format.pop("wait_for_transactions", None))
     stated = ValueFormat(**value_format)
     if schema is None and (flatten or not stated.is_default):
         schema = stated.implied_schema
     options = replace(parse_read_options(log | given | stated.options()), value_schema=schema)
+    if follow and options.transaction_wait_ms is not None:
+        raise InvalidOptionError(
+            "wait_for_transactions cannot be combined with follow",
+            hint="Remove it. A following export gets the hidden records when the transaction ends.",
+        )
     table = TableOptions(
         partition_by=columns,
         upsert=upsert,

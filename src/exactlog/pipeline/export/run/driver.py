@@ -37,6 +37,7 @@ from exactlog.pipeline.export.table.files import FilesMissingError, WrittenFile,
 from exactlog.pipeline.export.table.target import ExportTarget, MergeOutcome, UpsertTarget, new_target
 from exactlog.pipeline.export.upsert.commit_order import CommitOrder
 from exactlog.pipeline.locations import StorageError
+from exactlog.pipeline.read.hidden_records import complete_extents
 from exactlog.pipeline.read.kafka_connector import KAFKA, rows_between
 from exactlog.pipeline.read.lost_records import LostRange
 from exactlog.pipeline.read.path_source import PathSource
@@ -72,7 +73,11 @@ def open_export(
     target = target_of(spark, address, settings)
     schema = TableSchema(spark, target, settings, progress)
     with closing(open_source(settings.options, schema.columns.read_schema.names)) as source, closing(target):
-        tally.saw(source.extents())  # This fails on an unreadable source before the target is created.
+        # This fails on an unreadable source before the target is created.
+        if settings.follow:
+            tally.saw(source.extents())
+        else:
+            tally.saw(complete_extents(source, settings.options, source.extents, _log.warning))
         if tally.version is not None and target.stored_type() is None:  # Its volume may not be mounted.
             raise StorageError(f"the table {address} has disappeared; restart the export to create it again")
         yield Export(spark, source, target, settings, schema, progress=progress, tally=tally)

@@ -1,0 +1,30 @@
+"""Decodes single batches of a source in Python, for the few cases in which their headers do not suffice."""
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from exactlog.core.model.errors import DamageError, DecodeError
+from exactlog.core.record.batch_format import BATCH_OVERHEAD, LENGTH_OVERHEAD, LOG_APPEND_TIME_BIT
+from exactlog.core.record.control_record_format import decode_marker
+from exactlog.core.record.record_format import Record, decode_records
+from exactlog.pipeline.read.source import VisibleBatch
+
+
+def visible_records(batch: VisibleBatch) -> Iterator[Record]:
+    """Yield the records of a batch that are within its slice."""
+    content = bytes(BATCH_OVERHEAD) + batch.records
+    attributes = batch.header.attributes & LOG_APPEND_TIME_BIT  # The source has decompressed the records.
+    plain = replace(batch.header, attributes=attributes, batch_length=len(content) - LENGTH_OVERHEAD)
+    return (
+        each for each in decode_records(content, header=plain) if batch.start_offset <= each.offset < batch.end_offset
+    )
+
+
+def is_commit(batch: VisibleBatch) -> bool | None:
+    """Return whether a control batch commits or aborts, or None if it is not a transaction marker."""
+    try:
+        marker = next(map(decode_marker, visible_records(batch)), None)
+    except DecodeError as error:
+        raise DamageError(f"the control batch at offset {batch.header.base_offset} is malformed: {error}") from error
+    return None if marker is None else marker.is_commit

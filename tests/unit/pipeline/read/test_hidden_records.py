@@ -1,0 +1,173 @@
+"""A batch read behind an open transaction waits, and then warns or fails."""
+
+import time
+from datetime import timedelta
+from types import SimpleNamespace
+
+import pytest
+from confluent_kafka import Producer
+
+from exactlog.pipeline import Connection, export_parquet, read_arrow, register_tables
+from exactlog.pipeline.errors import InvalidOptionError, OpenTransactionError
+from exactlog.pipeline.read import hidden_records
+from exactlog.pipeline.read.batch_reader import BatchReader
+from exactlog.testing import Broker
+from tests.security.least_privilege import grant, new_name, properties, secured_broker
+from tests.support.spark_in_process import SparkInProcess
+from tests.support.spark_schemas import schema_of
+from tests.support.transactions import BrokerWriter
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    with Broker(data_dir=tmp_path_factory.mktemp("data")) as running:
+        yield running
+
+
+@pytest.fixture
+def topic(broker):
+    name = new_name()
+    broker.create_topic(name, partitions=2)
+    return name
+
+
+@pytest.fixture
+def writer(broker, topic):
+    """A writer of a partition that has one record, and then an open transaction of producer 7."""
+    writing = BrokerWriter(broker, topic, partition=1)
+    writing.plain(b"before")
+    writing.write(7, b"open")
+    return writing
+
+
+@pytest.fixture(params=["bootstrap", "path"])
+def log(request, broker, topic):
+    where = broker.data_dir if request.param == "path" else broker.bootstrap_servers
+    return {request.param: where, "topics": [topic]}
+
+
+@pytest.fixture(autouse=True)
+def waits(monkeypatch):
+    """A clock whose pauses take no time. Each pause runs the next of its `events`."""
+    clock = SimpleNamespace(waited_s=0, events=[], time_ns=time.time_ns)
+
+    def sleep(seconds):
+        clock.waited_s += seconds
+        if clock.events:
+            clock.events.pop(0)()
+
+    clock.sleep, clock.monotonic = sleep, lambda: clock.waited_s
+    monkeypatch.setattr(hidden_records, "time", clock)
+    return clock
+
+
+def values(log, **options):
+    return read_arrow(**log, **options).read_all()["value"].to_pylist()
+
+
+def test_read_waits_and_then_warns_of_a_hidden_record(log, writer, waits, caplog):
+    writer.plain(b"hidden")
+
+    assert values(log) == [b"before"]
+
+    assert waits.waited_s == pytest.approx(5)
+    (warning,) = caplog.messages
+    assert f"producer 7 hides committed records after offset 1 of topic {log['topics'][0]}, partition 1" in warning
+
+
+def test_read_with_a_wait_fails_at_a_hidden_transaction(log, writer, waits):
+    writer.write(8, b"hidden")
+    writer.commit(8)
+
+    with pytest.raises(OpenTransactionError):
+        values(log, wait_for_transactions=timedelta(seconds=7))
+
+    assert waits.waited_s == pytest.approx(7)
+
+
+def test_read_waits_for_each_earlier_transaction_but_not_for_later_ones(log, writer, waits, caplog):
+    writer.plain(b"first")
+    writer.write(8, b"open too")
+    writer.plain(b"second")
+    waits.events += [lambda: writer.abort(7), lambda: (writer.write(9, b"new"), writer.plain(b"late"), writer.abort(8))]
+
+    assert values(log) == [b"before", b"first", b"second"]
+    assert caplog.messages == []
+
+
+def test_open_and_aborted_records_cause_no_wait(log, writer):
+    writer.write(8, b"aborted")
+    writer.abort(8)
+    writer.commit(8)
+    writer.write(8, b"open too")
+
+    assert values(log, wait_for_transactions="0s") == [b"before"]
+
+
+def test_only_a_hidden_record_in_the_time_range_counts(log, writer):
+    writer.plain(b"hidden", timestamp_ms=5_000)
+
+    assert values(log, wait_for_transactions="0s", until=5_000) == []
+    assert values(log, wait_for_transactions="0s", since=5_001) == [b"before"]
+    with pytest.raises(OpenTransactionError):
+        values(log, wait_for_transactions="0s", since=5_000, until=5_001)
+
+
+def test_only_a_hidden_record_below_the_ending_offset_counts(broker, topic, writer):
+    def plan(end):
+        options = {"bootstrap": broker.bootstrap_servers, "topics": topic, "waitForTransactions": "0s"}
+        ends = {"endingOffsets": f'{{"{topic}": {{"0": -1, "1": {end}}}}}'}
+        return BatchReader(schema_of("value"), options | ends).partitions()
+
+    writer.plain(b"hidden")
+
+    assert len(plan(1)) == 1
+    with pytest.raises(OpenTransactionError):
+        plan(3)
+
+
+def test_inference_sees_the_awaited_records(log, writer, waits):
+    writer.plain(b'{"id": 1}')
+    waits.events.append(lambda: writer.abort(7))
+
+    assert read_arrow(**log, columns=["id"], wait_for_transactions="1m").read_all()["id"].to_pylist() == [None, 1]
+
+
+def test_false_turns_the_wait_and_the_warning_off(log, writer, waits, caplog):
+    writer.plain(b"hidden")
+
+    assert values(log, wait_for_transactions=False) == [b"before"]
+    assert (waits.waited_s, caplog.messages) == (0, [])
+
+
+def test_views_and_exports_fail_too(log, writer, tmp_path):
+    writer.plain(b"hidden")
+
+    with pytest.raises(OpenTransactionError):
+        register_tables(SparkInProcess(), **log, options={"waitForTransactions": "0s"})
+    with pytest.raises(OpenTransactionError):
+        export_parquet(SparkInProcess(), **log, target=tmp_path / "table", wait_for_transactions="0s")
+
+
+@pytest.mark.parametrize("wait", [900, True, "soon", "-1s"])
+def test_wait_that_is_not_a_duration_is_rejected(wait):
+    with pytest.raises(InvalidOptionError, match="wait_for_transactions"):
+        read_arrow(bootstrap="127.0.0.1:1", wait_for_transactions=wait)
+
+
+def test_writer_is_named_if_the_user_may_describe_it():
+    with secured_broker() as secured:
+        secured.create_topic("orders")
+        producer = Producer(properties(secured, "admin") | {"transactional.id": "importer", "log_level": 0})
+        producer.init_transactions(60)
+        producer.list_topics("orders", 60)
+        producer.begin_transaction()
+        producer.produce("orders", b"open")
+        assert producer.flush(60) == 0
+        BrokerWriter(secured, "orders").plain(b"hidden")
+        grant(secured, ["read topic @"], "orders")
+
+        for user, name in [("admin", "'importer'"), ("alice", r"producer \d+")]:
+            with pytest.raises(OpenTransactionError, match=f"transaction of {name} hides"):
+                values({"bootstrap": Connection.of(properties(secured, user))}, wait_for_transactions="0s")
+        producer.abort_transaction(60)
