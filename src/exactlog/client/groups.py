@@ -19,12 +19,15 @@ class GroupListing(msgspec.Struct, frozen=True):
             `consumer` also `Assigning` or `Reconciling`; None if the broker does not report it.
         protocol_type: the kind of members, such as `consumer` or `connect`; empty if the group never had members.
         group_type: `classic`, `consumer` (KIP-848) or `share` (KIP-932); None if the broker does not report it.
+        kept_idle_ms: the time without a member or a commit, if exactlog keeps the group's transactional offsets beyond
+            `offsets.retention.minutes`; otherwise 0.
     """
 
     group_id: str
     state: str | None
     protocol_type: str
     group_type: str | None
+    kept_idle_ms: int = 0
 
 
 class GroupMember(msgspec.Struct, frozen=True):

@@ -72,7 +72,8 @@ class WireGroupAdmin:
 
         async def request(connection: BrokerConnection) -> ListGroupsResponse:
             version = connection.versions.pick(ApiKey.LIST_GROUPS)
-            response = await connection.request(ListGroupsRequest(), ListGroupsResponse, version=version)
+            listing = ListGroupsRequest(wants_idle_times=True)
+            response = await connection.request(listing, ListGroupsResponse, version=version)
             check(response.error_code, "list groups")
             return response
 
@@ -81,7 +82,11 @@ class WireGroupAdmin:
             for response in (await list_from_brokers(self._cluster, CONSUMER_OFFSETS, request)).values():
                 for group in response.groups:
                     found[group.group_id] = GroupListing(
-                        group.group_id, group.group_state or None, group.protocol_type, group.group_type or None
+                        group.group_id,
+                        group.group_state or None,
+                        group.protocol_type,
+                        group.group_type or None,
+                        group.kept_idle_ms,
                     )
             return tuple(found[group_id] for group_id in sorted(found))
 

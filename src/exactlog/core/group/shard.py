@@ -17,6 +17,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 from uuid import UUID
 
+from exactlog.core.group.activity import idle_ms, losses_to_report
 from exactlog.core.group.classic_group import ClassicGroup, GroupState
 from exactlog.core.group.classic_members import heartbeat_classic_member, join_classic_member, sync_classic_member
 from exactlog.core.group.committed_offsets import (
@@ -29,6 +30,7 @@ from exactlog.core.group.committed_offsets import (
     delete_offsets,
     expire_offsets,
     is_empty,
+    is_kept,
 )
 from exactlog.core.group.consumer_group import ConsumerGroup
 from exactlog.core.group.consumer_group_format import ConsumerGroupRecord
@@ -51,7 +53,7 @@ from exactlog.core.group.group_record import (
 )
 from exactlog.core.group.group_table import GroupTable
 from exactlog.core.group.joining import join
-from exactlog.core.group.limits import GroupLimits
+from exactlog.core.group.limits import GroupLimits, purpose_note
 from exactlog.core.group.membership import heartbeat, leave, sync
 from exactlog.core.group.migration import reason_against_upgrade, record_consumer_group
 from exactlog.core.group.rebalancing import (
@@ -414,6 +416,25 @@ class GroupShard:
         """List all groups in the latest state."""
         shared = [] if self.shares is None else self.shares.overviews()
         return [group.overview() for group in self._all_groups()] + shared
+
+    def kept_idle_times_ms(self, *, now_ms: int) -> dict[str, int]:
+        """Return the idle time of each group that is kept beyond its retention. Sinks and redrives are left out."""
+        found = {}
+        for group in self._all_groups():
+            group_id = group.group_id
+            offsets = self._latest.offsets(group_id)
+            if is_empty(group) and is_kept(group_id, offsets, self._limits) and not purpose_note(group_id):
+                found[group_id] = idle_ms(group, offsets, now_ms=now_ms)
+        return {group_id: idle for group_id, idle in found.items() if idle >= self._limits.offsets_retention_ms}
+
+    def losses(
+        self, group_ids: Iterable[str], deleted: Mapping[TopicPartition, range], *, now_ms: int
+    ) -> Iterator[tuple[str, dict[TopicPartition, range]]]:
+        """Yield each recently active group that had not read all of these deleted offsets, with those that it lost."""
+        for group_id in group_ids:
+            group = self._find(group_id)
+            if group and (lost := losses_to_report(group, self._latest.offsets(group_id), deleted, now_ms=now_ms)):
+                yield group_id, lost
 
     @property
     def group_count(self) -> int:

@@ -3,12 +3,16 @@
 - v2: changes throttling only.
 - v4: group states (KIP-518).
 - v5: group types (KIP-848).
+
+exactlog adds tagged fields (KIP-482). With `wants_idle_times`, a group whose transactional offsets are kept beyond
+their retention has `kept_idle_ms`.
 """
 
 from typing import Annotated
 
 from exactlog.core.codec.message_schema import Message, Structure
-from exactlog.core.codec.wire_types import Field, Int16, Int32, String
+from exactlog.core.codec.wire_types import Bool, Field, Int16, Int32, Int64, String
+from exactlog.core.protocol.messages.produce import FIRST_TAG_OF_OUR_OWN
 
 
 class ListGroupsRequest(Message):
@@ -20,6 +24,7 @@ class ListGroupsRequest(Message):
 
     states_filter: Annotated[tuple[String, ...], Field("4+")] = ()
     types_filter: Annotated[tuple[String, ...], Field("5+")] = ()
+    wants_idle_times: Annotated[Bool, Field("3+", tag=FIRST_TAG_OF_OUR_OWN, ignorable=True)] = False
 
 
 class ListedGroup(Structure):
@@ -27,6 +32,7 @@ class ListedGroup(Structure):
     protocol_type: String = ""
     group_state: Annotated[String, Field("4+", ignorable=True)] = ""
     group_type: Annotated[String, Field("5+", ignorable=True)] = ""
+    kept_idle_ms: Annotated[Int64, Field("3+", tag=FIRST_TAG_OF_OUR_OWN, ignorable=True)] = 0
 
 
 class ListGroupsResponse(Message):

@@ -1,0 +1,41 @@
+"""Decides which groups are still in use, because kept offsets outlive the programs that committed them."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from exactlog.core.group.committed_offsets import Group, Offsets, is_empty
+from exactlog.core.group.consumer_group import ConsumerGroup
+from exactlog.core.group.limits import is_sink_record
+from exactlog.core.model.ids import TopicPartition
+
+LONG_IDLE_MS: Final = 30 * 24 * 60 * 60 * 1_000
+"""This is well above the 7 to 14 days after which a stopped consumer loses records with the default retention."""
+
+
+def idle_ms(group: Group, offsets: Offsets, *, now_ms: int) -> int:
+    """Return the time since the group last had a member or a commit."""
+    if not is_empty(group):
+        return 0
+    emptied_ms = group.epoch.timestamp if isinstance(group, ConsumerGroup) else group.state_timestamp_ms
+    return max(0, now_ms - max([emptied_ms, *(each.commit_timestamp_ms for each in offsets.values())]))
+
+
+def losses_to_report(
+    group: Group, offsets: Offsets, deleted: Mapping[TopicPartition, range], *, now_ms: int
+) -> dict[TopicPartition, range]:
+    """Return the newly deleted offsets that a recently active group had not read.
+
+    An active group can keep its offsets in a topic that it stopped reading long ago. Only its first loss there is
+    reported, or every later deletion would raise the alert again.
+    """
+    behind = [key for key in offsets.keys() & deleted.keys() if 0 <= offsets[key].offset < deleted[key].stop]
+    if not behind or is_sink_record(group.group_id) or idle_ms(group, offsets, now_ms=now_ms) >= LONG_IDLE_MS:
+        return {}
+    in_use = group.topics_in_use(key.topic for key in behind)
+    losses = {}
+    for key in sorted(behind):
+        committed = offsets[key]
+        is_first_loss = committed.offset in deleted[key]
+        if is_first_loss or key.topic in in_use or now_ms - committed.commit_timestamp_ms < LONG_IDLE_MS:
+            losses[key] = range(max(committed.offset, deleted[key].start), deleted[key].stop)
+    return losses
