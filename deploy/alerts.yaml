@@ -45,6 +45,10 @@ groups:
         expr: exactlog_transaction_age_seconds_max > 300
         labels: {severity: warning}
         annotations: {summary: An open transaction has held read_committed consumers back for five minutes.}
+      - alert: ExactlogUnreadRecordsDeleted
+        expr: exactlog_groups_with_recent_loss > 0
+        labels: {severity: critical}
+        annotations: {summary: Records were deleted before a consumer group read them. The broker's log names them.}
       - alert: ExactlogJobsFail
         expr: increase(exactlog_share_rejected_total[1h]) + increase(exactlog_share_exhausted_total[1h]) > 0
         labels: {severity: warning}

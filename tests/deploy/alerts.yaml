@@ -19,6 +19,7 @@ tests:
       - {series: 'exactlog_share_exhausted_total{job="exactlog"}', values: 0x40}
       - {series: 'exactlog_share_rejected_total{job="small"}', values: 0x40}
       - {series: 'exactlog_share_exhausted_total{job="small"}', values: 0x20 1x19}
+      - {series: 'exactlog_groups_with_recent_loss{job="exactlog"}', values: 0x20 1x19}
       - {series: 'exactlog_share_expired_total{job="exactlog"}', values: 0x20 1x19}
       - {series: 'exactlog_share_dead_letters_blocked{job="exactlog"}', values: 0x20 1x19}
       - {series: 'exactlog_oauth_signing_keys{job="exactlog"}', values: 2x20 0x19}
@@ -52,6 +53,7 @@ tests:
           - {labels: '{alertname="ExactlogDiskFull"}', value: 1}
           - {labels: '{alertname="ExactlogTransactionStuck"}', value: 1}
           - {labels: '{alertname="ExactlogJobsFail"}', value: 2}
+          - {labels: '{alertname="ExactlogUnreadRecordsDeleted"}', value: 1}
           - {labels: '{alertname="ExactlogJobsExpired"}', value: 1}
           - {labels: '{alertname="ExactlogDeadLettersBlocked"}', value: 1}
           - {labels: '{alertname="ExactlogNoSigningKeys"}', value: 1}

@@ -102,6 +102,17 @@ def commit_offset(broker, group, topic, offset):
     )
 
 
+def commit_offset_in_transaction(broker, group, topic, offset):
+    async def work(client):
+        async with client.transactional_producer(group) as producer:
+            await producer.begin()
+            await producer.send_offsets(group, {TopicPartition(topic, 0): offset})
+            await producer.commit()
+            await producer.init()  # waits for the markers
+
+    with_client(broker.bootstrap_servers, work)
+
+
 def committed_values(address, topic):
     """Read partition 0 up to its last stable offset over the Kafka protocol."""
 

@@ -40,6 +40,7 @@ class TopicMaintenance:
         self._topics = services.topics
         self._topics.when_deleted(lambda _: services.scheduler.forget_deleted())
         self._clock = services.clock
+        self._group_losses = services.groups.losses
         self._cluster = services.cluster
         self._versions_retention_ms = services.config.delta_versions_retention_ms
         self._retaining: asyncio.Task[None] | None = None
@@ -121,6 +122,8 @@ class TopicMaintenance:
         before = partition.pending_metadata
         written_ms = None if retention.ms is None else date_future_segments(partition, topic.config, self._clock)
         has_removed = partition.apply_retention(retention, now_ms=now_ms, written_ms=written_ms)
+        if has_removed:
+            self._group_losses.watch(partition)
         return has_removed or partition.pending_metadata is not before
 
     def _is_ahead(self, partition: PartitionLog) -> bool:

@@ -37,6 +37,13 @@ async def count_unread(
     return unread
 
 
+async def count_lost(client: Client, positions: Mapping[TopicPartition, Offset]) -> dict[TopicPartition, int]:
+    """Count the offsets that were deleted unread, for each position that is below its log start."""
+    oldest = await starts_of(client, positions)
+    histories = await client.describe_histories([each for each in positions if positions[each] < oldest[each]])
+    return {each: history.count_lost(positions[each]) for each, history in histories.items()}
+
+
 async def _count_in_topic(
     client: Client, starts: Mapping[TopicPartition, Offset], ends: Mapping[TopicPartition, Offset]
 ) -> dict[TopicPartition, Unread]:

@@ -401,7 +401,8 @@ class GroupOffset(PartitionName, frozen=True, kw_only=True):
 
     `unread` counts the committed records that the group has not read, without markers and aborted records. If
     `unread_is_exact` is false, the group is too far behind to count them and `unread` is an upper bound. `lag` and
-    `lag_is_exact` are their older names. `offset_lag` is the distance to the last stable offset.
+    `lag_is_exact` are their older names. `offset_lag` is the distance to the last stable offset. `lost_offsets` is
+    present if unread records were deleted, and is the distance to the end of those records.
     """
 
     committed_offset: int | None
@@ -414,6 +415,7 @@ class GroupOffset(PartitionName, frozen=True, kw_only=True):
     lag_is_exact: bool
     member_id: str | None
     metadata: str | None
+    lost_offsets: int | UnsetType = UNSET
 
 
 class GroupDetail(Struct, frozen=True, kw_only=True):

@@ -110,6 +110,7 @@ class _Deletion:
 
     def _move(self, topic_partition: TopicPartition, partition: PartitionLog, offset: int) -> None:
         outcome = partition.move_log_start(offset)
+        self.context.broker.groups.losses.watch(partition)
 
         def when_published(error: ErrorCode) -> None:
             error_code = error if error is not ErrorCode.NONE else outcome

@@ -9,6 +9,7 @@ from typing import Final
 from uuid import UUID
 
 from exactlog.broker.coordinator.assignable_topics import AssignableTopics
+from exactlog.broker.coordinator.group_losses import GroupLosses
 from exactlog.broker.coordinator.regex_matches import RegexMatches
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.coordinator.shards import Shards
@@ -84,6 +85,7 @@ class GroupCoordinator(Shards[GroupShard]):
         )
         self._restored_epoch = restored_epoch
         self.regex_matches = regex_matches
+        self.losses = GroupLosses(self, clock, metrics)
         self._expiry_interval_ms = config.offsets_retention_check_interval_ms
         self._tasks: set[asyncio.Task[None]] = set()
         topics.when_deleted(self._on_any_topic_deleted)
@@ -101,6 +103,7 @@ class GroupCoordinator(Shards[GroupShard]):
         """Stop all shards, and the matching of regex subscriptions."""
         super().resign()
         self.regex_matches.stop()
+        self.losses.stop()
         self.share_sessions.wake_all()
 
     def _start_shard(self, runner: Runner) -> None:

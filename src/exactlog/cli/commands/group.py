@@ -1,5 +1,6 @@
 """`exactlog group`: list, describe, reset and delete consumer groups and share groups."""
 
+import shlex
 import time
 from collections.abc import Iterable, Sequence
 from functools import partial
@@ -20,7 +21,7 @@ from exactlog.cli.commands.group_redrive import redrive
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import Row, write_line, write_object, write_rows
 from exactlog.cli.settings import Group, Settings
-from exactlog.cli.unread import Unread, count_unread
+from exactlog.cli.unread import Unread, count_lost, count_unread
 from exactlog.client import offset_reset
 from exactlog.client.groups import CommittedOffset, GroupDescription, GroupListing
 from exactlog.client.ports import Client, IsolationLevel
@@ -39,6 +40,7 @@ _OFFSET_COLUMNS: Final = (
     "end_offset",
     "offset_lag",
     "unread",
+    "lost_offsets",
     "member_id",
     "metadata",
 )
@@ -78,10 +80,12 @@ def describe(settings: Settings, /, *, group_id: str) -> None:
 
     The offset lag is the distance from the committed offset to the last stable offset. Unread counts the committed
     records in that range, by fetching them. It is an upper bound if there are too many, or you may not read them.
+    If unread records were deleted, the lost offsets are shown too.
     A share group also has the totals of its rejected, exhausted and expired jobs.
     """
     described = run_with_client(settings, lambda client: describe_group(client, group_id))
     _explain_purpose(settings, group_id)
+    _explain_loss(settings, group_id, described.offsets)
     output = settings.output_of_list()
     if output != "table":
         write_object({**described.group, "members": described.members, "offsets": described.offsets}, output=output)
@@ -91,7 +95,8 @@ def describe(settings: Settings, /, *, group_id: str) -> None:
     for rows, columns in ((described.members, _MEMBER_COLUMNS), (described.offsets, _OFFSET_COLUMNS)):
         if rows:
             write_line("")
-            write_rows(map(_format_assignments, rows), columns=columns, output=output)
+            present = [name for name in columns if name in rows[0]]
+            write_rows(map(_format_assignments, rows), columns=present, output=output)
 
 
 @group.command("reset-offsets")
@@ -178,6 +183,13 @@ def _explain_purpose(settings: Settings, group_id: str) -> None:
         settings.say(note)
 
 
+def _explain_loss(settings: Settings, group_id: str, offsets: Iterable[Row]) -> None:
+    targets = [f"{row['topic']}:{row['partition']}" for row in offsets if row.get("lost_offsets")]
+    if targets:
+        command = shlex.join(["exactlog", "group", "reset-offsets", group_id, *targets, "--to", "start"])
+        settings.say(f"Records were deleted before this group read them. To accept the loss, run: {command}")
+
+
 def group_row(listing: GroupListing) -> Row:
     return {
         "group": listing.group_id,
@@ -204,7 +216,9 @@ async def describe_group(client: Client, group_id: str) -> DescribedGroup:
     stable_ends = await ends_of(client, present, isolation=IsolationLevel.READ_COMMITTED)
     ends = await ends_of(client, present, isolation=IsolationLevel.READ_UNCOMMITTED)
     positions = {each: committed[each].offset for each in present if each in committed}
+    lost: dict[TopicPartition, int] = {}
     if described.share_offsets is None:
+        lost = await count_lost(client, positions)
         unread = await count_unread(client, positions, stable_ends)
     else:
         lags = {key: each.lag for key, each in described.share_offsets.items() if each.lag is not None}
@@ -223,6 +237,11 @@ async def describe_group(client: Client, group_id: str) -> DescribedGroup:
     ]
     totals = {name: _total(offsets, name) for name in ("lag", "offset_lag", "unread")}
     totals["unread_is_exact"] = all(each.is_exact for each in unread.values())
+    if any(lost.values()):
+        offsets = [
+            {**row, "lost_offsets": lost.get(key, 0)} for key, row in zip(topic_partitions, offsets, strict=True)
+        ]
+        totals["lost_offsets"] = sum(lost.values())
     if described.failed_jobs is not None:
         totals.update(asdict(described.failed_jobs))
     members = [

@@ -103,6 +103,10 @@ class PartitionHistory(Struct, frozen=True, kw_only=True):
         """The first offset that can be fetched, of those from `intact_from` on."""
         return max(self.start_offset, self.compacted_end)
 
+    def count_lost(self, offset: int) -> int:
+        """Count the offsets from a reader's next one to the last deleted record. Markers between records count too."""
+        return max(0, self.complete_from - offset)
+
     def begin(self, offset: int) -> ReadPosition:
         """Return the position of a reader that starts at an offset."""
         return self.advance(ReadPosition(0), offset)

@@ -19,6 +19,7 @@ from exactlog.core.model.errors import KafkaError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
 from exactlog.http.caller import Caller
+from exactlog.http.event_ids import history_of
 from exactlog.http.limits import LAG_BATCHES_MAX
 from exactlog.http.log_ids import check_log_id, log_id_of
 from exactlog.http.models import (
@@ -199,11 +200,14 @@ class _Describer:
         log = self._caller.open_log(key)
         unread = offset_lag = None
         is_exact = True
+        lost = 0
         if has_lag and log is not None and committed is not None:
             batches_max = min(self._batches_left, _BATCHES_PER_PARTITION_MAX)
             offset_lag = max(0, log.last_stable_offset - committed.offset)
             unread, is_exact, scanned = count_committed(log, committed.offset, batches_max=batches_max)
             self._batches_left -= scanned
+            if committed.offset < log.log_start_offset and not isinstance(committed, ShareOffset):
+                lost = history_of(log).count_lost(committed.offset)
             if isinstance(committed, ShareOffset) and committed.lag is not None:
                 # The lag leaves out the finished records above the start offset, but it may include markers.
                 is_plain = is_exact and unread == log.high_watermark - committed.offset
@@ -222,4 +226,5 @@ class _Describer:
             lag_is_exact=is_exact,
             member_id=reader,
             metadata=None if committed is None else committed.metadata,
+            lost_offsets=lost or UNSET,
         )
