@@ -30,7 +30,7 @@ from bench.loads import (
     produce_paced,
 )
 from bench.rows import VALUE, Figures, Row, Run, Session, Side
-from bench.share_consumers import JOB_MS, consume_shared, run_slow_jobs
+from bench.share_consumers import JOB_MS, consume_shared, run_slow_jobs, take_single_jobs
 from bench.systems import KAFKA, UNSYNCED, exactlog, new_kafka, plain_installation
 from tests.peers.apache_kafka import ApacheKafka
 
@@ -194,6 +194,14 @@ ROWS: Final = (
         on(exactlog(), partial(run_slow_jobs, workers=WORKERS)),
         on(exactlog(), partial(run_slow_jobs, workers=1)),
         "One share consumer",
+    ),
+    Row(
+        "share-single-jobs",
+        "One job for each poll with the strict record limit, from batches of 1 MB",
+        "jobs/s",
+        on(exactlog(), partial(take_single_jobs, batch_records=10_000)),
+        on(exactlog(), partial(take_single_jobs, batch_records=5)),
+        "Batches of 5 jobs",
     ),
     # These rows delete large topics. exactlog removes the files a minute later, which would disturb the other rows.
     *_rows(

@@ -16,6 +16,7 @@ from exactlog.broker.erasures import Erasures
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
 from exactlog.broker.security.access import AccessControl
+from exactlog.broker.state.batch_slices import BatchSlices
 from exactlog.broker.state.direct_appends import DirectAppends
 from exactlog.broker.state.fetch_budget import FetchBudget
 from exactlog.broker.state.fetch_sessions import Sessions
@@ -199,6 +200,7 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     """None without `schema.registry.enable`."""
     corrupt_fetches: Counter = field(default_factory=Counter)
     first_sequences: FirstSequences = field(default_factory=FirstSequences)
+    batch_slices: BatchSlices = field(default_factory=BatchSlices)
     long_work: LongWork = field(default_factory=LongWork)
     disk_reserve: DiskReserve = field(default_factory=DiskReserve)
     runtime: Runtime = SYSTEM

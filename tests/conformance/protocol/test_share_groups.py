@@ -20,6 +20,7 @@ from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest
 from exactlog.core.record.batch_builder import NewRecord, build_batch
+from exactlog.core.record.record_format import decode_records
 from exactlog.testing import Broker, Cluster, faults
 from tests.support.broker_fixtures import NO_RETENTION
 from tests.support.compacted_tables import compact_at
@@ -253,6 +254,14 @@ def test_record_limit_of_the_group_divides_a_batch_among_unchanged_clients(raw, 
     raw.produce(topic, jobs(5))
     members = [join(acquire_mode="record_limit") for _ in range(3)]
     assert [member.fetch(max_records=2) for member in members] == [[(0, 1, 1)], [(2, 3, 1)], [(4, 4, 1)]]
+
+
+def test_record_limit_sends_only_the_acquired_records_of_a_large_batch(raw, topic, join):
+    raw.produce(topic, jobs(500))
+    member = join(acquire_mode="record_limit")
+    member.fetch(max_records=3)
+    (partition,) = member.raw.ask(member.fetch_request(max_records=2), 2).responses[0].partitions
+    assert [record.offset for record in decode_records(partition.records)] == [3, 4]
 
 
 def test_retry_delay_doubles_up_to_its_limit_and_holds_up_no_other_job(broker, raw, topic, join):

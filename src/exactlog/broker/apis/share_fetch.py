@@ -97,6 +97,8 @@ class _Fetch:
             await self._for_each(self._logs, self._acquire)
             if not self._is_complete():
                 await self._wait()
+            if self._is_strict:
+                await self._for_each(self._acquired, self._trim)
         error = await self._member.commit()
         if error is not ErrorCode.NONE:
             self._errors = dict.fromkeys(self._member.session.partitions, error)
@@ -224,6 +226,17 @@ class _Fetch:
             order[partition_id] = None
 
     # --- the response ---
+
+    async def _trim(self, partition_id: PartitionId) -> None:
+        records, acquired = self._acquired[partition_id]
+        trimmed = await self._broker.batch_slices.trim(
+            self._member.share_partition(partition_id),
+            records,
+            range(acquired[0].first_offset, acquired[-1].last_offset + 1),
+            work=self._broker.long_work,
+            now_ms=self._broker.clock.monotonic_ms(),
+        )
+        self._acquired[partition_id] = (trimmed, acquired)
 
     def respond(self) -> None:
         """Send the partitions that are new in the session, or have acknowledgements, records or an error."""

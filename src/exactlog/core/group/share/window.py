@@ -247,8 +247,8 @@ class ShareWindow:
         start offset, whatever the state of the records in between. It bounds the stored state, at the price that one
         unfinished record eventually stops the partition.
 
-        A batch is sent whole in any case. So unless the demand is strict, the limits decide only whether a batch is
-        begun, and the member then gets all of it, as on Kafka.
+        Unless the demand is strict, a batch is sent whole. So the limits then decide only whether a batch is begun, and
+        the member gets all of it, as on Kafka.
         """
         taken = 0
         excess = 0 if demand.is_strict else BATCH_EXCESS_MAX
