@@ -11,6 +11,7 @@ import logging
 import socket
 import uuid
 from collections.abc import Callable, Mapping
+from concurrent.futures import Executor
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -59,7 +60,7 @@ from exactlog.storage.catalog.boot_id import note_boot
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog
 from exactlog.storage.engines.commit_journal_engine import CommitJournalEngine
 from exactlog.storage.fs.atomic_write import SyncFailedError
-from exactlog.storage.fs.background import BackgroundWork
+from exactlog.storage.fs.background import BackgroundWork, JobRunner
 from exactlog.storage.fs.descriptor_limit import RESERVED_DESCRIPTORS, fit_file_cache, raise_descriptor_limit
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.disk_reserve import DiskReserve
@@ -340,6 +341,10 @@ class Node:
             self.filesystem, root, open_files, self.clock, is_journaled=is_synced and config.commit_engine == "journal"
         )
 
+    def make_job_runner(self, executor: Executor) -> JobRunner:
+        """Return the object that runs recoveries or background tasks on these threads."""
+        return JobRunner(executor)
+
     def frame_handler(self, dispatcher: Dispatcher) -> FrameHandler:
         """Return the object that receives the clients' requests."""
         return dispatcher
@@ -385,7 +390,9 @@ class _Parts:
             audit.count_in(node.metrics_registry)
             self.access = inherited.access
             self.access.switch_catalog(self.catalog, self._executor)
-        self.background = BackgroundWork(self._loop, self._executor, on_sync_failed=node.on_sync_failed)
+        self.background = BackgroundWork(
+            self._loop, node.make_job_runner(self._executor), on_sync_failed=node.on_sync_failed
+        )
         self._open_files = OpenFiles(node.filesystem, files_max=config.open_files_max, runtime=node.runtime)
         self.durability = node.make_durability(self._root, self._open_files)
         self.engine = self.durability.engine
@@ -596,6 +603,7 @@ class _Parts:
         topics = self._node.registry_class(
             catalog=self.catalog,
             store=store,
+            make_job_runner=self._node.make_job_runner,
             runtime=self._node.runtime,
             topic_defaults=self.running.current.topic_defaults,
             clock=self._node.clock,

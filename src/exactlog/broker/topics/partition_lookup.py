@@ -53,10 +53,14 @@ def closed_partitions(topics: TopicRegistry, keys: Iterable[TopicPartition]) -> 
 
 async def open_partitions(topics: TopicRegistry, keys: Iterable[TopicPartition]) -> None:
     """Open partitions concurrently, waiting at most `OPENING_WAIT_S`. Query the registry for the results."""
+    await asyncio.wait(start_opening(topics, keys), timeout=OPENING_WAIT_S)
+
+
+def start_opening(topics: TopicRegistry, keys: Iterable[TopicPartition]) -> list[asyncio.Task[None]]:
+    """Start a bounded number of tasks that open the partitions in order."""
     closed = list(keys)
     remaining = iter(closed)
-    tasks = [asyncio.ensure_future(_open_each(topics, remaining)) for _ in closed[:_OPENING_AT_ONCE_MAX]]
-    await asyncio.wait(tasks, timeout=OPENING_WAIT_S)
+    return [asyncio.ensure_future(_open_each(topics, remaining)) for _ in closed[:_OPENING_AT_ONCE_MAX]]
 
 
 async def _open_each(topics: TopicRegistry, keys: Iterable[TopicPartition]) -> None:

@@ -13,6 +13,7 @@ closed ones do so when they are opened.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from concurrent.futures import Executor
 from functools import partial
 from uuid import UUID
 
@@ -31,6 +32,7 @@ from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import collision_key, is_internal
 from exactlog.storage.catalog.catalog import Catalog, CatalogTopic, TopicState
 from exactlog.storage.fs.atomic_write import SyncFailedError
+from exactlog.storage.fs.background import JobRunner
 from exactlog.storage.partition.lifetime import DELETED_IN_MEMORY
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.waiters import await_callback
@@ -93,6 +95,7 @@ class TopicRegistry:
         clock: Clock,
         metrics: Registry,
         runtime: Runtime = SYSTEM,
+        make_job_runner: Callable[[Executor], JobRunner] = JobRunner,
     ) -> None:
         self._catalog = catalog
         self._store = store
@@ -114,6 +117,7 @@ class TopicRegistry:
         """Stops the broker. Without that, a restart would recover a partition from pages that are not on disk."""
         self._catalog_thread = runtime.thread_pool(1, thread_name_prefix="exactlog-catalog")
         self._opening_threads = runtime.thread_pool(_OPENING_THREADS, thread_name_prefix="exactlog-open")
+        self._opening_jobs = make_job_runner(self._opening_threads)
         self._changing = asyncio.Lock()
         self._on_deleted: list[Callable[[Topic], None]] = []
         self._before_use: list[Callable[[PartitionLog], Awaitable[None]]] = []
@@ -161,6 +165,8 @@ class TopicRegistry:
 
     def close(self) -> None:
         """Stop the worker threads, waiting for their current work."""
+        for task in self._opening.values():
+            task.cancel()
         self._opening_threads.shutdown(wait=True, cancel_futures=True)
         self._catalog_thread.shutdown(wait=True)
 
@@ -234,9 +240,7 @@ class TopicRegistry:
         loop = asyncio.get_running_loop()
         began = loop.time()
         try:
-            partition = await loop.run_in_executor(
-                self._opening_threads, partial(self._store.open, key, topic.topic_id, topic.config)
-            )
+            partition = await self._opening_jobs.start(partial(self._store.open, key, topic.topic_id, topic.config))
             for prepare in self._before_use:
                 await prepare(partition)
         except (DamageError, OSError) as error:

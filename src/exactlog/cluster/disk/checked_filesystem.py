@@ -13,6 +13,7 @@ from typing import Final, NoReturn, Self
 from msgspec import Struct
 
 from exactlog.core.cluster.manifest import Checksums, ListedFile, Manifest, top_name
+from exactlog.core.cluster.manifest_format import DIRECTORY, REMOVED
 from exactlog.storage.fs.cached_reads import read_if_cached
 from exactlog.storage.fs.filesystem import Buffer, File, Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
@@ -97,6 +98,13 @@ class CheckedFilesystem:
         if listed is None:
             raise os_error(errno.EISDIR if relative in self.manifest.directories else errno.ENOENT, path)
         return listed
+
+    def listed_size(self, path: str) -> int:
+        """Return the size of a file, or else `DIRECTORY`, or `REMOVED` if the path does not exist."""
+        listed = self.manifest.files.get(self._relative(path))
+        if listed is not None:
+            return listed.checksums.size
+        return DIRECTORY if self.is_directory(path) else REMOVED
 
     def is_directory(self, path: str) -> bool:
         return self._relative(path) in self.manifest.directories

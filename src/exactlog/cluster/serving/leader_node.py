@@ -10,6 +10,7 @@ from exactlog.broker.dispatch import Dispatcher
 from exactlog.broker.local_requests import LocalRequests
 from exactlog.broker.schemas.relay import RELAY_LISTENER
 from exactlog.broker.timers import Timers
+from exactlog.broker.topics.partition_lookup import start_opening
 from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.cluster.disk.partitions import committed_tails
 from exactlog.cluster.errors import DeposedError
@@ -19,14 +20,17 @@ from exactlog.cluster.serving.forwarding import ForwardedRequests
 from exactlog.cluster.serving.membership import MemberView
 from exactlog.cluster.serving.replicated_catalog import ReplicatedCatalog
 from exactlog.cluster.serving.replicated_filesystem import ReplicatedFilesystem
+from exactlog.cluster.serving.shared_syncs import SharedSyncRunner
 from exactlog.core.cluster.link_format import TOKEN_ACCOUNT, Forward
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.clock import Clock
+from exactlog.core.model.ids import TopicPartition
 from exactlog.network import Connection, Reply
 from exactlog.network.connection import FrameHandler
 from exactlog.node.durability import Durability
 from exactlog.node.node import Node
 from exactlog.storage.catalog.catalog import Catalog
+from exactlog.storage.fs.background import JobRunner
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.group_commit.scheduler import CommitScheduler
 
@@ -49,6 +53,7 @@ class LeaderNode(Node):
         self.membership = membership
         self.disk_reserve = leader.replica.reserve
         self._forwarded: ForwardedRequests | None = None
+        self._job_runners: list[SharedSyncRunner] = []
 
     async def start(self) -> None:
         await super().start()
@@ -66,6 +71,16 @@ class LeaderNode(Node):
         await super().stop()
         with suppress(DeposedError):  # no request depends on changes that are still queued
             self._replicated.sync_all()
+
+    def _release(self) -> None:
+        for runner in self._job_runners:
+            runner.close()
+        super()._release()
+
+    def make_job_runner(self, executor: Executor) -> JobRunner:
+        runner = SharedSyncRunner(executor, self._replicated, self.runtime)
+        self._job_runners.append(runner)
+        return runner
 
     def lock_directory(self) -> None:
         """Take no lock, because the member holds it."""
@@ -142,9 +157,10 @@ class _ReplicatedDurability(Durability):
 
     async def _open_all(self, topics: TopicRegistry) -> None:
         """Open every partition, which publishes the versions that the previous leader had no time for."""
-        for topic in topics.topics():
-            for index in range(topic.partition_count):
-                await topics.open(topic.name, index)
+        for is_internal in (True, False):  # The coordinators' logs come first, because most clients wait for them.
+            chosen = (topic for topic in topics.topics() if topic.is_internal == is_internal)
+            keys = [TopicPartition(topic.name, index) for topic in chosen for index in range(topic.partition_count)]
+            await asyncio.gather(*start_opening(topics, keys))
 
 
 class _LeaseGate:

@@ -30,6 +30,21 @@ class Background(Protocol):
         """Return a new lane."""
 
 
+class JobRunner:
+    """Runs blocking storage jobs on threads. A cluster's leader has a subclass whose jobs share their syncs."""
+
+    def __init__(self, executor: Executor) -> None:
+        self._executor = executor
+
+    def start(self, work: Callable[[], T]) -> asyncio.Future[T]:
+        """Start a job. Everything that it syncs is durable when the future has its result.
+
+        Raises:
+            RuntimeError: the executor is shut down.
+        """
+        return asyncio.get_running_loop().run_in_executor(self._executor, work)
+
+
 class BackgroundWork:
     """Runs blocking tasks on threads, and their continuations on the event loop.
 
@@ -38,10 +53,10 @@ class BackgroundWork:
     """
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, executor: Executor, *, on_sync_failed: Callable[[str], None]
+        self, loop: asyncio.AbstractEventLoop, jobs: JobRunner, *, on_sync_failed: Callable[[str], None]
     ) -> None:
         self._loop = loop
-        self._executor = executor
+        self._jobs = jobs
         self._on_sync_failed = on_sync_failed
         self._running: set[asyncio.Task[None]] = set()
 
@@ -69,7 +84,7 @@ class BackgroundWork:
         if after is not None:
             await asyncio.wait([after])
         try:
-            running = self._loop.run_in_executor(self._executor, work)
+            running = self._jobs.start(work)
         except RuntimeError:  # the broker was killed and its executor is shut down; recovery redoes the work
             return
         try:

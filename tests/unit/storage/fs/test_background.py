@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from exactlog.storage.fs.atomic_write import SyncFailedError
-from exactlog.storage.fs.background import BackgroundWork
+from exactlog.storage.fs.background import BackgroundWork, JobRunner
 
 PATIENCE_S = 20
 
@@ -16,7 +16,7 @@ PATIENCE_S = 20
 async def background():
     failed = []
     executor = ThreadPoolExecutor(2)
-    work = BackgroundWork(asyncio.get_running_loop(), executor, on_sync_failed=failed.append)
+    work = BackgroundWork(asyncio.get_running_loop(), JobRunner(executor), on_sync_failed=failed.append)
     work.failed = failed
     work.executor = executor
     yield work
