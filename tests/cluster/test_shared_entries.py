@@ -13,6 +13,8 @@ from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.serving.replicated_filesystem import ReplicatedFilesystem
 from exactlog.cluster.serving.shared_syncs import SharedSyncRunner
 from exactlog.core.cluster.replication_log_format import Put, Remove
+from exactlog.core.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from exactlog.storage.fs.atomic_write import publish_new
 from exactlog.storage.group_commit import publisher
 from exactlog.storage.runtime import SYSTEM
@@ -20,6 +22,8 @@ from exactlog.testing import Cluster
 from tests.cluster.support import WAIT_S, new_producer
 from tests.cluster.test_operation import NO_FAILOVER
 from tests.cluster.test_replica import ROOT, empty_member, open_replica
+from tests.cluster.test_security import port_of
+from tests.support.raw_client import RawClient
 from tests.support.waiting import async_wait_until, wait_until
 
 PARTITIONS = 60
@@ -130,3 +134,15 @@ def test_checkpoints_and_packs_share_entries(files_by_entry):
 
     for kind in ("checkpoint", "compacted"):
         assert 0 < len(files_by_entry(kind)) <= sum(files_by_entry(kind)) // 3
+
+
+def test_request_that_creates_many_topics_replicates_the_catalog_twice(files_by_entry):
+    explicit = tuple(CreatableTopic(name=f"a{n}", num_partitions=1, replication_factor=-1) for n in range(20))
+    automatic = tuple(MetadataRequestTopic(name=f"b{n}") for n in range(20))
+    with Cluster(size=1, config={"cluster.min.in.sync": 1}) as cluster, RawClient(port_of(cluster, 1)) as raw:
+        for request in (CreateTopicsRequest(topics=explicit), MetadataRequest(topics=automatic)):
+            before = len(files_by_entry("catalog.db"))
+
+            assert [topic.error_code for topic in raw.ask(request, 7).topics] == [0] * 20
+
+            assert len(files_by_entry("catalog.db")) - before == 2

@@ -129,7 +129,7 @@ def test_disk_error_is_named_in_the_response_and_in_the_log(faulty, logged, monk
     def full_disk(*_):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr(Catalog, "set_topic_state", full_disk)
+    monkeypatch.setattr(Catalog, "set_topic_states", full_disk)
     (result,) = raw.ask(DeleteTopicsRequest(topic_names=("orders",)), 5).responses
 
     assert result.error_code == ErrorCode.KAFKA_STORAGE_ERROR

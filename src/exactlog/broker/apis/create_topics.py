@@ -1,7 +1,7 @@
 """CreateTopics (key 19), versions 0 to 7.
 
-Creates topics one at a time, or only validates them (`validate_only`). After a successful response, a topic is durable
-and usable. From version 5, the response includes the topic's configuration if the client may describe it.
+Creates all valid topics together, or only validates them (`validate_only`). After a successful response, a topic is
+durable and usable. From version 5, the response includes the topic's configuration if the client may describe it.
 
 Errors: TOPIC_ALREADY_EXISTS, INVALID_TOPIC_EXCEPTION, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR,
 INVALID_REPLICA_ASSIGNMENT, INVALID_CONFIG, INVALID_REQUEST (duplicate topic), POLICY_VIOLATION (too many partitions in
@@ -9,17 +9,20 @@ one request), KAFKA_STORAGE_ERROR, TOPIC_AUTHORIZATION_FAILED. Checks run in Kaf
 replicas, partitions), and the first error is returned.
 """
 
+from collections.abc import Sequence
+
 from exactlog.broker.handling.topic_creation import (
     check_is_not_internal,
     check_new_name,
     check_replicas,
     config_of_new_topic,
-    create_topic,
 )
 from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.rejection_log import logged_error
 from exactlog.broker.request_context import RequestContext
+from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.config.broker_configs import describe_broker_config
+from exactlog.core.config.definition import ConfigEntry
 from exactlog.core.config.topic_configs import TopicConfig, describe_topic_config
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
@@ -42,7 +45,8 @@ async def handle(request: CreateTopicsRequest, context: RequestContext) -> Creat
     for topic in request.topics:
         named.setdefault(topic.name, []).append(topic)
     partitions = sum(max(topic.num_partitions, len(topic.assignments), 1) for topic in request.topics)
-    results = []
+    valid: dict[str, Topic] = {}
+    errors: dict[str, KafkaError] = {}
     async for name, topics in in_turns(named.items()):
         try:
             if partitions > PARTITIONS_CREATED_PER_REQUEST_MAX:
@@ -54,13 +58,20 @@ async def handle(request: CreateTopicsRequest, context: RequestContext) -> Creat
                 )
             if len(topics) > 1:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate topic name.")
-            results.append(await _create(topics[0], context, validate_only=request.validate_only))
+            valid[name] = _validate(topics[0], context, validate_only=request.validate_only)
         except KafkaError as error:
-            results.append(CreatableTopicResult(name=name, error_code=error.error_code, error_message=str(error)))
+            errors[name] = error
+    if not request.validate_only:
+        errors |= await context.broker.topics.create_all(list(valid.values()))
+    defaults = describe_broker_config(context.broker.running.layers)
+    results = [
+        _rejected(name, errors[name]) if name in errors else _created(valid[name], defaults, context)
+        async for name in in_turns(named)
+    ]
     return CreateTopicsResponse(topics=tuple(results))
 
 
-async def _create(topic: CreatableTopic, context: RequestContext, *, validate_only: bool) -> CreatableTopicResult:
+def _validate(topic: CreatableTopic, context: RequestContext, *, validate_only: bool) -> Topic:
     broker = context.broker
     if not _may_create(topic.name, context):
         raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
@@ -68,23 +79,28 @@ async def _create(topic: CreatableTopic, context: RequestContext, *, validate_on
     check_is_not_internal(broker, topic.name)
     config = config_of_new_topic(broker, _overrides(topic))
     count = _partition_count(topic, context)
-    topic_id = ZERO_UUID
-    if not validate_only:
-        topic_id = (await create_topic(broker, topic.name, partition_count=count, config=config)).topic_id
+    return Topic(topic.name, ZERO_UUID if validate_only else broker.new_topic_id(), count, config.overrides, config)
+
+
+def _rejected(name: str, error: KafkaError) -> CreatableTopicResult:
+    return CreatableTopicResult(name=name, error_code=error.error_code, error_message=str(error))
+
+
+def _created(topic: Topic, defaults: Sequence[ConfigEntry], context: RequestContext) -> CreatableTopicResult:
     if not context.would_allow(Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, topic.name):
         return CreatableTopicResult(
             name=topic.name,
-            topic_id=topic_id,
+            topic_id=topic.topic_id,
             error_message=None,
             topic_config_error_code=ErrorCode.TOPIC_AUTHORIZATION_FAILED,
         )
     return CreatableTopicResult(
         name=topic.name,
-        topic_id=topic_id,
+        topic_id=topic.topic_id,
         error_message=None,
-        num_partitions=count,
+        num_partitions=topic.partition_count,
         replication_factor=len(context.broker.view().replicas),
-        configs=_describe(config, context),
+        configs=_describe(topic.config, defaults),
     )
 
 
@@ -157,7 +173,7 @@ def _overrides(topic: CreatableTopic) -> dict[str, str]:
     return overrides
 
 
-def _describe(config: TopicConfig, context: RequestContext) -> tuple[CreatableTopicConfigs, ...]:
+def _describe(config: TopicConfig, defaults: Sequence[ConfigEntry]) -> tuple[CreatableTopicConfigs, ...]:
     return tuple(
         CreatableTopicConfigs(
             name=entry.name,
@@ -166,5 +182,5 @@ def _describe(config: TopicConfig, context: RequestContext) -> tuple[CreatableTo
             config_source=entry.source,
             is_sensitive=entry.is_sensitive,
         )
-        for entry in describe_topic_config(config, broker=describe_broker_config(context.broker.running.layers))
+        for entry in describe_topic_config(config, broker=defaults)
     )

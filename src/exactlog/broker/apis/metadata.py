@@ -20,7 +20,8 @@ from exactlog.broker.handling.authorized_operations import (
     authorized_operations,
     cluster_authorized_operations,
 )
-from exactlog.broker.handling.topic_creation import create_topic
+from exactlog.broker.handling.topic_creation import create_with_defaults
+from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.security.changes import Change
@@ -28,7 +29,6 @@ from exactlog.broker.services import ClusterView
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.ids import ZERO_UUID
 from exactlog.core.model.limits import TOPICS_AUTO_CREATED_PER_REQUEST_MAX
 from exactlog.core.model.topic_name import is_internal, reason_name_is_invalid
@@ -69,18 +69,16 @@ def _reject(request: MetadataRequest) -> MetadataResponse:
 async def _create_and_respond(
     request: MetadataRequest, context: RequestContext, missing: list[str]
 ) -> MetadataResponse:
-    errors: Found = {}
-    for name in missing:
-        try:
-            if not _may_create(name, context):
-                raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-            await create_topic(context.broker, name)
+    errors: Found = {name: ErrorCode.TOPIC_AUTHORIZATION_FAILED for name in missing if not _may_create(name, context)}
+    allowed = [name for name in dict.fromkeys(missing) if name not in errors]
+    failures = await create_with_defaults(context.broker, allowed)
+    async for name in in_turns(allowed):
+        if name not in failures:
             report_change(
                 context, Change("create-topic", ResourceType.TOPIC, name, ErrorCode.NONE, {"automatic": True})
             )
-        except KafkaError as error:
-            if error.error_code is not ErrorCode.TOPIC_ALREADY_EXISTS:  # another client created it first
-                errors[name] = error.error_code
+        elif failures[name].error_code is not ErrorCode.TOPIC_ALREADY_EXISTS:  # another client created it first
+            errors[name] = failures[name].error_code
     return _respond(request, context, errors)
 
 

@@ -1,8 +1,9 @@
 """Topic creation and its checks, shared by the admin APIs and automatic creation."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from exactlog.broker.handling.setting_formats import check_cluster_format
+from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.services import BrokerServices
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.config.definition import InvalidConfig
@@ -87,9 +88,23 @@ def check_can_apply(broker: BrokerServices, config: TopicConfig) -> None:
     check_cluster_format(broker, config.overrides, find_topic_config_key)
 
 
-async def create_topic(
-    broker: BrokerServices, name: str, *, partition_count: int | None = None, config: TopicConfig | None = None
-) -> Topic:
+async def create_with_defaults(broker: BrokerServices, names: Iterable[str]) -> dict[str, KafkaError]:
+    """Create topics together. The names must be valid and different. Return the errors of `create_topic` by name."""
+    errors: dict[str, KafkaError] = {}
+    topics: list[Topic] = []
+    async for name in in_turns(names):
+        try:
+            if broker.is_internal(name) or name == CLUSTER_METADATA:
+                await create_topic(broker, name)
+            else:
+                config = config_of_new_topic(broker, {})
+                topics.append(Topic(name, broker.new_topic_id(), broker.config.num_partitions, {}, config))
+        except KafkaError as error:
+            errors[name] = error
+    return errors | await broker.topics.create_all(topics)
+
+
+async def create_topic(broker: BrokerServices, name: str, *, config: TopicConfig | None = None) -> Topic:
     """Create a topic, using the broker's defaults for omitted arguments. It is durable and usable on return.
 
     Raises:
@@ -105,7 +120,7 @@ async def create_topic(
     check_new_name(broker, name)
     return await broker.topics.create(
         name,
-        partition_count=broker.config.num_partitions if partition_count is None else partition_count,
+        partition_count=broker.config.num_partitions,
         config=config_of_new_topic(broker, {}) if config is None else config,
         topic_id=broker.new_topic_id(),
     )

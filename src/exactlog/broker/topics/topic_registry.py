@@ -12,7 +12,8 @@ closed ones do so when they are opened.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from asyncio.tasks import sleep
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Executor
 from functools import partial
 from uuid import UUID
@@ -42,6 +43,7 @@ from exactlog.storage.runtime import SYSTEM, Runtime
 _logger = logging.getLogger(__name__)
 
 _OPENING_THREADS = 4
+_TOPICS_PER_TURN = 100  # Checking them occupies the event loop for a few milliseconds.
 _RECOVERY_SECONDS_BOUNDS = [0.001, 0.01, 0.1, 0.5, 1.0, 5.0, 30.0]
 
 
@@ -190,13 +192,7 @@ class TopicRegistry:
         Raises:
             KafkaError: TOPIC_ALREADY_EXISTS, or INVALID_TOPIC_EXCEPTION if the name collides with another.
         """
-        existing = self._names_taken.get(collision_key(name))
-        if existing == name:
-            raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"Topic '{name}' already exists.")
-        if existing is not None:
-            raise KafkaError(
-                ErrorCode.INVALID_TOPIC_EXCEPTION, f"Topic '{name}' collides with existing topic: {existing}"
-            )
+        _check_is_free(name, self._names_taken)
 
     # --- partitions -------------------------------------------------------------------------------------------
 
@@ -283,23 +279,51 @@ class TopicRegistry:
         Raises:
             KafkaError: the errors of `check_is_free`, or KAFKA_STORAGE_ERROR for a disk error.
         """
+        errors = await self.create_all([Topic(name, topic_id, partition_count, config.overrides, config)])
+        if errors:
+            raise errors[name]
+        return self._by_name[name]
+
+    async def create_all(self, topics: Sequence[Topic]) -> dict[str, KafkaError]:
+        """Create topics that have different names, with two changes of the catalog. Return the errors of `create`."""
+        if not topics:
+            return {}
+        errors: dict[str, KafkaError] = {}
+        accepted: list[Topic] = []
+        names_accepted: dict[str, str] = {}
         async with self._changing:
-            self.check_is_free(name)
-            now_ms = self._clock.now_ms()
-            config = self._config_of(name, config.overrides)  # the broker's defaults may have changed
-            entry = CatalogTopic(name, topic_id, partition_count, config.overrides, TopicState.CREATING, now_ms)
-            try:
-                await self._on_catalog_thread(partial(self._create_files, entry, config))
-            except OSError as error:
-                undo = partial(self._remove_or_leave_files, name, topic_id, partition_count, was_visible=False)
-                await self._on_catalog_thread(undo)
-                raise logged_error(
-                    "topic creation", ErrorCode.KAFKA_STORAGE_ERROR, f"topic {name} could not be created: {error}"
-                ) from error
-            topic = Topic(name, topic_id, partition_count, config.overrides, config)
+            for number, topic in enumerate(topics, 1):
+                if number % _TOPICS_PER_TURN == 0:
+                    await sleep(0)
+                try:
+                    self.check_is_free(topic.name)
+                    _check_is_free(topic.name, names_accepted)
+                except KafkaError as error:
+                    errors[topic.name] = error
+                    continue
+                names_accepted[collision_key(topic.name)] = topic.name
+                config = self._config_of(topic.name, topic.overrides)  # the broker's defaults may have changed
+                accepted.append(replace(topic, config=config))
+            if len(accepted) > 1 and await self._try_create(accepted) is None:
+                return errors
+            for topic in accepted:  # After a disk error, this finds out which of the topics it concerns.
+                if (failure := await self._try_create([topic])) is not None:
+                    reason = f"topic {topic.name} could not be created: {failure}"
+                    errors[topic.name] = logged_error("topic creation", ErrorCode.KAFKA_STORAGE_ERROR, reason)
+        return errors
+
+    async def _try_create(self, topics: Sequence[Topic]) -> OSError | None:
+        """Create all of the topics, or create none and return the reason."""
+        try:
+            await self._on_catalog_thread(partial(self._create_files, topics, self._clock.now_ms()))
+        except OSError as error:
+            for topic in topics:
+                await self._remove_topic_files(topic, was_visible=False)
+            return error
+        for topic in topics:
             self._register(topic)
-            _log_inert(name, config)
-            return topic
+            _log_inert(topic.name, topic.config)
+        return None
 
     async def grow(self, topic: Topic, partition_count: int) -> None:
         """Add partitions to a topic. They are durable and usable on return.
@@ -411,11 +435,7 @@ class TopicRegistry:
                     DELETED_IN_MEMORY.add(partition.lifetime)
             for callback in self._on_deleted:
                 callback(topic)
-            await self._on_catalog_thread(
-                partial(
-                    self._remove_or_leave_files, topic.name, topic.topic_id, topic.partition_count, was_visible=True
-                )
-            )
+            await self._remove_topic_files(topic, was_visible=True)
 
     def when_deleted(self, callback: Callable[[Topic], None]) -> None:
         """Register a callback that runs after a topic is deleted and before its name can be reused."""
@@ -424,22 +444,24 @@ class TopicRegistry:
     async def _on_catalog_thread(self, work: partial[None]) -> None:
         await asyncio.get_running_loop().run_in_executor(self._catalog_thread, work)
 
-    def _create_files(self, entry: CatalogTopic, config: TopicConfig) -> None:
-        self._catalog.add_topic(entry)
-        for index in range(entry.partition_count):
-            self._store.create(
-                TopicPartition(entry.name, index), entry.topic_id, config=config, created_ms=entry.created_ms
-            )
+    def _create_files(self, topics: Sequence[Topic], now_ms: int) -> None:
+        self._catalog.add_topics(
+            CatalogTopic(each.name, each.topic_id, each.partition_count, each.overrides, TopicState.CREATING, now_ms)
+            for each in topics
+        )
+        for topic in topics:
+            self._create_partitions(topic, range(topic.partition_count), now_ms)
         self._store.sync_root()
-        self._catalog.set_topic_state(entry.topic_id, TopicState.LIVE)
+        self._catalog.set_topic_states([topic.topic_id for topic in topics], TopicState.LIVE)
+
+    def _create_partitions(self, topic: Topic, indexes: range, now_ms: int) -> None:
+        for index in indexes:
+            key = TopicPartition(topic.name, index)
+            self._store.create(key, topic.topic_id, config=topic.config, created_ms=now_ms)
 
     def _grow_files(self, topic: Topic, partition_count: int) -> None:
         self._catalog.plan_partitions(topic.topic_id, partition_count)
-        now_ms = self._clock.now_ms()
-        for index in range(topic.partition_count, partition_count):
-            self._store.create(
-                TopicPartition(topic.name, index), topic.topic_id, config=topic.config, created_ms=now_ms
-            )
+        self._create_partitions(topic, range(topic.partition_count, partition_count), self._clock.now_ms())
         self._store.sync_root()
         self._catalog.apply_partition_plan(topic.topic_id)
 
@@ -456,11 +478,13 @@ class TopicRegistry:
         self._discard_partitions(topic.name, topic.topic_id, indexes, was_visible=False)
         self._catalog.drop_plan(topic.topic_id)
 
-    def _remove_or_leave_files(self, name: str, topic_id: UUID, partition_count: int, *, was_visible: bool) -> None:
+    async def _remove_topic_files(self, topic: Topic, *, was_visible: bool) -> None:
         try:
-            self._remove_files(name, topic_id, partition_count, was_visible=was_visible)
+            await self._on_catalog_thread(
+                partial(self._remove_files, topic.name, topic.topic_id, topic.partition_count, was_visible=was_visible)
+            )
         except OSError as error:  # the catalog still has the entry, so the next startup retries
-            _logger.error("cannot remove the files of topic %s; the next startup retries: %s", name, error)
+            _logger.error("cannot remove the files of topic %s; the next startup retries: %s", topic.name, error)
 
     def _remove_files(self, name: str, topic_id: UUID, partition_count: int, *, was_visible: bool) -> None:
         planned_count = self._catalog.partition_plans().get(topic_id, 0)
@@ -507,6 +531,14 @@ class TopicRegistry:
         if isinstance(config, InvalidConfig):
             raise DamageError(f"catalog: the stored configuration of topic {name} is invalid: {config}")
         return config
+
+
+def _check_is_free(name: str, names_taken: Mapping[str, str]) -> None:
+    existing = names_taken.get(collision_key(name))
+    if existing == name:
+        raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"Topic '{name}' already exists.")
+    if existing is not None:
+        raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Topic '{name}' collides with existing topic: {existing}")
 
 
 def _log_inert(name: str, config: TopicConfig) -> None:

@@ -57,11 +57,14 @@ class FollowedTopics(TopicRegistry):
 
     def adopt(self, entries: Iterable[CatalogTopic]) -> None:
         """Switch to the topics of a newer catalog."""
-        live = {entry.topic_id: self._topic_of(entry) for entry in entries if entry.state is TopicState.LIVE}
+        live = {entry.topic_id: entry for entry in entries if entry.state is TopicState.LIVE}
         for topic in [topic for topic in self._by_id.values() if topic.topic_id not in live]:
             del self._by_name[topic.name], self._by_id[topic.topic_id.int], self._names_taken[collision_key(topic.name)]
-        for topic in live.values():
-            self._register(topic)
+            self.version += 1
+        for entry in live.values():
+            known = self.by_id(entry.topic_id)
+            if known is None or (known.partition_count, known.overrides) != (entry.partition_count, entry.config):
+                self._register(self._topic_of(entry))
         for name, feed in list(self._feeds.items()):
             if feed.topic.topic_id not in live:
                 self.close_partition(name, DELETED)

@@ -16,7 +16,7 @@ import secrets
 import sqlite3
 import tempfile
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from enum import StrEnum
 from uuid import UUID
@@ -259,20 +259,32 @@ class Catalog:
 
     def add_topic(self, topic: CatalogTopic) -> None:
         """Add a topic with a new name and id. A topic whose deletion is unfinished still occupies its name."""
-        row = (
-            topic.name,
-            str(topic.topic_id),
-            topic.partition_count,
-            json.dumps(dict(topic.config)),
-            topic.state.value,
-            topic.created_ms,
-        )
-        with self._locked():
-            self._connection.execute("INSERT INTO topics VALUES (?, ?, ?, ?, ?, ?)", row)
+        self.add_topics([topic])
+
+    def add_topics(self, topics: Iterable[CatalogTopic]) -> None:
+        """Add several topics in one change, or none of them."""
+        rows = [
+            (
+                topic.name,
+                str(topic.topic_id),
+                topic.partition_count,
+                json.dumps(dict(topic.config)),
+                topic.state.value,
+                topic.created_ms,
+            )
+            for topic in topics
+        ]
+        with self._locked(), self._transaction():
+            self._connection.executemany("INSERT INTO topics VALUES (?, ?, ?, ?, ?, ?)", rows)
 
     def set_topic_state(self, topic_id: UUID, state: TopicState) -> None:
-        with self._locked():
-            self._connection.execute("UPDATE topics SET state = ? WHERE id = ?", (state.value, str(topic_id)))
+        self.set_topic_states([topic_id], state)
+
+    def set_topic_states(self, topic_ids: Iterable[UUID], state: TopicState) -> None:
+        """Set the state of several topics in one change."""
+        rows = [(state.value, str(topic_id)) for topic_id in topic_ids]
+        with self._locked(), self._transaction():
+            self._connection.executemany("UPDATE topics SET state = ? WHERE id = ?", rows)
 
     def set_topic_config(self, topic_id: UUID, config: Mapping[str, str]) -> None:
         """Replace a topic's configuration overrides."""

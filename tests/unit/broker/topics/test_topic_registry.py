@@ -7,7 +7,7 @@ import uuid
 
 import pytest
 
-from exactlog.broker.topics.topic_registry import NotOpenYet, Stopped, TopicRegistry, UnknownTopicOrPartition
+from exactlog.broker.topics.topic_registry import NotOpenYet, Stopped, Topic, TopicRegistry, UnknownTopicOrPartition
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, KafkaError
@@ -136,6 +136,20 @@ async def test_concurrent_creates_with_colliding_names_create_one_topic(registry
     assert [topic.name for topic in registry.topics()] == ["a.b"]
 
 
+async def test_topic_that_collides_or_cannot_be_stored_fails_alone(registry):
+    registry._catalog.add_topic(CatalogTopic("stuck", uuid.uuid4(), 1, {}, TopicState.DELETING, 0))
+    names = ("a.b", "a_b", "stuck", "z")
+
+    errors = await registry.create_all([Topic(name, uuid.uuid4(), 2, {}, CONFIG) for name in names])
+
+    assert {name: error.error_code for name, error in errors.items()} == {
+        "a_b": ErrorCode.INVALID_TOPIC_EXCEPTION,
+        "stuck": ErrorCode.KAFKA_STORAGE_ERROR,
+    }
+    assert [topic.name for topic in registry.topics()] == ["a.b", "z"]
+    assert [entry.state for entry in registry._catalog.topics()] == ["live", "deleting", "live"]
+
+
 async def test_name_can_be_reused_after_the_topic_is_deleted(registry):
     first = await create(registry, "a.b")
     await registry.delete(first)
@@ -183,7 +197,7 @@ async def test_catalog_error_leaves_the_topics_unchanged(registry, monkeypatch):
         raise CatalogError("database or disk is full")
 
     with monkeypatch.context() as patched:
-        for method in ("add_topic", "set_topic_state", "remove_topic"):
+        for method in ("add_topics", "set_topic_states", "remove_topic"):
             patched.setattr(registry._catalog, method, reject)
         outcomes = await asyncio.gather(create(registry, "u"), registry.delete(topic), return_exceptions=True)
 
