@@ -22,6 +22,7 @@ from exactlog.core.cluster.link_format import (
     Synced,
 )
 from exactlog.core.cluster.member import Tail, Verdict
+from exactlog.core.cluster.progress import ProgressState
 from exactlog.core.cluster.replication_log_format import Entry
 from exactlog.core.cluster.timing import IDLE_NOTICE_S, Timing
 from exactlog.core.model.errors import DamageError
@@ -54,7 +55,7 @@ def serve_follower(leader: Leader, link: Link, hello: Hello) -> None:
             if hello.tail is None:
                 progress.has_hung_up = not _links_like(leader, hello)
             elif not _links_like(leader, hello):
-                progress.is_caught_up, progress.is_proven, progress.first_needed = False, False, math.inf
+                progress.on_disconnected()
             leader.changed.notify_all()
 
 
@@ -90,7 +91,7 @@ class _Feed:
                 return
             case Verdict.LOST:
                 self._on_lost(tail)
-            case Verdict.RESUME if not self._progress.needs_copy:
+            case Verdict.RESUME if self._progress.state is not ProgressState.COPYING:
                 self._learn_commit(tail)
                 self._send_entries(tail.sequence)
         while True:
@@ -152,7 +153,7 @@ class _Feed:
         with leader.changed:
             leader.check_open()
             state, newest = self._replica.state, leader.newest
-            self._progress.has_diverged = False
+            self._progress.on_connected()
         is_newest = newest is not None and newest.sequence == tail.sequence
         return state.reconcile(tail, state.epoch if is_newest else self._replica.log.epoch_of(tail.sequence))
 
@@ -173,7 +174,7 @@ class _Feed:
             gives_up = is_ahead and not leader.is_established
             if gives_up:
                 leader.resign()
-            self._progress.has_diverged = True
+            self._progress.state = ProgressState.DIVERGED
         if gives_up:
             _logger.error(
                 "%s has gone back in time: it ends at entry %d, but node %s has entry %d. It does not lead until it "
@@ -206,16 +207,14 @@ class _Feed:
     def _send_entries(self, synced: int) -> None:
         """Send entries and wait for each batch to be synced. Return if the follower needs a copy."""
         leader, replica, progress = self._leader, self._replica, self._progress
-        notified, is_at_end, is_proven = 0, False, False
+        notified, is_at_end, is_verified = 0, False, False
         while True:
             with leader.changed:
                 leader.check_open()
                 leader.record_sync(self._follower, synced)
-                progress.knows_committed, progress.is_proven = notified, is_proven
-                progress.is_caught_up = is_at_end or synced == replica.state.last
-                if progress.is_caught_up:
-                    progress.first_needed = math.inf
-                is_open = not is_proven or (self._has_manifest and progress.agrees is None)
+                progress.knows_committed = notified
+                progress.on_synced(is_at_end=is_at_end or synced == replica.state.last, is_verified=is_verified)
+                is_open = not is_verified or (self._has_manifest and progress.agrees is None)
                 is_news_due = notified < min(synced, replica.state.committed + 1) or is_open
                 self._wait_for_entry(synced + 1, IDLE_NOTICE_S if is_news_due else leader.timing.takeover_s)
                 digest = replica.digest  # before `state`, so that its entry is known to be committed
@@ -238,7 +237,7 @@ class _Feed:
                 raise LinkError(f"the follower did not confirm entry {synced}")
             # A leader whose last entry is in doubt has no digest, and may need this follower to commit that entry.
             is_compared = progress.agrees is True or (progress.agrees is None and digest is None)
-            is_proven = (is_compared and response.is_sound) or not self._has_manifest
+            is_verified = (is_compared and response.is_sound) or not self._has_manifest
             is_at_end = synced >= state.last - 1
 
     def _note_time(self, write_s: float) -> None:
@@ -273,7 +272,7 @@ class _Feed:
         """Send the manifest, from which the follower fetches the files itself. Return the entry that it belongs to."""
         leader, replica, progress = self._leader, self._replica, self._progress
         with leader.changed:
-            progress.needs_copy, progress.is_caught_up, progress.is_proven = True, False, False
+            progress.state = ProgressState.COPYING
         if not self._has_manifest:
             _logger.error("node %s needs a copy, and must be upgraded to get one", leader.node_id(self._follower))
         self._wait_until(self._may_copy)
@@ -293,7 +292,7 @@ class _Feed:
             self._link.send(ManifestPart(part))
         self._link.send(CopyEnd(sequence, epoch, last))
         self._link.expect(Synced)
-        progress.needs_copy, progress.agrees = False, None
+        progress.on_manifest_installed()
         return sequence
 
     def _may_copy(self) -> bool:

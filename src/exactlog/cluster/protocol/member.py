@@ -7,6 +7,7 @@ links, the maintenance thread settles the directory and trims the hints, and the
 import logging
 import socket
 from collections.abc import Callable
+from enum import Enum, auto
 from functools import partial
 from typing import Final
 
@@ -49,6 +50,17 @@ _NOT_CHOSEN_WAITS: Final = 2  # during a handover, the other members wait this m
 _DAMAGED_WAITS: Final = 3  # a damaged member waits this many timeouts, so that any intact one takes over first
 _WARNING_INTERVAL_S: Final = 30.0
 _CANNOT_FOLLOW: Final = "cannot follow the leader: %s"
+
+
+class _Role(Enum):
+    """The role of a member that does not lead. The control thread chooses it again at each step."""
+
+    FOLLOWER = auto()
+    """It keeps a session with the leader that the cluster state names."""
+    CANDIDATE = auto()
+    """The leader is silent or has handed over, so it tries to take over."""
+    PAUSED = auto()
+    """It is outside the set and accepts no entries, because they would fill its disk and a failed write stops it."""
 
 
 def check_membership(cluster: ClusterState, member: MemberFile, root: str) -> None:
@@ -300,42 +312,73 @@ class Member:
         self._replica.reserve.measure()
         if self._follower is not None and self._follower.is_ended:
             self._end_session()
+        is_state_fresh = self._poll_state()
+        self._accept_new_epoch()
+        match self._choose_role(is_state_fresh=is_state_fresh):
+            case _Role.FOLLOWER:
+                self._ensure_session()
+            case _Role.CANDIDATE:
+                if self._campaign():
+                    self._lead()
+            case _Role.PAUSED:
+                self._end_session()
+                self._warn(_CANNOT_FOLLOW, "the disk is full. Delete other files, or enlarge it")
+
+    def _poll_state(self) -> bool:
+        """Read the cluster state if that is due, and return whether it was read."""
         responded_at = 0.0 if self._follower is None else self._follower.responded_at
         is_hearing = self._runtime.monotonic() - responded_at < 3 * self._timing.heartbeat_s
         if is_hearing and self._warned_at.pop(_CANNOT_FOLLOW, None) is not None:
             _logger.warning("following the leader again, in epoch %d", self._replica.state.epoch)
         # The leader sends readers to a follower as soon as it is in the set, so the follower must learn that quickly.
-        is_quiet = is_hearing and self._replica.member.directory_id in self.stored.cluster.in_sync
+        is_quiet = is_hearing and self._is_in_sync
         is_due = self._runtime.monotonic() - self._read_at >= (STATE_POLL_S if is_quiet else self._timing.heartbeat_s)
-        is_fresh = is_due and self._read()
-        cluster, replica = self.stored.cluster, self._replica
-        if cluster.epoch > replica.state.epoch:
+        return is_due and self._read()
+
+    def _accept_new_epoch(self) -> None:
+        epoch = self.stored.cluster.epoch
+        if epoch > self._replica.state.epoch:
             self._end_session()
-            replica.accept_epoch(cluster.epoch)
+            self._replica.accept_epoch(epoch)
             self._waiting_since = self._runtime.monotonic()
-        if is_fresh and self._may_take_over():
-            self._end_session()
-            # The session may have answered one more heartbeat while it was closing.
-            successor = replica.state.takeover(cluster) if self._may_take_over() else None
-            if successor is not None and self._write(self.stored.revision, successor.with_committed(replica.position)):
-                previous = cluster.member(cluster.leader)
-                self.frozen_leader = (
-                    None if previous is None or previous.node_id in self._refused_by else previous.node_id
-                )
-                self._lead()
-        elif replica.reserve.is_nearly_used_up and replica.member.directory_id not in cluster.in_sync:
-            self._end_session()  # further entries would fill the disk, and a failed write stops the member
-            self._warn(_CANNOT_FOLLOW, "the disk is full. Delete other files, or enlarge it")
-        elif self._follower is None and cluster.leader != replica.member.directory_id:
-            leader = cluster.member(cluster.leader)
-            if leader is not None and replica.state.may_follow(cluster.epoch):
-                self._follower = Follower(
-                    replica,
-                    partial(self.open_link, leader),
-                    takeover_s=self._timing.takeover_s,
-                    health=lambda: self.health,
-                    on_failure=self._fail,
-                )
+
+    def _choose_role(self, *, is_state_fresh: bool) -> _Role:
+        if is_state_fresh and self._may_take_over():
+            return _Role.CANDIDATE
+        if self._replica.reserve.is_nearly_used_up and not self._is_in_sync:
+            return _Role.PAUSED
+        return _Role.FOLLOWER
+
+    @property
+    def _is_in_sync(self) -> bool:
+        return self._replica.member.directory_id in self.stored.cluster.in_sync
+
+    def _campaign(self) -> bool:
+        """Try to write this member into the cluster state as the leader, and return whether that worked."""
+        cluster, replica = self.stored.cluster, self._replica
+        self._end_session()
+        if not self._may_take_over():  # The session may have returned one more heartbeat while it was closing.
+            return False
+        won = replica.state.takeover(cluster)
+        if won is None or not self._write(self.stored.revision, won.with_committed(replica.position)):
+            return False
+        previous = cluster.member(cluster.leader)
+        self.frozen_leader = None if previous is None or previous.node_id in self._refused_by else previous.node_id
+        return True
+
+    def _ensure_session(self) -> None:
+        cluster, replica = self.stored.cluster, self._replica
+        leader = cluster.member(cluster.leader)
+        if self._follower is not None or leader is None or leader.directory_id == replica.member.directory_id:
+            return
+        if replica.state.may_follow(cluster.epoch):
+            self._follower = Follower(
+                replica,
+                partial(self.open_link, leader),
+                takeover_s=self._timing.takeover_s,
+                health=lambda: self.health,
+                on_failure=self._fail,
+            )
 
     def _end_session(self) -> None:
         follower = self._follower

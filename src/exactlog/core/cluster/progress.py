@@ -1,6 +1,7 @@
 """What a leader knows about one member, and the rules that decide whether that member is too slow."""
 
 import math
+from enum import Enum, auto
 from typing import Final
 
 from msgspec import Struct
@@ -13,6 +14,30 @@ _BACKOFF_S_MAX: Final = 300.0
 _REPEAT_S: Final = 2 * _BACKOFF_S_MAX
 
 
+class ProgressState(Enum):
+    """How far the leader has brought a follower. PROBING, REPLICATING and COPYING match the states of etcd's raft.
+
+    A follower normally passes through the first four in order, and returns to PROBING when its link for entries ends.
+    The last two outlast the link, because reconnecting does not repair the follower.
+    """
+
+    PROBING = auto()
+    """It is not connected, or its last entry is being compared with the leader's log."""
+    CATCHING_UP = auto()
+    """It is receiving older entries."""
+    VERIFYING = auto()
+    """It lacks at most the entry in flight, but its files are not known to be the leader's."""
+    REPLICATING = auto()
+    """It also has the leader's manifest and has checked its files, or runs a release that can do neither."""
+    COPYING = auto()
+    """The leader's log cannot bring it up to date, so it waits for a manifest from which to copy the files."""
+    DIVERGED = auto()
+    """It has committed entries that the leader's history lacks."""
+
+
+_OUTLAST_LINK: Final = (ProgressState.COPYING, ProgressState.DIVERGED)
+
+
 class Progress(Struct, kw_only=True):
     """One member, as the leader of one epoch sees it. Times are monotonic seconds.
 
@@ -20,19 +45,16 @@ class Progress(Struct, kw_only=True):
     fields only decide when the leader tries to change the set. The leader has one for itself, for `delay_s`.
 
     Attributes:
+        state: its place in replication. Its heartbeats, disk and speed are independent of that.
         responded_at: when the last heartbeat that it returned was sent.
         lease_until: until when it has promised not to take over.
         has_hung_up: whether its last link for heartbeats has ended.
         is_disk_full: whether its disk has only the reserve left, from its last heartbeat.
         bytes_limit: how many bytes the leader may commit in this epoch before it needs a newer report of that disk.
         health: the state of its files, from its last heartbeat. None for a release that does not check them.
-        is_caught_up: whether it is connected and lacks at most the entry in flight.
         knows_committed: the last commit that it was notified of, or None if it has not connected for entries.
         first_needed: the hints from this entry on are kept, because it is catching up after a copy.
         agrees: whether its manifest was the leader's at their last comparison, or None if there was none.
-        is_proven: whether it agrees and has checked its files, or runs a release that can do neither.
-        needs_copy: whether the leader's log cannot bring it up to date.
-        has_diverged: whether it has committed entries that the leader's history lacks.
         write_s: how long its disk took for the last entry.
         delay_s: the time by which it has recently delayed commits.
         is_slow: whether it left the set, or should leave it, because of its delays.
@@ -42,19 +64,16 @@ class Progress(Struct, kw_only=True):
         stalled_at: when commits last stopped waiting for it because it had fallen silent.
     """
 
+    state: ProgressState = ProgressState.PROBING
     responded_at: float = -math.inf
     lease_until: float = -math.inf
     has_hung_up: bool = False
     is_disk_full: bool = False
     bytes_limit: float = math.inf
     health: Health | None = None
-    is_caught_up: bool = False
     knows_committed: int | None = None
     first_needed: float = math.inf
     agrees: bool | None = None
-    is_proven: bool = False
-    needs_copy: bool = False
-    has_diverged: bool = False
     write_s: float = 0.0
     delay_s: float = 0.0
     is_slow: bool = False
@@ -62,6 +81,37 @@ class Progress(Struct, kw_only=True):
     slow_count: int = 0
     slow_at: float = -math.inf
     stalled_at: float = -math.inf
+
+    @property
+    def is_caught_up(self) -> bool:
+        """Whether it is connected and lacks at most the entry in flight."""
+        return self.state in (ProgressState.VERIFYING, ProgressState.REPLICATING)
+
+    def on_connected(self) -> None:
+        """Give a diverged follower a new comparison, because it may have been repaired."""
+        if self.state is ProgressState.DIVERGED:
+            self.state = ProgressState.PROBING
+
+    def on_synced(self, *, is_at_end: bool, is_verified: bool) -> None:
+        """Record that the follower has synced the entries that it was sent."""
+        if self.state in _OUTLAST_LINK:  # This is a late response on a link that a newer one has replaced.
+            return
+        if is_at_end:
+            self.state = ProgressState.REPLICATING if is_verified else ProgressState.VERIFYING
+            self.first_needed = math.inf
+        else:
+            self.state = ProgressState.CATCHING_UP
+
+    def on_manifest_installed(self) -> None:
+        """Record that the follower has begun its copy, and receives the entries after it."""
+        self.state = ProgressState.CATCHING_UP
+        self.agrees = None
+
+    def on_disconnected(self) -> None:
+        """Record that the follower has no link for entries."""
+        self.first_needed = math.inf
+        if self.state not in _OUTLAST_LINK:
+            self.state = ProgressState.PROBING
 
     def on_write(self, *, quickest_s: float, lag_s: float, now: float) -> None:
         """Compare `write_s` with the quickest member's. Delays add up, and each quick write takes a little off."""
@@ -96,7 +146,7 @@ class Progress(Struct, kw_only=True):
     @property
     def condition(self) -> str:
         """One word for operators. See `Health.condition` for the rest."""
-        if self.has_diverged or self.agrees is False:
+        if self.state is ProgressState.DIVERGED or self.agrees is False:
             return "diverged"
         if self.is_slow:
             return "slow"

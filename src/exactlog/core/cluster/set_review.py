@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from exactlog.core.cluster.cluster_state_format import ClusterState
 from exactlog.core.cluster.member import MemberState
-from exactlog.core.cluster.progress import Progress
+from exactlog.core.cluster.progress import Progress, ProgressState
 from exactlog.core.cluster.timing import Timing
 
 
@@ -72,7 +72,7 @@ class SetReview(Struct, frozen=True, kw_only=True):
     def is_fit(self, follower: str) -> bool:
         """Return whether a follower may join the set, or take over if it is in the set."""
         progress = self.progress[follower]
-        is_ready = progress.is_caught_up and (progress.is_proven or self._is_excused(progress))
+        is_ready = progress.state is ProgressState.REPLICATING or (progress.is_caught_up and self._is_excused(progress))
         return is_ready and self.is_alive(progress) and not self._should_leave(follower)
 
     def why_unfit(self, follower: str) -> str | None:
@@ -86,7 +86,7 @@ class SetReview(Struct, frozen=True, kw_only=True):
             (progress.condition != "ok", f"its condition is {progress.condition}"),
             (self._stops_producers(progress), "its disk is full"),
             (not progress.is_caught_up, "it has not caught up with the leader"),
-            (not progress.is_proven, "its files have not been compared with the leader's yet"),
+            (progress.state is ProgressState.VERIFYING, "its files have not been compared with the leader's yet"),
         )
         return next((reason for applies, reason in reasons if applies), "it is late with a write")
 
@@ -104,7 +104,8 @@ class SetReview(Struct, frozen=True, kw_only=True):
         if progress.agrees is False and not progress.has_hung_up:  # either of the two may be wrong
             return self.has_second_opinion
         is_unfit = progress.condition not in ("ok", "checking") and not self._is_excused(progress)
-        return is_unfit or progress.needs_copy or self._stops_producers(progress) or not self._can_sync(follower)
+        needs_copy = progress.state is ProgressState.COPYING
+        return is_unfit or needs_copy or self._stops_producers(progress) or not self._can_sync(follower)
 
     def _stops_producers(self, progress: Progress) -> bool:
         """Return whether a follower's full disk is a reason to do without it.
