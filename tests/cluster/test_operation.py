@@ -17,6 +17,7 @@ from exactlog.cluster.admin import (
     upgrade_cluster,
 )
 from exactlog.cluster.protocol.leader import Leader
+from exactlog.cluster.protocol.member import Member
 from exactlog.cluster.protocol.state_store import MemoryStateStore
 from exactlog.cluster.serving.forwarding import ForwardedRequests
 from exactlog.cluster.serving.leader_node import LeaderNode
@@ -73,6 +74,15 @@ def test_handover_that_is_requested_again_while_the_broker_stops_keeps_its_succe
         monkeypatch.setattr(Leader, "close", delayed(delayed(delayed(delayed(Leader.close)))))
         hand_over(cluster._store, 3, timeout_s=30)
         assert cluster.leader == 3
+
+
+def test_member_that_dies_of_a_bug_logs_the_traceback(monkeypatch, caplog):
+    def faulty_step(*_):
+        raise KeyError("no such follower")
+
+    with Cluster(size=1, config={"cluster.min.in.sync": 1}):
+        monkeypatch.setattr(Member, "_maintain_set", faulty_step)
+        wait_until(lambda: "in faulty_step" in caplog.text)
 
 
 def test_follower_that_disconnects_leaves_the_set_without_waiting_for_the_timeout():

@@ -43,7 +43,7 @@ from exactlog.cluster.shared_settings import shared_settings
 from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, ClusterState, MemberEntry
 from exactlog.core.cluster.timing import Timing
 from exactlog.core.config.broker_configs import BrokerConfig
-from exactlog.core.model.errors import ConfigError, UnsafeDiskError
+from exactlog.core.model.errors import ConfigError, ExactlogError, InvariantError, UnsafeDiskError
 from exactlog.network.server import ListenError, bind
 from exactlog.node.clock import new_broker_clock
 from exactlog.node.node import Node
@@ -61,6 +61,8 @@ T = TypeVar("T")
 _logger = logging.getLogger(__name__)
 
 _INFORM_FOLLOWERS_S: Final = 2.0
+_DISK_HINT: Final = "Check the disk and its free space, then restart the member."
+_BUG_HINT: Final = "Restart the member, and report this bug with the traceback from its log."
 
 
 class ClusterNode:
@@ -364,6 +366,8 @@ class ClusterNode:
     def _fail(self, error: Exception) -> None:
         if not self._stopped.is_set():
             self._failure = error
+            if _is_bug(error):
+                _logger.critical("node %d stops after an unexpected error", self.node_id, exc_info=error)
             if isinstance(error, SyncFailedError) and not isinstance(error, DeposedError):
                 advice = record_sync_failure(OsFilesystem(), self._root, str(error))
                 self._failure = UnsafeDiskError(f"a sync failed: {error}", hint=advice)
@@ -380,8 +384,12 @@ class ClusterNode:
         if isinstance(self._failure, UnsafeDiskError):
             raise self._failure
         if self._failure is not None:
-            hint = getattr(self._failure, "hint", "") or "Check the disk and its free space, then restart the member."
+            hint = getattr(self._failure, "hint", "") or (_BUG_HINT if _is_bug(self._failure) else _DISK_HINT)
             raise MemberStoppedError(f"node {self.node_id} stopped: {self._failure}", hint=hint) from self._failure
+
+
+def _is_bug(error: Exception) -> bool:
+    return isinstance(error, InvariantError) or not isinstance(error, ExactlogError | OSError)
 
 
 def _call_soon(loop: asyncio.AbstractEventLoop, function: Callable[[T], None], argument: T) -> None:
