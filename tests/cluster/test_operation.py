@@ -16,6 +16,7 @@ from exactlog.cluster.admin import (
     update_state,
     upgrade_cluster,
 )
+from exactlog.cluster.errors import MemberStoppedError
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.member import Member
 from exactlog.cluster.protocol.state_store import MemoryStateStore
@@ -80,9 +81,11 @@ def test_member_that_dies_of_a_bug_logs_the_traceback(monkeypatch, caplog):
     def faulty_step(*_):
         raise KeyError("no such follower")
 
-    with Cluster(size=1, config={"cluster.min.in.sync": 1}):
+    with Cluster(size=1, config={"cluster.min.in.sync": 1}) as cluster:
         monkeypatch.setattr(Member, "_maintain_set", faulty_step)
         wait_until(lambda: "in faulty_step" in caplog.text)
+        with pytest.raises(MemberStoppedError, match="report this bug"):
+            cluster.stop(1)
 
 
 def test_follower_that_disconnects_leaves_the_set_without_waiting_for_the_timeout():

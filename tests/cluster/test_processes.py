@@ -41,6 +41,12 @@ def under_load(tmp_path, etcd, **options):
         assert_identical_and_clean(list(cluster.directories.values()))
 
 
+def move_leader(cluster, node_id):
+    assert cluster.wait_in_sync() != node_id
+    cluster.hand_over(node_id)
+    assert cluster.leader == node_id
+
+
 def last_entry(directory):
     content = max(directory.glob("cluster/log/*.entries")).read_bytes()
     header = decode_log_header(content)
@@ -94,8 +100,9 @@ def test_transactions_are_exactly_once_through_handovers_and_a_rolling_restart(t
     settings = {node_id: {HANDOVER: "true"} for node_id in NODE_IDS}
     with under_load(tmp_path, etcd, settings=settings) as (cluster, transfers):
         for node_id in reversed(NODE_IDS):
-            cluster.hand_over(node_id)
-            assert cluster.leader == node_id
+            if cluster.leader == node_id:  # The previous shutdown chose it, so a request would have nothing to do.
+                move_leader(cluster, node_id % len(NODE_IDS) + 1)
+            move_leader(cluster, node_id)
             transfers.wait_for(10)
             cluster.members[node_id].stop()
             wait_until(lambda node_id=node_id: node_id not in cluster.in_sync)

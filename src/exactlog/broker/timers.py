@@ -68,6 +68,12 @@ class Timers:
         if self._heap:
             self._wake_by(self._heap[0][0])
 
+    def fire_early(self, kind: type) -> None:
+        """Make the timers whose keys have this type due now."""
+        for key, (_, _, callback) in list(self._due.items()):
+            if isinstance(key, kind):
+                self.set(key, 0, callback)
+
     def stop(self) -> None:
         """Cancel all timers permanently."""
         self._is_stopped = True

@@ -30,7 +30,7 @@ from exactlog.cluster.disk.replication_log import create_log
 from exactlog.cluster.errors import LOST_STATE_HINT, EtcdUnavailableError
 from exactlog.cluster.protocol.state_store import StateStore, StoredState
 from exactlog.cluster.protocol.tls import ClusterTls
-from exactlog.cluster.status import why_not_leader
+from exactlog.cluster.status import why_not_leader, why_replaced
 from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, ClusterState, MemberEntry
 from exactlog.core.cluster.replication_log_format import parse_log_name
 from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
@@ -367,7 +367,9 @@ def hand_over(store: StateStore, node_id: int, *, timeout_s: float, tls: Cluster
         return cluster if cluster.leader == successor else replace(cluster, successor=successor)
 
     def withdraw(cluster: ClusterState) -> ClusterState:
-        return replace(cluster, successor=None) if cluster.successor == successor else cluster
+        # Once the leader has resigned, a withdrawal would only make all members wait for their timeout.
+        has_resigned = before.leader is not None and cluster.leader is None
+        return replace(cluster, successor=None) if cluster.successor == successor and not has_resigned else cluster
 
     cluster, deadline = update_state(store, request).cluster, time.monotonic() + timeout_s
     while cluster.successor == successor and time.monotonic() < deadline:
@@ -376,8 +378,11 @@ def hand_over(store: StateStore, node_id: int, *, timeout_s: float, tls: Cluster
             cluster = read_state(store).cluster
     cluster = update_state(store, withdraw).cluster
     if cluster.leader != successor:
-        other = cluster.member(cluster.leader) if cluster.epoch > before.epoch else None
-        reason = why_not_leader(cluster, member, tls) if other is None else f"node {other.node_id} took over first"
+        other = cluster.member(cluster.leader if cluster.epoch > before.epoch else cluster.successor)
+        if other is None or other.node_id == node_id:
+            reason = why_not_leader(cluster, member, tls)
+        else:
+            reason = why_replaced(cluster, member, other, tls)
         raise UnavailableError(
             f"node {node_id} has not taken over, because {reason}",
             hint="Wait until `exactlog cluster status` shows it as ok, and try again, or pass a longer --timeout.",

@@ -12,6 +12,7 @@ import logging
 import socket
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -311,11 +312,15 @@ class ClusterNode:
             self._handover = asyncio.ensure_future(self._hand_over(*self._serving))
 
     async def _hand_over(self, node: LeaderNode, leader: Leader) -> None:
-        """Finish the requests in flight, then give up the leadership."""
-        assert self._member is not None
+        """Give up the leadership, unless the reason for that has passed by the time that the broker is prepared."""
+        member = self._member
+        assert member is not None
+        assert member.handover is not None
         try:
-            await node.stop()
-            self._member.hand_over(leader, is_leaving=False)
+            await node.prepare_handover()
+            if not leader.is_closed and member.handover.is_due():
+                member.handover.begin()
+                await node.hand_over(partial(member.hand_over, leader, is_leaving=False))
         except Exception as error:  # noqa: BLE001  `wait_stopped` raises it
             if not leader.is_closed:
                 self._fail(error)
@@ -335,11 +340,7 @@ class ClusterNode:
         if self._following is not None:
             await self._following.stop()
         if self._serving is not None:
-            node, leader = self._serving
-            await node.stop()
-            leader.wait_followers_informed(_INFORM_FOLLOWERS_S)
-            if self._member is not None and self.config.controlled_shutdown_enable:
-                self._member.hand_over(leader, is_leaving=True)
+            await self._stop_leading(*self._serving)
         try:
             if self._member is not None and self._replica is not None and not self._stopped.is_set():
                 self._member.close()
@@ -348,6 +349,23 @@ class ClusterNode:
             self._fail(error)
         finally:
             self.kill()
+
+    async def _stop_leading(self, node: LeaderNode, leader: Leader) -> None:
+        """Hand over quickly if the followers can serve without this member. Otherwise complete the broker's work."""
+        member = self._member
+        assert member is not None
+        assert member.handover is not None
+        resign = partial(member.hand_over, leader, is_leaving=True)
+        has_enough_followers = len(leader.stored.cluster.in_sync) > self.config.cluster_min_in_sync
+        if self.config.controlled_shutdown_enable and has_enough_followers:
+            await node.prepare_handover()
+            if not leader.is_closed and member.handover.begin():
+                await node.hand_over(resign)
+                return
+        await node.stop()
+        leader.wait_followers_informed(_INFORM_FOLLOWERS_S)
+        if self.config.controlled_shutdown_enable:
+            resign()
 
     def kill(self) -> None:
         """Drop every socket immediately, without responding or syncing, as a crash would."""

@@ -120,6 +120,22 @@ def why_not_leader(cluster: ClusterState, successor: MemberEntry, tls: ClusterTl
     return response.unfit_to_lead.get(successor.node_id) or response.problem or finishing
 
 
+def why_replaced(cluster: ClusterState, chosen: MemberEntry, other: MemberEntry, tls: ClusterTls | None) -> str:
+    """Explain why a handover went to another member than the chosen one. This blocks as `why_not_leader` does."""
+    if cluster.leader not in (None, other.directory_id):
+        return f"a later request has chosen node {other.node_id}"
+    response = _ask(chosen, cluster.history, tls)
+    if isinstance(response, str):
+        cause = f"it does not respond ({response})"
+    elif response is not None and response.etcd_problem is not None:
+        cause = f"it cannot use etcd ({response.etcd_problem})"
+    elif chosen.directory_id not in cluster.in_sync:
+        cause = "it has left the in-sync set"
+    else:
+        cause = "it was not ready when the leader stopped"
+    return f"{cause}, so node {other.node_id} takes over instead"
+
+
 def _complete(
     member: MemberStatus, own: ClusterStatus | str | None, of_leader: ClusterStatus | str | None
 ) -> MemberStatus:

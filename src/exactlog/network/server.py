@@ -123,6 +123,13 @@ class TcpServer:
         still have requests in flight after `drain_ms` are dropped too. After `abort`, this only waits until every
         connection is closed.
         """
+        await self.drain(drain_ms=drain_ms)
+        if not await _passes_within(min(drain_ms, SHUTDOWN_LINGER_MS), self._all_closed):
+            self._abort_all("shutdown")
+            await self._all_closed.wait()
+
+    async def drain(self, *, drain_ms: int) -> None:
+        """Do the first part of `stop`, and return without waiting for the peers to close their sides."""
         self._stop_accepting()
         for connection in tuple(self._connections):
             connection.drain()
@@ -131,10 +138,7 @@ class TcpServer:
             in_flight = sum(not connection.is_closing for connection in self._connections)
             if in_flight:
                 _logger.warning("%d connections dropped with requests in flight", in_flight)
-        elif await _passes_within(min(drain_ms, SHUTDOWN_LINGER_MS), self._all_closed):
-            return
-        self._abort_all("shutdown")
-        await self._all_closed.wait()
+            self._abort_all("shutdown")
 
     def abort(self) -> None:
         """Drop every socket immediately without responding, as a killed process would.

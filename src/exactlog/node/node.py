@@ -26,6 +26,7 @@ from exactlog.broker.coordinator.transaction_export import TransactionExport
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
 from exactlog.broker.dispatch import Dispatcher
 from exactlog.broker.faults.response_faults import ResponseFaults
+from exactlog.broker.handling.delayed_fetch import DelayedFetch
 from exactlog.broker.limit_metrics import report_limits
 from exactlog.broker.log_eraser import LogEraser
 from exactlog.broker.maintenance import TopicMaintenance
@@ -682,13 +683,7 @@ class _Parts:
 
     async def stop(self) -> None:
         """Shut down gracefully."""
-        if self._node.faults is not None:
-            self._node.faults.release()  # release delayed responses, or the server would wait for them
-        if self._http is not None:  # first, because its requests in flight still need the coordinators
-            await self._http.stop(drain_ms=DRAIN_MS)
-        self.upkeep.shares.stop()
-        self.groups.resign()
-        self.transactions.resign()
+        await self._stop_coordinating()
         await self.server.stop(drain_ms=DRAIN_MS)
         await self.dispatcher.stop()
         self.upkeep.cleaner.stop()  # before the flush, so that it queues no version afterwards
@@ -704,6 +699,25 @@ class _Parts:
         if self.backup is not None and self._node.membership is None:  # in a cluster, the next leader continues
             await self.backup.finish()
         self._close()
+
+    async def stop_for_handover(self) -> None:
+        """Commit the accepted writes, and drop the work that a recovery repeats. The caller must then stop `server`."""
+        await self._stop_coordinating()
+        self.timers.fire_early(DelayedFetch)
+        await self.server.drain(drain_ms=DRAIN_MS)
+        await self.dispatcher.stop()
+        await self.scheduler.wait_committed()
+        self.owns_server = False
+        self._close()
+
+    async def _stop_coordinating(self) -> None:
+        if self._node.faults is not None:
+            self._node.faults.release()  # release delayed responses, or the server would wait for them
+        if self._http is not None:  # first, because its requests in flight still need the coordinators
+            await self._http.stop(drain_ms=DRAIN_MS)
+        self.upkeep.shares.stop()
+        self.groups.resign()
+        self.transactions.resign()
 
     def abort(self) -> None:
         """Shut down immediately."""

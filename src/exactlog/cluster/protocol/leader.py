@@ -403,6 +403,11 @@ class Leader:
             ready = filter(self._view().is_fit, self.replica.state.leadership.in_sync)
             return sorted(ready, key=lambda each: (self.progress[each].is_disk_full, each))
 
+    def is_connected_in_sync(self, follower: str) -> bool:
+        """Return whether a follower is in the set and still has its link for heartbeats."""
+        with self.changed:
+            return follower in self.stored.cluster.in_sync and not self.progress[follower].has_hung_up
+
     def why_unfit(self, follower: str) -> str | None:
         """Explain why a follower cannot take over now. Return None if it can, or if the leadership has ended."""
         with self.changed:

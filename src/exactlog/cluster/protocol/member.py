@@ -19,6 +19,7 @@ from exactlog.cluster.errors import DeposedError
 from exactlog.cluster.protocol.etcd_access import EtcdAccess
 from exactlog.cluster.protocol.feed import serve_follower
 from exactlog.cluster.protocol.follower import Follower
+from exactlog.cluster.protocol.handover import Handover
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Dial, Link, LinkClosedError, LinkError
 from exactlog.cluster.protocol.peer_blocks import PeerBlocks, serve_blocks
@@ -48,6 +49,7 @@ _FIRST_MESSAGE_BYTES_MAX: Final = 256 * 1024
 _PROBE_INTERVAL_S: Final = 10.0
 _NOT_CHOSEN_WAITS: Final = 2  # during a handover, the other members wait this many timeouts for the chosen one
 _DAMAGED_WAITS: Final = 3  # a damaged member waits this many timeouts, so that any intact one takes over first
+_ANNOUNCE_S_MAX: Final = 3.0  # a shutdown waits for this long if etcd is down
 _WARNING_INTERVAL_S: Final = 30.0
 _CANNOT_FOLLOW: Final = "cannot follow the leader: %s"
 
@@ -130,8 +132,8 @@ class Member:
         self._on_leading = on_leading
         self._on_handover = on_handover
         self._entry: MemberEntry | None = None
-        self._successor: str | None = None
-        """The follower that the ending leadership is handed over to."""
+        self.handover: Handover | None = None
+        """The handover of the current or last leadership."""
         self._is_leaving = False
         self._on_failure = on_failure
         self._stopping = self._runtime.event()
@@ -147,7 +149,7 @@ class Member:
         self._read_at = 0.0
         self._warned_at: dict[str, float] = {}
         self._takeover_wait_s = self._timing.takeover_s
-        self._position_stored_at = self._sound_at = 0.0
+        self._position_stored_at = 0.0
         peers = PeerBlocks(
             replica.member.directory_id,
             lambda: self.stored.cluster,
@@ -184,10 +186,9 @@ class Member:
         """
         if leader.is_closed:  # a repeated call must not forget the successor
             return
-        ready, requested = leader.ready_successors(), self.stored.cluster.successor
-        self._successor = requested if requested in ready else next(iter(ready), None)
+        assert self.handover is not None
         self._is_leaving = is_leaving
-        leader.resign()
+        self.handover.finish()
 
     def close(self) -> None:
         """Stop all threads, without syncing anything. Only a handover is completed first."""
@@ -302,7 +303,7 @@ class Member:
 
     def _control(self) -> None:
         try:
-            while not self._stopping.is_set():
+            while not self._stopping.is_set() and not self._is_leaving:
                 self._step()
                 self._stopping.wait(self._timing.tick_s)
         finally:
@@ -364,6 +365,9 @@ class Member:
             return False
         previous = cluster.member(cluster.leader)
         self.frozen_leader = None if previous is None or previous.node_id in self._refused_by else previous.node_id
+        chosen = cluster.member(cluster.successor)
+        if chosen is not None and chosen.directory_id != won.leader:
+            _logger.warning("node %d was chosen as the next leader, but has not taken over in time", chosen.node_id)
         return True
 
     def _ensure_session(self) -> None:
@@ -427,13 +431,14 @@ class Member:
         """Lead until this member is deposed, resigns or stops."""
         _logger.warning("node %d takes over in epoch %d", self._replica.member.node_id, self.stored.cluster.epoch)
         self._leader = leader = Leader(self._replica, self.stored, timing=self._timing, on_failure=self._fail)
+        self.handover = handover = Handover(leader, health=lambda: self.health, warn=self._warn)
         is_serving = False
-        began_at = self._sound_at = self._position_stored_at = self._runtime.monotonic()
+        began_at = self._position_stored_at = self._runtime.monotonic()
         try:
             while not leader.is_closed and not self._stopping.is_set():
                 self._maintain_set(leader)
                 leader.check_disks()
-                if is_serving and self._should_hand_over(leader):
+                if is_serving and handover.is_due():
                     self._on_handover(leader)
                 if is_serving and leader.has_lost_lease:
                     _logger.warning("resigning, because an in-sync follower is silent and cannot be removed")
@@ -454,40 +459,29 @@ class Member:
         if leader.is_outvoted:
             _logger.error("resigning and waiting for a copy, because no other member has the same files")
             self._replica.discard()
-        self._announce_handover()
+        if handover.successor is not None:
+            self._announce_handover(handover.successor)
         self._waiting_since = self._runtime.monotonic()
         # Members that cannot reach each other would otherwise depose each other forever, at the same pace.
         doubled = min(self._takeover_wait_s * self._runtime.random.uniform(1.5, 2.5), _TAKEOVER_WAIT_S_MAX)
         self._takeover_wait_s = self._timing.takeover_s if is_serving else max(doubled, self._timing.takeover_s)
 
-    def _should_hand_over(self, leader: Leader) -> bool:
-        """Return whether an operator has requested a handover, or another broker would serve better."""
-        ready, is_damaged = leader.ready_successors(), bool(self._replica.member.unfinished)
-        if not is_damaged:
-            self._sound_at = self._runtime.monotonic()
-        if self._replica.files.has_failed_read and (ready or self.health.condition == "ok"):
-            reason = "a damaged file may have taken a partition offline"
-        elif ready and self._runtime.monotonic() - self._sound_at >= self._timing.lag_s:
-            reason = "its repair takes long"
-        elif ready and leader.is_slow:
-            reason = "its disk is slow"
-        elif leader.can_write_without_own_disk:
-            reason = "its disk is full"
-        else:
-            successor = self.stored.cluster.member(self.stored.cluster.successor)
-            if successor is not None and (obstacle := leader.why_unfit(successor.directory_id)):
-                self._warn("the handover to node %d waits, because %s", successor.node_id, obstacle)
-            return self.stored.cluster.successor in ready
-        self._warn("this member gives up the leadership, because %s", reason)
-        return True
+    def _announce_handover(self, successor: str) -> None:
+        """Record the successor. If that keeps failing, a follower takes over after the usual timeout."""
+        deadline = self._runtime.monotonic() + min(self._timing.resign_s, _ANNOUNCE_S_MAX)
+        while not self._try_announce(successor):
+            if self._runtime.monotonic() >= deadline:
+                problem = self.etcd.problem or "the cluster state keeps changing"
+                _logger.warning("cannot record the handover, so the followers wait for their timeout: %s", problem)
+                return
+            self._runtime.sleep(self._timing.tick_s)
 
-    def _announce_handover(self) -> None:
-        """Record the successor, if there is one. If that fails, a follower takes over after the usual timeout."""
-        successor, self._successor = self._successor, None
-        if successor is not None and self._read():
-            cluster = self._replica.state.handover(self.stored.cluster, successor, is_leaving=self._is_leaving)
-            if cluster is not None:
-                self._write(self.stored.revision, cluster.with_committed(self._replica.position))
+    def _try_announce(self, successor: str) -> bool:
+        """Return whether the successor is recorded, or the cluster state has changed so that it no longer can be."""
+        if not self._read():
+            return False
+        cluster = self._replica.state.handover(self.stored.cluster, successor, is_leaving=self._is_leaving)
+        return cluster is None or self._write(self.stored.revision, cluster.with_committed(self._replica.position))
 
     def _maintain_set(self, leader: Leader) -> None:
         proposed, seen, now = leader.review(), leader.stored, self._runtime.monotonic()

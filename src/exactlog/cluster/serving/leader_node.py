@@ -28,13 +28,14 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.network import Connection, Reply
 from exactlog.network.connection import FrameHandler
 from exactlog.node.durability import Durability
-from exactlog.node.node import Node
+from exactlog.node.node import DRAIN_MS, Node
 from exactlog.storage.catalog.catalog import Catalog
 from exactlog.storage.fs.background import JobRunner
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.group_commit.scheduler import CommitScheduler
 
 _TICK_MS: Final = 250
+_PREPARE_S_MAX: Final = 3.0
 
 
 class _LeaderTopics(TopicRegistry):
@@ -71,6 +72,35 @@ class LeaderNode(Node):
         await super().stop()
         with suppress(DeposedError):  # no request depends on changes that are still queued
             self._replicated.sync_all()
+
+    async def prepare_handover(self) -> None:
+        """Keep serving while the due versions and checkpoints are written, so that the successor replays less."""
+        assert self._parts is not None
+        if self._leader.is_slow:  # Its clients are better off with any other member.
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_PREPARE_S_MAX):
+                await self._parts.durability.finish()
+                await self._parts.clock_watch.flush()
+                await self._parts.scheduler.published()
+                await self._parts.background.wait()
+
+    async def hand_over(self, resign: Callable[[], None]) -> None:
+        """Respond to the requests in flight, stop, and call `resign`.
+
+        No member serves during this, so everything else is left to the successor, which recovers as in a failover.
+        Clients get their time to close the connections only after `resign`.
+        """
+        assert self._parts is not None
+        assert self._forwarded is not None
+        self._forwarded.close()
+        await self._parts.stop_for_handover()
+        try:
+            self._release()
+            resign()
+            await self._parts.server.stop(drain_ms=DRAIN_MS)
+        finally:
+            self._parts.server.abort()
 
     def _release(self) -> None:
         for runner in self._job_runners:

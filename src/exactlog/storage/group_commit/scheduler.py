@@ -247,6 +247,12 @@ class CommitScheduler:
             self._syncer.sync()
             await sleep(_FLUSH_POLL_S)
 
+    async def wait_committed(self) -> None:
+        """Wait until all appended data is committed. Unlike `flush`, this does not wait for its versions."""
+        self.expedite_deferred()
+        while not self._writer.is_stopped and (self._state is not _IDLE or self._dirty or self._gatherers):
+            await sleep(_FLUSH_POLL_S)
+
     async def between_rounds(self, work: Callable[[], T]) -> T:
         """Run a function on the I/O thread, between two writes. Return its result or raise its exception.
 
