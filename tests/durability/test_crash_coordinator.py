@@ -122,8 +122,8 @@ class Life:
         self.runner = ShardRunner(
             self.partition, self.shard, scheduler=self.rounds, timers=timers, clock=self.disk.clock
         )
-        size_bytes = await load_shard(self.partition, self.shard, is_wanted=lambda: True)
-        self.runner.start(loaded_bytes=size_bytes)
+        loaded = await load_shard(self.partition, self.shard, is_wanted=lambda: True)
+        self.runner.start(loaded)
 
     @property
     def responded(self):

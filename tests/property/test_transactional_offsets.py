@@ -138,8 +138,8 @@ class OffsetsMachine(RuleBasedStateMachine):
         clock = self.directory.clock
         timers = Timers(self.loop, clock)
         self.runner = ShardRunner(partition, self.shard, scheduler=self.rounds, timers=timers, clock=clock)
-        size_bytes = self.loop.run_until_complete(load_shard(partition, self.shard, is_wanted=lambda: True))
-        self.runner.start(loaded_bytes=size_bytes)
+        loaded = self.loop.run_until_complete(load_shard(partition, self.shard, is_wanted=lambda: True))
+        self.runner.start(loaded)
 
     def decide(self, work, *decision):
         """Record an operation and run it. A response means that it and all earlier operations are committed."""

@@ -154,8 +154,8 @@ class Shard:
         )
 
     async def load(self):
-        size_bytes = await load_shard(self.partition, self.machine, is_wanted=lambda: True)
-        self.runner.start(loaded_bytes=size_bytes)
+        loaded = await load_shard(self.partition, self.machine, is_wanted=lambda: True)
+        self.runner.start(loaded)
         return self
 
     def ask(self, work):

@@ -35,10 +35,7 @@ _logger = logging.getLogger(__name__)
 Runner = ShardRunner[GroupShard]
 
 READER_GRACE_MS = 10_000
-"""How long superseded records stay in `__consumer_offsets` after a rewrite, for lag monitors that follow the topic.
-
-A longer time would lengthen the next load, which replays them.
-"""
+"""How long superseded records stay in `__consumer_offsets` after a rewrite, for lag monitors that follow the topic."""
 
 _EXPIRY: Final = "offsets-expiry"
 _CLEANUP_OFFSETS_MAX = 2_000  # per group commit; deleting them takes about 30 ms of the event loop

@@ -15,6 +15,7 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
 from typing import Final, Generic
 
+from exactlog.broker.coordinator.loading import LoadedLog
 from exactlog.broker.coordinator.log_rewrite import NO_PRODUCER, LogRewrite
 from exactlog.broker.coordinator.machine import AnyMachine
 from exactlog.broker.coordinator.pending_records import (
@@ -50,6 +51,7 @@ from exactlog.storage.partition.partition_log import AppendRejected, PartitionLo
 _logger = logging.getLogger(__name__)
 
 _MARKER_BYTES: Final = BATCH_OVERHEAD + 17
+_LONG_LOG_FACTOR: Final = 32
 _STOPPED: Final = "%s: the coordinator shard stopped after an internal error and will be reloaded"
 
 
@@ -131,9 +133,10 @@ class ShardRunner(Generic[AnyMachine]):
         """The shard's log. Only this runner appends to it."""
         return self._partition
 
-    def start(self, *, loaded_bytes: int) -> None:
-        """Start the shard after its machine has been restored from `loaded_bytes` of log."""
-        self._log_bytes = loaded_bytes
+    def start(self, loaded: LoadedLog) -> None:
+        """Start the shard after its machine has been restored."""
+        self._log_bytes = loaded.size_bytes
+        self._live_bytes = loaded.live_bytes
         self.decide(lambda machine, now_ms: machine.loaded(now_ms=now_ms))
 
     # --- deciding -----------------------------------------------------------------------------------------------
@@ -446,21 +449,25 @@ class ShardRunner(Generic[AnyMachine]):
 
         The rewrite only repeats existing values, so a crash at any point in it leaves the state unchanged.
         """
-        if self._log_bytes <= max(COORDINATOR_LOG_BYTES_MAX, 2 * self._live_bytes) or self._rewrite is not None:
+        if self._log_bytes <= COORDINATOR_LOG_BYTES_MAX or self._rewrite is not None:
             return True
-        self._log_bytes = self._live_bytes = 0
+        # A rewrite waits for three new bytes for each live one, so that it adds little to the writes. Once the log is
+        # so long that its load is the larger cost, it waits for only one.
+        is_long = self._log_bytes > _LONG_LOG_FACTOR * COORDINATOR_LOG_BYTES_MAX
+        if self._log_bytes <= (2 if is_long else 4) * self._live_bytes:
+            return True
+        self._log_bytes = 0
         self._rewrite = LogRewrite(self.machine, self._partition)
         return self._append_step(self._rewrite)
 
     def _append_step(self, rewrite: LogRewrite) -> bool:
         """Append the next step of the rewrite. The buffer must be empty. Return False if an append fails."""
-        bytes_before = self._log_bytes
         for producer, records in rewrite.take_step(now_ms=self._clock.now_ms()):
             rejected = self._append(records, producer, then=_nothing)
             if rejected is not None:
                 self._roll_back(rejected.error_code)
                 return False
-        self._live_bytes += self._log_bytes - bytes_before
+        self._live_bytes = rewrite.live_bytes
         if rewrite.is_finished:
             self._rewrite = None
             self._await_commit(partial(self._trim_soon, rewrite.kept_from))

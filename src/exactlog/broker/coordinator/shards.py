@@ -230,7 +230,7 @@ class Shards(Generic[AnyMachine]):
             return self._back_off(index)
         machine = self._make_machine(index)
         try:
-            size_bytes = await load_shard(partition, machine, is_wanted=self._is_coordinating)
+            loaded = await load_shard(partition, machine, is_wanted=self._is_coordinating)
         except (DecodeError, DamageError, InvariantError, OSError) as error:
             _logger.critical("%s: cannot load the coordinator state: %s", partition.topic_partition, error)
             return self._back_off(index)
@@ -253,7 +253,7 @@ class Shards(Generic[AnyMachine]):
         topic = self._topics.by_name(self._topic)
         self._count_found = 0 if topic is None else topic.partition_count
         self._runners[index] = runner
-        runner.start(loaded_bytes=size_bytes)
+        runner.start(loaded)
         self._on_loaded(runner)
         return runner
 

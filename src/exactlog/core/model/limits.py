@@ -64,8 +64,8 @@ FINDINGS_PER_TABLE_MAX: Final = 1_000  # for corruption and for notes, separatel
 PACKS_OPEN_MAX: Final = 16
 
 # --- coordinators --------------------------------------------------------------------------------------------
-# After this many appended bytes the live state is rewritten, which bounds the load time.
-COORDINATOR_LOG_BYTES_MAX = 8 * 1024 * 1024
+# After this many appended bytes a small live state is rewritten. Loading them takes about 40 ms.
+COORDINATOR_LOG_BYTES_MAX = 256 * 1024
 COORDINATOR_SEGMENT_BYTES: Final = 16 * 1024 * 1024  # Kafka uses 100 MiB; smaller segments free rewritten data sooner
 GROUP_MEMBERS_MAX: Final = 10_000  # unlimited in Kafka; at this size the leader's JoinGroup response is 1 MB
 PENDING_MEMBERS_PER_GROUP_MAX: Final = (

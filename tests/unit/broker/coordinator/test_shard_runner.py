@@ -10,6 +10,7 @@ from exactlog.broker.coordinator.pending_records import KeepAllBuffer, KeepLates
 from exactlog.core.model.decisions import Decision, PendingResponse
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import EncodeError
+from exactlog.core.model.limits import COORDINATOR_LOG_BYTES_MAX
 from exactlog.core.record.batch_format import iter_headers
 from exactlog.storage.engines.port import WriteFailed
 from tests.support.partitions import DataDirectory
@@ -282,6 +283,49 @@ async def test_log_start_moves_only_after_the_trim_delay(directory, monkeypatch)
         starts.append(shard.partition.log_start_offset)
 
     assert starts == [0, 1]
+
+
+def put_large(shard, numbers, *, names):
+    """Write records of about 1 KB, ten in each round, and return the last value of each name."""
+    values = {}
+    for number in numbers:
+        name = f"exactlog.rewrite-{number % names}".ljust(1_000)
+        values[name] = number
+        shard.put(name, number)
+        if number % 10 == 9:
+            shard.rounds.run()
+    return values
+
+
+@pytest.mark.parametrize(("step_records", "search_offsets"), [(1_000, 4_000), (5, 3)])
+async def test_load_begins_at_the_newest_rewrite_while_the_log_start_has_not_moved(
+    directory, monkeypatch, step_records, search_offsets
+):
+    monkeypatch.setattr(log_rewrite, "STEP_RECORDS_MAX", step_records)
+    monkeypatch.setattr("exactlog.broker.coordinator.loading._SEARCH_OFFSETS", search_offsets)
+    shard = await Shard(directory, directory.make(), trim_delay_ms=10_000).load()
+    shard.put("written once", 1)
+    expected = {"written once": 1} | put_large(shard, range(900), names=9)
+    machine = type(shard.machine)()
+
+    loaded = await load_shard(shard.partition, machine, is_wanted=lambda: True)
+
+    assert shard.partition.log_start_offset == 0
+    assert loaded.size_bytes < COORDINATOR_LOG_BYTES_MAX
+    assert machine.committed == expected
+
+
+async def test_large_live_state_is_rewritten_neither_after_a_restart_nor_at_the_usual_size(directory, shard):
+    put_large(shard, range(300), names=300)
+    directory.restart()
+    again = await Shard(directory, directory.open()).load()
+    before = again.partition.high_watermark
+
+    put_large(again, range(600), names=300)
+    assert again.partition.high_watermark - before == 600
+
+    put_large(again, range(200), names=300)
+    assert again.partition.high_watermark - before == 800 + 300
 
 
 async def test_failed_rewrite_changes_nothing(directory, shard, monkeypatch):
