@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from exactlog.broker.services import BrokerServices, allows_format
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.table_segments import last_rewritten
-from exactlog.core.model.cluster_format import ClusterFormat
+from exactlog.core.model.cluster_formats import ClusterFormat
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.topic_name import is_internal
 from exactlog.storage.fault_points import COMPACTION_AFTER_PUBLISH, COMPACTION_BEFORE_PUBLISH

@@ -16,7 +16,7 @@ from exactlog.broker.topics.topic_registry import NotOpenYet, Topic
 from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
 from exactlog.core.deltalog.wrong_times import is_ahead
-from exactlog.core.model.cluster_format import ClusterFormat
+from exactlog.core.model.cluster_formats import ClusterFormat
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
 from exactlog.storage.guarded_clock import deletion_time_ms

@@ -9,7 +9,7 @@ from weakref import WeakKeyDictionary
 
 from exactlog.broker.services import BrokerServices, allows_format
 from exactlog.core.deltalog.merge_planning import MERGED_BYTES_MAX
-from exactlog.core.model.cluster_format import ClusterFormat
+from exactlog.core.model.cluster_formats import ClusterFormat
 from exactlog.core.model.errors import DamageError
 from exactlog.storage.deltalog.merging import PackMerger
 from exactlog.storage.deltalog.usage import DeltaLogUsage

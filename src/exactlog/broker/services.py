@@ -28,7 +28,7 @@ from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.listeners import Listener
 from exactlog.core.model.authorization import AllowAll, Authorizer
 from exactlog.core.model.clock import Clock
-from exactlog.core.model.cluster_format import ClusterFormat
+from exactlog.core.model.cluster_formats import ClusterFormat
 from exactlog.core.model.metrics import Counter, Registry
 from exactlog.core.model.topic_name import INTERNAL_TOPICS, SCHEMAS_TOPIC
 from exactlog.core.protocol.messages.api_versions import ApiVersion

@@ -45,7 +45,7 @@ from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.authorization import AllowAll, Authorizer
 from exactlog.core.model.clock import Clock
-from exactlog.core.model.cluster_format import ClusterFormat
+from exactlog.core.model.cluster_formats import ClusterFormat
 from exactlog.core.model.errors import ConfigError, InvariantError, UnsafeDiskError
 from exactlog.core.model.limits import HTTP_CONNECTIONS_MAX, UNCOMMITTED_BYTES_PER_BROKER_MAX
 from exactlog.core.model.metrics import Registry

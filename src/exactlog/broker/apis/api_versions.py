@@ -13,7 +13,7 @@ import re
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.services import BrokerServices, allows_format
 from exactlog.core.config.broker_configs import BrokerConfig
-from exactlog.core.model.cluster_format import ClusterFormat
+from exactlog.core.model.cluster_formats import ClusterFormat
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.api_versions import (
     ApiVersion,

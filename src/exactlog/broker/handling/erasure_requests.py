@@ -3,7 +3,7 @@
 from typing import Final
 
 from exactlog.broker.services import BrokerServices, allows_format
-from exactlog.core.model.cluster_format import ClusterFormat
+from exactlog.core.model.cluster_formats import ClusterFormat
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.protocol.messages.delete_records import CHECK_ERASURE, STILL_RUNNING, ErasureStatus

@@ -25,7 +25,7 @@ from exactlog.core.cluster.cluster_state_format import MemberEntry
 from exactlog.core.cluster.link_format import Forward, KafkaFrame
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.listeners import SecurityProtocol
-from exactlog.core.model.cluster_format import ClusterFormat
+from exactlog.core.model.cluster_formats import ClusterFormat
 from exactlog.core.model.limits import REQUEST_WITHOUT_RECORDS_BYTES_MAX
 from exactlog.network.connection import Peer
 

@@ -12,7 +12,7 @@ from typing import Final, assert_never
 
 from msgspec import Struct
 
-from exactlog.core.model.cluster_format import ClusterFormat
+from exactlog.core.model.cluster_formats import ClusterFormat
 
 ConfigValue = bool | int | float | str | tuple[str, ...]
 

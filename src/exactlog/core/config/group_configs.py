@@ -27,7 +27,7 @@ from exactlog.core.config.definition import (
     index_config_keys,
     parse_config_value,
 )
-from exactlog.core.model.cluster_format import ClusterFormat
+from exactlog.core.model.cluster_formats import ClusterFormat
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 

@@ -27,7 +27,7 @@ from exactlog.core.config.definition import (
     unknown_key_hint,
 )
 from exactlog.core.model import limits
-from exactlog.core.model.cluster_format import ClusterFormat
+from exactlog.core.model.cluster_formats import ClusterFormat
 
 DAY_MS: Final = 24 * 60 * 60 * 1000
 SEGMENT_BYTES_LEAST: Final = 14
