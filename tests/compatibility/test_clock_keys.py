@@ -1,4 +1,4 @@
-"""The optional keys about the clock, as release 0.4.0 stores them. Release 0.3.0 reads both fixtures too."""
+"""The optional keys about the clock, of releases 0.4.0 and 0.5.0. The release before each reads its fixtures too."""
 
 from pathlib import Path
 
@@ -28,3 +28,13 @@ def test_manifest_of_format_1_with_clock_keys_is_read():
     assert manifest.wrong_times == ((1798549153941, 1798549153941),)
     assert manifest.clock_ms == 1798542000169
     assert manifest.behind_since == 5
+
+
+def test_keys_about_doubts_are_read_and_keep_the_checksum_that_older_releases_compute():
+    decoded = decode_commit((HERE / "commit_doubt_keys.json").read_bytes(), path_hint="fixture")
+    manifest = decode_manifest((HERE / "manifest_doubt_keys.bin").read_bytes(), number=6)
+
+    metadata = decoded.commit.metadata
+    assert metadata.doubted_times == manifest.doubted_times == (1000, 2000)
+    assert (metadata.resumed_at, metadata.retention_holds) == (500, ((1, 3000),))
+    assert decoded.chain_crc == "cb3ee389"

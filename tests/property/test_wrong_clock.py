@@ -1,4 +1,4 @@
-"""The system clock jumps both ways, between restarts and failovers. A read by the true time is right or fails."""
+"""The system clock jumps and the machine pauses, between restarts and failovers. A read by time is right or fails."""
 
 import random
 from contextlib import suppress
@@ -16,7 +16,9 @@ pytestmark = pytest.mark.same_on_either
 TOPICS = ("orders", "payments")
 SHORT_MS = (2_000, 5 * MINUTE_MS)
 LONG_MS = (15 * MINUTE_MS, 50 * MINUTE_MS)
-ERRORS_MS = (YEAR_MS, 2 * HOUR_MS, 5 * MINUTE_MS, -5 * MINUTE_MS, -2 * HOUR_MS, -YEAR_MS)
+DOUBTED_MS = (YEAR_MS, 61 * DAY_MS, -5 * MINUTE_MS, -2 * HOUR_MS, -YEAR_MS)
+ERRORS_MS = (*DOUBTED_MS, 2 * HOUR_MS, 5 * MINUTE_MS)
+PAUSES_MS = (8 * HOUR_MS, 14 * DAY_MS)
 CONFIG = {"log.message.timestamp.after.max.ms": 2 * YEAR_MS}  # for a broker that starts a year behind its clients
 
 
@@ -36,12 +38,16 @@ class History:
         for topic in TOPICS:
             write(server, topic, b"first")
 
-    def write(self):
+    def write(self, topic=None):
         self._note_state()
-        topic, value = self.dice.choice(TOPICS), b"%d" % len(self.states)
+        topic, value = topic or self.dice.choice(TOPICS), b"%d" % len(self.states)
         self.dice.choice([write, commit])(self.server, topic, value)
         self.written[topic].append(value)
         self._note_state()
+
+    def restart(self):
+        self.dice.choice([self.server.stop, self.server.kill])()
+        self.server.start()
 
     def _note_state(self):
         time_ms = self.world.moment()
@@ -59,8 +65,8 @@ class History:
         return len(self.states) - answered
 
 
-def jump(history, machine, durations_ms, meanwhile=lambda: None):
-    machine.error_ms = history.dice.choice(ERRORS_MS)
+def jump(history, machine, durations_ms, errors_ms=ERRORS_MS, meanwhile=lambda: None):
+    machine.error_ms = history.dice.choice(errors_ms)
     history.write()
     meanwhile()
     machine.run_for(history.dice.choice(durations_ms))
@@ -76,27 +82,22 @@ def test_broker_reads_by_time_are_right_or_fail_and_no_record_is_deleted(tmp_pat
     machine = Machine(World(monkeypatch))
     with machine.broker(tmp_path, CONFIG) as broker:
         history = History(machine.world, broker, seed)
-
-        def restart():
-            history.dice.choice([broker.stop, broker.kill])()
-            broker.start()
-
         for _ in range(3):
-            jump(history, machine, SHORT_MS)
-            restart()
+            jump(history, machine, SHORT_MS, DOUBTED_MS)
+            history.restart()
         assert history.check(tmp_path) == 0
         right_count = len(history.states)
 
         for _ in range(4):
             if history.dice.random() < 0.5:
-                jump(history, machine, LONG_MS)
+                jump(history, machine, SHORT_MS + LONG_MS)
             else:  # A startup trusts the clock, so its error stays below the retention.
                 machine.error_ms = history.dice.choice([3 * DAY_MS, 2 * HOUR_MS, -DAY_MS, -YEAR_MS])
-                restart()
+                history.restart()
                 history.write()
                 machine.error_ms = 0
                 machine.run_for(history.dice.choice(SHORT_MS + LONG_MS))
-            restart()
+            history.restart()
             history.write()
             machine.run_for(history.dice.choice([MINUTE_MS, 70 * MINUTE_MS]))
             history.check(tmp_path)
@@ -104,6 +105,35 @@ def test_broker_reads_by_time_are_right_or_fail_and_no_record_is_deleted(tmp_pat
         machine.run_for(2 * HOUR_MS)
         machine.run_for(4 * DAY_MS)
         assert history.check(tmp_path) < len(history.states) - right_count // 4
+
+
+@pytest.mark.parametrize("seed", seeds(12, quick=1))
+def test_reads_by_time_succeed_after_a_night_or_two_weeks_and_are_right_or_fail_after_a_year(
+    tmp_path, monkeypatch, seed
+):
+    machine = Machine(World(monkeypatch))
+    with machine.broker(tmp_path, {"retention.ms": -1}) as broker:
+        history = History(machine.world, broker, seed)
+
+        def pause(duration_ms):
+            """Pause, write and restart in random order. Return the number of reads that fail on the way."""
+            machine.run_for(history.dice.choice([MINUTE_MS, 70 * MINUTE_MS]))
+            history.write()
+            machine.world.pause(duration_ms)
+            history.write()
+            steps = [history.restart, history.write, lambda: machine.run_for(history.dice.choice(SHORT_MS + LONG_MS))]
+            return sum(step() or history.check(tmp_path) for step in history.dice.sample(steps, 3))
+
+        for duration_ms in history.dice.sample(PAUSES_MS, 2):
+            assert pause(duration_ms) == 0
+        assert pause(YEAR_MS) > 0
+
+        for topic in TOPICS:
+            history.write(topic)
+        machine.tick()
+        history.states.clear()
+        history.write()
+        assert history.check(tmp_path) == 0
 
 
 @pytest.mark.parametrize("seed", seeds(6, quick=0))
@@ -121,7 +151,7 @@ def test_cluster_reads_by_time_are_right_or_fail_across_failovers(monkeypatch, s
             cluster.kill(cluster.leader)
             history.write()
 
-        jump(history, machine, SHORT_MS, meanwhile=fail_over)
+        jump(history, machine, SHORT_MS, DOUBTED_MS, meanwhile=fail_over)
         cluster.restart(first)
         cluster.wait_in_sync()
         assert history.check(cluster.data_dir(cluster.leader)) == 0

@@ -28,6 +28,10 @@ class World:
     def now_ms(self):
         return self._origin_ms + self.elapsed_ms()
 
+    def pause(self, duration_ms):
+        """Let time pass while the elapsed time stands still, as in a virtual machine whose host sleeps."""
+        self._origin_ms += duration_ms
+
     def moment(self):
         """Return a time that is clearly after all earlier writes and before all later ones."""
         self.skipped_ms += 2_000

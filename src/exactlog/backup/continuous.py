@@ -333,8 +333,11 @@ class ContinuousBackup:
         entries = _committed_entries(shards, logs)
         for log in logs.values():  # Otherwise packing would outdate every cut that takes a few seconds to upload.
             log.committed.pin_checkpoint(is_pinned=True)
+        time_ms = self._clock.now_ms()
+        self._clock_watch.check()  # That reading may have been the first of a jump.
         return Cut(
-            time_ms=self._clock.now_ms(),
+            time_ms=time_ms,
+            doubt=self._clock_watch.doubt,
             wrong_times=self._clock_watch.wrong_times,
             test_clock=is_test_clock(self._clock),
             leader_epoch=self._leader_epoch,

@@ -19,7 +19,7 @@ from exactlog.core.backup.backup_format import StoredTopic, TailRange
 from exactlog.core.deltalog.commit_times import TimedRange, resolve_times
 from exactlog.core.deltalog.log_path import parse_partition_directory_name
 from exactlog.core.deltalog.table_state import TableState
-from exactlog.core.deltalog.wrong_times import TimeRange
+from exactlog.core.deltalog.wrong_times import Doubt, TimeRange
 from exactlog.core.log.producer_state import KnownProducers
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.record_format import decode_records
@@ -78,6 +78,7 @@ class Cut(Struct, frozen=True, kw_only=True):
     is_intact: Callable[[TopicPartition], bool]
     wrong_times: tuple[TimeRange, ...] = ()
     test_clock: bool = False
+    doubt: Doubt | None = None
 
 
 class CutOutdatedError(Exception):

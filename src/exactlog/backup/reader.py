@@ -160,9 +160,8 @@ class BackupReader:
             return by_clock
         found = self.manifest(numbers[count - 1])
         after_ms = self.manifest(numbers[count]).time_ms if count < len(numbers) else None
-        if found.clock_ms or is_ambiguous(
-            newest.wrong_times, before_ms=found.time_ms, after_ms=after_ms, now_ms=now_ms
-        ):
+        wrong = [*newest.wrong_times, *([newest.doubted_times] if newest.doubted_times else [])]
+        if found.clock_ms or is_ambiguous(wrong, before_ms=found.time_ms, after_ms=after_ms, now_ms=now_ms):
             raise AmbiguousTimeError(
                 f"cannot select a cut of {self.store.url} by that time, because a wrong clock has dated the cuts "
                 f"around cut {found.number}",

@@ -170,7 +170,7 @@ class BackupWriter:
             self._forget_unusable(self._extents(), self._store.sizes(DATA), forgets_shared=True)
         self._update_copies(cut, copies, progress)
         newest = self.newest
-        manifest = date_after(self._describe(cut, copies), newest)
+        manifest = date_after(self._describe(cut, copies), newest, cut.doubt)
         if newest and is_repetition(manifest, newest):
             return newest
         self._uploader.flush()

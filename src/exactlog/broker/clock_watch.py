@@ -2,7 +2,8 @@
 
 Stored times turn out to be wrong in two ways:
 
-- The broker's clock follows a jump. The times since it was last known to be right are then wrong.
+- The broker's clock follows a jump that is not a pause. The times since it was last known to be right are then wrong.
+  They are recorded as doubted as soon as the jump is seen, because the broker may stop before it follows.
 - The clock is behind the log, so that all writes get the log's latest time. That time is wrong for them. The earlier
   times that are still in the future are wrong too, unless the mistake is the clock's. Recording them cannot be undone,
   so a long range waits for an hour. Until then, a reader sees by its own clock that they are in the future.
@@ -10,18 +11,18 @@ Stored times turn out to be wrong in two ways:
 
 import asyncio
 import logging
+from collections.abc import Iterable
 from typing import Final
-
-from msgspec.structs import replace
 
 from exactlog.broker.publish_batch import PublishBatch
 from exactlog.broker.topics.topic_registry import TopicRegistry
+from exactlog.core.deltalog.clock_notes import ClockFacts, note_times, note_write, since_pause
 from exactlog.core.deltalog.timestamps import parse_timestamp
-from exactlog.core.deltalog.wrong_times import TimeRange, is_ahead, merge_ranges
+from exactlog.core.deltalog.wrong_times import SETTLE_AFTER_MS, Doubt, TimeRange, is_ahead, merge_ranges
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.metrics import Registry
 from exactlog.storage.commit_clock import CommitClock
-from exactlog.storage.guarded_clock import SETTLE_AFTER_MS, GuardedClock, is_in_doubt, possible_times_ms
+from exactlog.storage.guarded_clock import GuardedClock, is_in_doubt, possible_times_ms
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.pending_versions import TableChange
 
@@ -35,12 +36,14 @@ class ClockWatch:
 
     Attributes:
         wrong_times: all ranges that were found since the broker started.
+        doubt: the latest doubt, unless it has ended with the clock following the jump.
     """
 
     def __init__(
         self, clock: Clock, commit_clock: CommitClock, topics: TopicRegistry, metrics: Registry, *, is_follower: bool
     ) -> None:
         self.wrong_times: tuple[TimeRange, ...] = ()
+        self.doubt: Doubt | None = None
         self._clock = clock
         self._commit_clock = commit_clock
         self._topics = topics
@@ -49,10 +52,12 @@ class ClockWatch:
         self._right_until_ms = max(clock.now_ms(), commit_clock.latest_ms)
         self._step_count = clock.step_count if isinstance(clock, GuardedClock) else 0
         self._was_in_doubt = False
+        self._has_started_behind = is_ahead(commit_clock.latest_ms, now_ms=clock.now_ms())
         self._behind_since_ms: int | None = None
         self._held: TimeRange | None = None
         """The wrong range in which new writes fall, while the clock is behind the log."""
         self._unrecorded: list[TimeRange] = []
+        self._has_new_doubt = False
         self._recording: asyncio.Task[None] | None = None
         metrics.gauge(
             "exactlog_clock_jump_seconds",
@@ -82,13 +87,27 @@ class ClockWatch:
         clock = self._clock
         if not isinstance(clock, GuardedClock):
             return
-        self._log_doubt()
+        self._log_doubt(clock)
         if not self._may_write:
             return
         self._check_steps(clock)
         self._check_behind_log()
         if self._recording is None or self._recording.done():
-            self._recording = asyncio.ensure_future(self._record_all())
+            self._recording = asyncio.ensure_future(self._record_all(clock))
+
+    def before_write(self, partitions: Iterable[PartitionLog]) -> None:
+        """Add the notes that a group commit's times need to that commit, so that no crash can separate them."""
+        clock = self._clock
+        if not isinstance(clock, GuardedClock) or not self._may_write:
+            return
+        if clock.is_settled and clock.step_count == self._step_count and self._held is None:
+            return
+        self._check_steps(clock)
+        self._check_behind_log()
+        facts = self._facts(clock)
+        for partition in partitions:
+            if self._record(partition, facts, is_written=True):
+                partition.when_published(lambda _: None)  # A waiter makes the commit publish its versions.
 
     async def flush(self) -> None:
         """Record all wrong times that can be known now."""
@@ -108,30 +127,50 @@ class ClockWatch:
         if self._recording is not None:
             self._recording.cancel()
 
-    def _log_doubt(self) -> None:
+    def _log_doubt(self, clock: GuardedClock) -> None:
         jump_ms = self.jump_ms()
         if jump_ms and not self._was_in_doubt:
             _logger.warning(
-                "the system clock has jumped by %+d s; stored times follow it after ten minutes, and deletion after an "
-                "hour; %s",
+                "the system clock has jumped by %+d s; stored times follow it %s, and deletion after an hour; %s",
                 round(jump_ms / 1000),
+                "after ten minutes" if clock.doubted_until_ms else "now, as after a pause of the machine",
                 _SEE_MANUAL,
             )
         elif self._was_in_doubt and not jump_ms:
             _logger.warning("the broker trusts the system clock again")
         self._was_in_doubt = bool(jump_ms)
 
+    def _is_proven(self) -> bool:
+        """Return whether the run is old enough to trust its clock. A jump soon after startup is often a correction."""
+        return self._clock.monotonic_ms() - self._started_at_ms >= SETTLE_AFTER_MS
+
     def _check_steps(self, clock: GuardedClock) -> None:
         now_ms = clock.now_ms()
         latest_ms = self._commit_clock.latest_ms
-        # A jump soon after startup is often a correction, and then no time of this run was right.
-        is_proven = clock.monotonic_ms() - self._started_at_ms >= SETTLE_AFTER_MS
+        doubted_until_ms = clock.doubted_until_ms  # before `step_count`, which another thread changes first
+        pauses = clock.resumed_at_ms
         if clock.step_count != self._step_count:
             self._step_count = clock.step_count
             self._behind_since_ms = None  # It was a time of the abandoned clock.
-            self._add((self._right_until_ms, max(self._right_until_ms, clock.before_step_ms, latest_ms)))
-        elif is_proven and not is_in_doubt(clock):
+            self.doubt = None
+            # A clock that returns from a false pause confirms the times before it.
+            first_ms = (
+                pauses[0] if pauses and now_ms < clock.before_step_ms and clock.is_settled else self._right_until_ms
+            )
+            self._add((first_ms, max(first_ms, clock.before_step_ms, latest_ms)))
+        elif self._has_started_behind and pauses and not clock.is_settled:
+            self._has_started_behind = False  # The clock was known to be slow, so this was not a pause.
+            self._behind_since_ms = None
+            self._add((self._right_until_ms, max(self._right_until_ms, pauses[0])))
+        elif self._is_proven() and not is_in_doubt(clock):
+            self._has_started_behind = False
             self._right_until_ms = max(now_ms, latest_ms)
+        if doubted_until_ms:
+            doubt = Doubt((self._right_until_ms, max(self._right_until_ms, doubted_until_ms)))
+            self._has_new_doubt |= doubt != self.doubt
+            self.doubt = doubt
+        elif self.doubt is not None:
+            self.doubt = Doubt(self.doubt.times, is_cleared=True)
 
     def _check_behind_log(self) -> None:
         now_ms = self._clock.now_ms()
@@ -156,35 +195,56 @@ class ClockWatch:
         self._unrecorded.append(wrong)
         self.wrong_times = merge_ranges([*self.wrong_times, wrong])
 
-    async def _record_all(self) -> None:
-        ranges = self._unrecorded
-        self._unrecorded = []
-        if ranges:
+    def _facts(self, clock: GuardedClock) -> ClockFacts:
+        wrong = (*self._unrecorded, *([] if self._held is None else [self._held]))
+        now_ms, *others_ms = possible_times_ms(clock)
+        if not others_ms:
+            is_trusted = self._is_proven() or (self.doubt is not None and self.doubt.is_cleared)
+            return ClockFacts(wrong=wrong, doubt=self.doubt, trusted_ms=now_ms if is_trusted else None)
+        latest_ms = max(now_ms, *others_ms)
+        stamped_ms = min(now_ms, others_ms[0])  # Producers on this machine use the system time.
+        pauses = clock.resumed_at_ms
+        return ClockFacts(
+            wrong=wrong,
+            doubt=self.doubt,
+            resumed_at_ms=pauses[-1] if pauses else None,
+            latest_possible_ms=latest_ms if is_ahead(latest_ms, now_ms=stamped_ms) else None,
+        )
+
+    async def _record_all(self, clock: GuardedClock) -> None:
+        count = len(self._unrecorded)
+        if count or self._has_new_doubt:
+            self._has_new_doubt = False
             for topic in self._topics.topics():
                 for index in range(topic.partition_count):
                     await self._topics.open(topic.name, index)
-        if self._held is not None:
-            ranges.append(self._held)
-        now_ms = self._clock.now_ms()
         changed = PublishBatch()
+        facts = self._facts(clock)
         for partition in self._topics.open_partitions():
-            if _record(partition, ranges, now_ms=now_ms):
+            if self._record(partition, facts, is_written=False):
                 await changed.add(partition)
+                facts = self._facts(clock)  # Old facts would undo what `before_write` has noted meanwhile.
+        del self._unrecorded[:count]
         await changed.wait()
 
-
-def _record(partition: PartitionLog, ranges: list[TimeRange], *, now_ms: int) -> bool:
-    """Store the ranges in which a partition may have been written. Return whether that creates a version."""
-    metadata = partition.pending_metadata
-    if metadata is None or not (ranges or metadata.wrong_times) or partition.storage_error is not None:
-        return False
-    published_ms = parse_timestamp(partition.table.timestamp)
-    has_unpublished = bool(partition.unpublished_times)
-    recorded = metadata.wrong_times or ()
-    wrong = merge_ranges([*recorded, *(each for each in ranges if has_unpublished or each[0] <= published_ms)])
-    # Reads stay ambiguous until a version with a right time follows, so an idle table gets an empty one.
-    needs_right_time = bool(wrong) and published_ms <= wrong[-1][1] < now_ms
-    if wrong == recorded and not needs_right_time:
-        return False
-    partition.change(TableChange(metadata=replace(metadata, wrong_times=wrong)))
-    return True
+    def _record(self, partition: PartitionLog, facts: ClockFacts, *, is_written: bool) -> bool:
+        """Bring a partition's notes up to date. Return whether that creates a version."""
+        before = partition.pending_metadata
+        if before is None or partition.storage_error is not None:
+            return False
+        metadata = note_write(before, facts, offset=partition.high_watermark) if is_written else before
+        has_news = facts.wrong or (facts.doubt is not None and not facts.doubt.is_cleared)
+        needs_right_time = False
+        if has_news or metadata.wrong_times or metadata.doubted_times or metadata.retention_holds:
+            published_ms = parse_timestamp(partition.table.timestamp)
+            has_unpublished = is_written or partition.unpublished_times or before != partition.table.metadata
+            written_ms = self._commit_clock.latest_ms if has_unpublished else published_ms
+            metadata = note_times(metadata, facts, written_ms=written_ms)
+            # Reads stay ambiguous until a version with a right time follows, so an idle table gets an empty one.
+            if metadata.wrong_times and not is_written:
+                needs_right_time = published_ms <= metadata.wrong_times[-1][1] < self._clock.now_ms()
+        if metadata == before and not needs_right_time:
+            return False
+        self.wrong_times = merge_ranges([*self.wrong_times, *(since_pause(each, metadata) for each in facts.wrong)])
+        partition.change(TableChange(metadata=metadata))
+        return True

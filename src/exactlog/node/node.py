@@ -459,6 +459,7 @@ class _Parts:
         config = self._node.config
         if not is_test_clock(self._node.clock):
             self._every(_CLOCK_CHECK_MS, self.clock_watch.check)
+            self.scheduler.before_write = self.clock_watch.before_write
         if self._node.is_follower:
             return
         if self._flush_mode is FlushMode.INTERVAL:

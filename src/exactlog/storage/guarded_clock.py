@@ -4,7 +4,8 @@ The system time minus the elapsed time is an *offset* that is nearly constant, u
 keeps three offsets, which are normally equal:
 
 - The *system* offset is the one that was measured last.
-- The *followed* offset gives `now_ms`, and so the stored times. It takes over a jump after `FOLLOW_AFTER_MS`.
+- The *followed* offset gives `now_ms`, and so the stored times. It takes over a jump after `FOLLOW_AFTER_MS`, and a
+  jump ahead of up to `PAUSE_MS_MAX` immediately. That is how a virtual machine resumes: its elapsed time stood still.
 - The *settled* offset takes it over after `SETTLE_AFTER_MS`.
 
 While they differ, any of them may be right. So data expires only by the earliest, and a client's timestamp or token is
@@ -14,12 +15,14 @@ valid by any. The first reading is trusted, because nothing shows how long the b
 from collections.abc import Callable
 from typing import Final
 
-from exactlog.core.deltalog.wrong_times import CLOCK_TOLERANCE_MS
+from exactlog.core.deltalog.wrong_times import CLOCK_TOLERANCE_MS, SETTLE_AFTER_MS
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.ids import TimestampMs
 
 FOLLOW_AFTER_MS: Final = 600_000
-SETTLE_AFTER_MS: Final = 3_600_000
+PAUSE_MS_MAX: Final = 60 * 24 * 3_600_000
+_READING_SKEW_MS: Final = 1_000
+"""How much two readings may differ that threads have taken at about the same time."""
 
 
 class GuardedClock:
@@ -29,8 +32,11 @@ class GuardedClock:
         elapsed_ms: returns a monotonic time that continues while the machine sleeps.
 
     Attributes:
-        step_count: how often `now_ms` has followed a jump.
+        is_settled: whether the three offsets agreed at the last reading.
+        step_count: how often `now_ms` has followed a jump that shows earlier times to be wrong. A pause does not.
         before_step_ms: what `now_ms` would have returned when it last did so.
+        doubted_until_ms: while `now_ms` ignores a jump, the time at which it will follow. Otherwise 0.
+        resumed_at_ms: the times at which the first and the last pause ended, since the clock was last settled.
     """
 
     def __init__(self, system: Clock, elapsed_ms: Callable[[], int]) -> None:
@@ -40,16 +46,19 @@ class GuardedClock:
         self._system_offset: int = system.now_ms() - self._jumped_at_ms
         self._followed_offset = self._system_offset
         self._settled_offset = self._system_offset
-        self._is_settled = True
+        self.is_settled = True
         self.step_count = 0
         self.before_step_ms = 0
+        self.doubted_until_ms = 0
+        self.resumed_at_ms: list[int] = []
+        self._has_stepped_back = False
 
     def now_ms(self) -> TimestampMs:
-        """Return the system time or, during the first minutes of a jump, the time without that jump."""
+        """Return the system time or, during the first minutes of a doubted jump, the time without that jump."""
         system_ms = self._system.now_ms()
         elapsed_ms = self._elapsed_ms()
         offset = system_ms - elapsed_ms
-        if self._is_settled and offset == self._settled_offset:
+        if self.is_settled and offset == self._settled_offset:
             return system_ms
         return TimestampMs(elapsed_ms + self._observe(offset, elapsed_ms))
 
@@ -59,7 +68,7 @@ class GuardedClock:
 
     def other_times_ms(self) -> list[int]:
         """Return the system time and the settled time, or nothing if they agreed at the last reading."""
-        if self._is_settled:
+        if self.is_settled:
             return []
         elapsed_ms = self._elapsed_ms()
         return [elapsed_ms + self._system_offset, elapsed_ms + self._settled_offset]
@@ -70,19 +79,41 @@ class GuardedClock:
         # never pairs a new jump with the start of an old one.
         if not _is_near(offset, self._system_offset):
             self._jumped_at_ms = elapsed_ms
+            self._begin_jump(offset, elapsed_ms)
         self._system_offset = offset
         lasted_ms = elapsed_ms - self._jumped_at_ms
         is_settled = lasted_ms >= SETTLE_AFTER_MS or _is_near(offset, self._settled_offset)
         if _is_near(offset, self._followed_offset):
-            self._followed_offset = offset
-        elif is_settled or lasted_ms >= FOLLOW_AFTER_MS:
+            self._follow(offset)
+        elif is_settled or lasted_ms >= FOLLOW_AFTER_MS or self._may_be_pause(offset):
             self.before_step_ms = elapsed_ms + self._followed_offset
-            self._followed_offset = offset
-            self.step_count += 1
+            self._has_stepped_back = offset < self._followed_offset
+            self.step_count += 1  # before the doubt ends, or it would look cleared
+            self._follow(offset)
         if is_settled:
             self._settled_offset = offset
-        self._is_settled = is_settled
+        self.is_settled = is_settled
         return self._followed_offset
+
+    def _begin_jump(self, offset: int, elapsed_ms: int) -> None:
+        """Follow a pause, or doubt any other jump. A jump ahead that ends a doubt or a step back is a correction."""
+        if self.is_settled:
+            self.resumed_at_ms = []
+            self._has_stepped_back = False
+        self.is_settled = False
+        if self._may_be_pause(offset) and not self.doubted_until_ms and not self._has_stepped_back:
+            self.resumed_at_ms = [*self.resumed_at_ms[:1], elapsed_ms + offset - _READING_SKEW_MS]
+            self._follow(offset)
+        elif not _is_near(offset, self._followed_offset):
+            self.doubted_until_ms = elapsed_ms + self._followed_offset + FOLLOW_AFTER_MS
+
+    def _may_be_pause(self, offset: int) -> bool:
+        # The offset jitters, which must not push a pause of exactly the limit over it.
+        return CLOCK_TOLERANCE_MS < offset - self._followed_offset <= PAUSE_MS_MAX + _READING_SKEW_MS
+
+    def _follow(self, offset: int) -> None:
+        self._followed_offset = offset
+        self.doubted_until_ms = 0
 
 
 def _is_near(offset: int, other: int) -> bool:

@@ -24,8 +24,18 @@ class System:
         return self.clock.now_ms() - true_ms, deletion_time_ms(self.clock) - true_ms
 
 
-@pytest.mark.parametrize("error_ms", [MINUTE_MS + 1, YEAR_MS])
-def test_jump_ahead_is_stored_after_ten_minutes_and_deletes_after_an_hour(error_ms):
+@pytest.mark.parametrize("error_ms", [MINUTE_MS + 1, 60 * DAY_MS])
+def test_pause_is_stored_immediately_and_deletes_after_an_hour(error_ms):
+    system = System()
+    system.error_ms = error_ms
+    assert system.errors_after(0) == (error_ms, 0)
+    assert system.errors_after(HOUR_MS - 1) == (error_ms, 0)
+    assert system.errors_after(1) == (error_ms, error_ms)
+    assert system.clock.step_count == 0
+
+
+@pytest.mark.parametrize("error_ms", [60 * DAY_MS + MINUTE_MS, YEAR_MS])
+def test_jump_far_ahead_is_stored_after_ten_minutes_and_deletes_after_an_hour(error_ms):
     system = System()
     system.error_ms = error_ms
     assert system.errors_after(10 * MINUTE_MS - 1) == (0, 0)

@@ -180,6 +180,7 @@ class Manifest(Struct, frozen=True, kw_only=True, omit_defaults=True):
         clock_ms: the writer's time, if an earlier cut has forced `time_ms` into the future. Otherwise 0.
         behind_since: with `clock_ms`, the first of the consecutive cuts in which that time rises. Otherwise 0.
         wrong_times: the ranges of `time_ms` that a wrong clock has produced, in this cut and all earlier ones.
+        doubted_times: a range that counts as wrong until the broker clears its doubt.
         test_clock: whether a test broker took the cut, so that a time in the future is no mistake.
     """
 
@@ -196,6 +197,7 @@ class Manifest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     behind_since: _Count = 0
     wrong_times: tuple[TimeRange, ...] = ()
     test_clock: bool = False
+    doubted_times: TimeRange | None = None
 
     @property
     def taken_ms(self) -> int:

@@ -3,18 +3,20 @@
 from msgspec.structs import replace
 
 from exactlog.core.backup.backup_format import Manifest
-from exactlog.core.deltalog.wrong_times import is_ahead, merge_ranges
+from exactlog.core.deltalog.wrong_times import Doubt, is_ahead, merge_ranges, resolve_doubt
 
 
-def date_after(manifest: Manifest, previous: Manifest | None) -> Manifest:
+def date_after(manifest: Manifest, previous: Manifest | None, doubt: Doubt | None = None) -> Manifest:
     """Return a manifest that has the clock's time, with the times that it needs to follow the previous one."""
+    doubted, unresolved = resolve_doubt(None if previous is None else previous.doubted_times, doubt)
+    manifest = replace(manifest, doubted_times=doubted)
     if previous is None:
         return manifest
     clock_ms = manifest.time_ms
     manifest = replace(
         manifest,
         time_ms=max(clock_ms, previous.time_ms + 1),
-        wrong_times=merge_ranges([*previous.wrong_times, *manifest.wrong_times]),
+        wrong_times=merge_ranges([*previous.wrong_times, *manifest.wrong_times, *unresolved]),
     )
     if not is_ahead(previous.time_ms, now_ms=clock_ms):
         return manifest

@@ -5,14 +5,42 @@ between two neighbouring versions or cuts, so its result is right unless a wrong
 """
 
 from collections.abc import Iterable
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 CLOCK_TOLERANCE_MS: Final = 60_000
 """Two times that differ by no more than this are taken to agree."""
+SETTLE_AFTER_MS: Final = 3_600_000
+"""A clock that has run this long without a jump counts as right."""
 WRONG_RANGES_MAX: Final = 64
 
 TimeRange: TypeAlias = tuple[int, int]
 """The first and the last millisecond."""
+
+
+class Doubt(NamedTuple):
+    """The stored times that are wrong if a jump of the system clock, which a broker has ignored, was a correction.
+
+    Attributes:
+        is_cleared: whether the system clock has returned, so that these times were right.
+    """
+
+    times: TimeRange
+    is_cleared: bool = False
+
+
+def resolve_doubt(stored: TimeRange | None, doubt: Doubt | None) -> tuple[TimeRange | None, list[TimeRange]]:
+    """Return the range that a table or a backup must store as doubted now, and those to add to its wrong ones.
+
+    A stored range counts as wrong unless this broker knows that doubt, because no one can clear it any more. Ranges
+    are matched by overlap, because the members of a cluster notice one jump at slightly different times.
+    """
+    current = None if doubt is None or doubt.is_cleared else doubt.times
+    if stored is None:
+        return current, []
+    joined = () if doubt is None else merge_ranges([stored, doubt.times])
+    if len(joined) != 1:
+        return current, [stored]
+    return (None if current is None else joined[0]), []
 
 
 def merge_ranges(ranges: Iterable[TimeRange]) -> tuple[TimeRange, ...]:

@@ -162,10 +162,11 @@ class TableReader:
         metadata = self.metadata
         now_ms = None if metadata.test_clock else unfrozen_time_ms()
         has_future_time = now_ms is not None and is_ahead(parse_timestamp(self._snapshot.timestamp), now_ms=now_ms)
-        if not metadata.wrong_times and not has_future_time:
+        wrong = [*(metadata.wrong_times or ()), *([metadata.doubted_times] if metadata.doubted_times else [])]
+        if not wrong and not has_future_time:
             return
         before_ms, after_ms = self._versions.times_around(timestamp_ms)
-        if is_ambiguous(metadata.wrong_times or (), before_ms=before_ms, after_ms=after_ms, now_ms=now_ms):
+        if is_ambiguous(wrong, before_ms=before_ms, after_ms=after_ms, now_ms=now_ms):
             raise AmbiguousTimeError(
                 f"cannot read topic {metadata.topic}, partition {metadata.partition} as of that time, because a wrong "
                 "clock has dated the writes around it",

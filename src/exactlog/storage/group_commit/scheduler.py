@@ -128,6 +128,8 @@ class CommitScheduler:
         self._deferred: list[Callable[[], None]] = []
         """The callbacks of `with_next_round`."""
         self._deferred_timer: asyncio.TimerHandle | None = None
+        self.before_write: Callable[[Iterable[PartitionLog]], None] | None = None
+        """Receives the partitions of each round after its time was read. What it queues on them joins that round."""
         self._is_incomplete = False
         """Whether the round being assembled has lost a part. If any of its writes is tied, the whole round then fails.
 
@@ -361,6 +363,8 @@ class CommitScheduler:
             self._call_deferred()
             if self._deferred:
                 self._call_deferred()
+        if self.before_write is not None:
+            self.before_write(self._dirty)
         self._enter(_IDLE)
 
     def _call_deferred(self) -> None:

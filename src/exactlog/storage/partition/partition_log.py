@@ -399,7 +399,9 @@ class PartitionLog:
     ) -> bool:
         """Remove whole segments that exceed the retention limits. Return whether that creates a version."""
         segments = self._changes.segments_after(self.segments)
-        start = find_retained_start(segments, retention, now_ms=now_ms, written_ms=written_ms)
+        metadata = self._changes.metadata
+        holds = () if metadata is None else metadata.retention_holds or ()
+        start = find_retained_start(segments, retention, now_ms=now_ms, written_ms=written_ms, holds=holds)
         return start is not None and self.move_log_start(start) is NO_ERROR
 
     def sweep_removed(self, *, now_ms: int, is_urgent: bool = False) -> bool:

@@ -30,7 +30,12 @@ class Retention(Struct, frozen=True, kw_only=True):
 
 
 def find_retained_start(
-    segments: Sequence[Segment], retention: Retention, *, now_ms: int, written_ms: Mapping[str, int] | None = None
+    segments: Sequence[Segment],
+    retention: Retention,
+    *,
+    now_ms: int,
+    written_ms: Mapping[str, int] | None = None,
+    holds: Sequence[tuple[int, int]] = (),
 ) -> int | None:
     """Return the log start that retention requires, or None if no segment is to be removed.
 
@@ -39,11 +44,12 @@ def find_retained_start(
 
     Args:
         written_ms: the times that replace wrong timestamps, by segment name.
+        holds: offsets, each with the earliest time at which the records from there on count as written.
     """
     start = None
     size = sum(segment.size for segment in segments)
     for segment in segments:
-        is_old = retention.ms is not None and _is_older(segment, now_ms - retention.ms, written_ms)
+        is_old = retention.ms is not None and _is_older(segment, now_ms - retention.ms, written_ms, holds)
         is_too_much = retention.bytes_max is not None and size - segment.size >= retention.bytes_max
         if not is_old and not is_too_much:
             break
@@ -52,7 +58,11 @@ def find_retained_start(
     return start
 
 
-def _is_older(segment: Segment, time_ms: int, written_ms: Mapping[str, int] | None) -> bool:
+def _is_older(
+    segment: Segment, time_ms: int, written_ms: Mapping[str, int] | None, holds: Sequence[tuple[int, int]]
+) -> bool:
+    if any(offset < segment.next_offset and held_ms >= time_ms for offset, held_ms in holds):
+        return False
     if written_ms and segment.name in written_ms:
         return written_ms[segment.name] < time_ms
     # The first comparison needs no read.
