@@ -89,6 +89,7 @@ if TYPE_CHECKING:
     from exactlog.eos.errors import (
         AbortableError,
         FatalError,
+        InputLostError,
         RebalancedError,
         RecordFailedError,
         RetriableError,
@@ -167,6 +168,7 @@ __all__ = [
     "HeadLost",
     "IcebergError",
     "InputChangedError",
+    "InputLostError",
     "InvalidArgumentError",
     "InvalidBoundsError",
     "InvalidOptionError",
@@ -321,6 +323,7 @@ _NAMES_BY_MODULE = {
     "exactlog.eos.errors": [
         "AbortableError",
         "FatalError",
+        "InputLostError",
         "RebalancedError",
         "RecordFailedError",
         "RetriableError",

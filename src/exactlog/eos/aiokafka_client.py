@@ -17,8 +17,9 @@ from typing import Any, Final, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
 from exactlog.core.model.errors import ConfigError
+from exactlog.core.protocol.messages.list_offsets import DELETED_RECORDS_END
 from exactlog.eos.aiokafka_offsets import require_stable_offsets
-from exactlog.eos.client import Message
+from exactlog.eos.client import Message, PlainCommit
 from exactlog.eos.consumer_state import ConsumerState, Membership, PartitionKey
 from exactlog.eos.errors import RebalancedError, TransactionError, code_of, error_of
 
@@ -145,6 +146,31 @@ class AiokafkaClient:
         found = await self._with_timeout(fetching, timeout_s)
         return {partition: found[partition].offset if partition in found else -1 for partition in partitions}
 
+    async def log_starts(self, partitions: Collection[PartitionKey], *, timeout_s: float) -> Mapping[PartitionKey, int]:
+        """Fetch the log starts again only after an offset reset, because the request waits behind a long poll."""
+        known = self.consumer_state().log_starts
+        resets = {partition: self._last_reset(partition) for partition in {*partitions, *self.read_positions()}}
+        if any(partition not in known or known[partition][0] is not resets[partition] for partition in partitions):
+            wanted = [self._kafka.TopicPartition(*partition) for partition in resets]
+            starts = await self._with_timeout(self._consumer.beginning_offsets(wanted), timeout_s)
+            known |= {partition: (reset, starts[partition]) for partition, reset in resets.items()}
+        return {partition: known[partition][1] for partition in partitions}
+
+    def _last_reset(self, partition: PartitionKey) -> object:
+        """Return the future that aiokafka replaces at each reset. Without one, every call counts as a reset."""
+        try:
+            return self._assignment().state_value(partition)._position_fut  # noqa: SLF001
+        except AttributeError:  # the partition was revoked, or this version of aiokafka has other names
+            return object()
+
+    async def deleted_records_ends(
+        self, partitions: Collection[PartitionKey], *, timeout_s: float
+    ) -> Mapping[PartitionKey, int | None]:
+        """See `TransactionalClient`."""
+        times = {self._kafka.TopicPartition(*partition): DELETED_RECORDS_END for partition in partitions}
+        found = await self._with_timeout(self._consumer.offsets_for_times(times), timeout_s)
+        return {partition: None if found[partition] is None else found[partition].offset for partition in partitions}
+
     async def send_offsets(
         self, offsets: Mapping[PartitionKey, int], membership: Membership, *, timeout_s: float
     ) -> None:
@@ -175,14 +201,14 @@ class AiokafkaClient:
         """See `TransactionalClient`."""
         await self._transition(self._producer.abort_transaction(), timeout_s)
 
-    async def rewind(self, *, timeout_s: float) -> None:
+    async def rewind(self, *, timeout_s: float) -> Mapping[PartitionKey, PlainCommit]:
         """Seek to the committed offsets, or else to the first records, or else as `auto_offset_reset` says."""
         assignment = self._assignment()
         partitions = (await self.membership()).partitions
         first_offsets = self.consumer_state().first_offsets
         for partition, committed in (await self.committed(partitions, timeout_s=timeout_s)).items():
             if self._assignment() is not assignment:
-                return  # a new assignment starts at the committed offsets
+                break  # a new assignment starts at the committed offsets
             topic_partition = self._kafka.TopicPartition(*partition)
             offset = committed if committed >= 0 else first_offsets.get(partition, committed)
             if offset >= 0:
@@ -191,6 +217,7 @@ class AiokafkaClient:
                 await self._with_timeout(self._consumer.seek_to_beginning(topic_partition), timeout_s)
             else:
                 await self._with_timeout(self._consumer.seek_to_end(topic_partition), timeout_s)
+        return {}  # a consumer with auto-commit was rejected
 
     async def pause(self, seconds: float) -> None:
         """See `TransactionalClient`."""

@@ -50,10 +50,12 @@ def transaction(
         producer: a `confluent_kafka.Producer` with a `transactional.id`, or a started `aiokafka.AIOKafkaProducer` with
             a `transactional_id`. It runs one transaction at a time.
         consumer: an optional consumer of the same library, in a group and without auto-commit. confluent-kafka does not
-            expose its settings, so auto-commit is not detected there; set `enable.auto.commit` to false yourself.
+            expose its settings, so set `enable.auto.commit` to false yourself. Otherwise a failed block raises
+            `InputLostError` if auto-commit has passed its records.
         records: the consumed records that the block processes, as a list or as the result of aiokafka's `getmany`. The
             block commits their offsets. It raises `RebalancedError` if one is listed twice, is already committed, or
-            was read before a rewind or a rebalance. Without them, it commits the consumer's positions.
+            was read before a rewind or a rebalance, and `InputLostError` if unread records before them were deleted.
+            Without them, it commits the consumer's positions.
         timeout_ms: the limit for each step. Keep it below the transaction timeout, or the coordinator aborts first.
         retries: how often `run` repeats its work. It must be 0 for a `with` block, whose body runs only once.
 

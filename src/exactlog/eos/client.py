@@ -19,6 +19,13 @@ class Message(NamedTuple):
     partition: int | None
 
 
+class PlainCommit(NamedTuple):
+    """An offset that a consumer committed outside a transaction, and the position to which it had read."""
+
+    offset: int
+    position: int
+
+
 class TransactionalClient(Protocol):
     """A producer and an optional consumer of one library.
 
@@ -55,6 +62,14 @@ class TransactionalClient(Protocol):
     async def committed(self, partitions: Collection[PartitionKey], *, timeout_s: float) -> Mapping[PartitionKey, int]:
         """Return the group's offsets, after waiting for transactions that commit them. A missing one is negative."""
 
+    async def log_starts(self, partitions: Collection[PartitionKey], *, timeout_s: float) -> Mapping[PartitionKey, int]:
+        """Return log start offsets that are no older than the consumer's last offset reset. This must be cheap."""
+
+    async def deleted_records_ends(
+        self, partitions: Collection[PartitionKey], *, timeout_s: float
+    ) -> Mapping[PartitionKey, int | None]:
+        """Return the offset after each partition's last deleted record, or None if the broker does not report it."""
+
     async def send_offsets(
         self, offsets: Mapping[PartitionKey, int], membership: Membership, *, timeout_s: float
     ) -> None:
@@ -66,8 +81,8 @@ class TransactionalClient(Protocol):
     async def abort(self, *, timeout_s: float) -> None:
         """Abort the transaction."""
 
-    async def rewind(self, *, timeout_s: float) -> None:
-        """Seek the consumer to where it would start after a restart."""
+    async def rewind(self, *, timeout_s: float) -> Mapping[PartitionKey, PlainCommit]:
+        """Seek the consumer to where it would start after a restart. Return the offsets that it committed itself."""
 
     async def pause(self, seconds: float) -> None:
         """Sleep."""

@@ -8,7 +8,8 @@ from typing import Any, Final
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError
-from exactlog.eos.client import Message
+from exactlog.core.protocol.messages.list_offsets import DELETED_RECORDS_END
+from exactlog.eos.client import Message, PlainCommit
 from exactlog.eos.consumer_state import ConsumerState, Membership, PartitionKey
 from exactlog.eos.errors import TransactionError, code_of, error_of
 
@@ -128,13 +129,38 @@ class ConfluentClient:
 
     async def committed(self, partitions: Collection[PartitionKey], *, timeout_s: float) -> Mapping[PartitionKey, int]:
         """Return the group's offsets. Only a read_committed consumer, which is the default, waits for stable ones."""
+        found = await self._query(self._consumer.committed, partitions, timeout_s)
+        return {partition: each.offset for partition, each in found.items()}
+
+    async def log_starts(
+        self,
+        partitions: Collection[PartitionKey],
+        *,
+        timeout_s: float,  # noqa: ARG002  sends no request
+    ) -> Mapping[PartitionKey, int]:
+        """Return the log start offsets of the last fetch response."""
+        watermarks = partial(self._consumer.get_watermark_offsets, cached=True)
+        return {partition: watermarks(self._kafka.TopicPartition(*partition))[0] for partition in partitions}
+
+    async def deleted_records_ends(
+        self, partitions: Collection[PartitionKey], *, timeout_s: float
+    ) -> Mapping[PartitionKey, int | None]:
+        """See `TransactionalClient`."""
+        times = [(*partition, DELETED_RECORDS_END) for partition in partitions]
+        found = await self._query(self._consumer.offsets_for_times, times, timeout_s)
+        return {partition: each.offset if each.offset >= 0 else None for partition, each in found.items()}
+
+    async def _query(
+        self, method: Callable[..., Any], partitions: Collection[tuple[object, ...]], timeout_s: float
+    ) -> dict[PartitionKey, Any]:
+        """Call a method that takes and returns a list of `TopicPartition`, and raise the first partition's error."""
         wanted = [self._kafka.TopicPartition(*partition) for partition in partitions]
-        offsets = {}
-        for each in await self._call(self._consumer.committed, wanted, timeout_s):
+        found = {}
+        for each in await self._call(method, wanted, timeout_s):
             if each.error is not None:
                 raise self._kafka.KafkaException(each.error)
-            offsets[each.topic, each.partition] = each.offset
-        return offsets
+            found[each.topic, each.partition] = each
+        return found
 
     async def send_offsets(
         self, offsets: Mapping[PartitionKey, int], membership: Membership, *, timeout_s: float
@@ -143,7 +169,16 @@ class ConfluentClient:
         topic_partitions = [
             self._kafka.TopicPartition(topic, partition, offset) for (topic, partition), offset in offsets.items()
         ]
-        await self._call(self._producer.send_offsets_to_transaction, topic_partitions, membership.generation, timeout_s)
+        send = self._producer.send_offsets_to_transaction
+        try:
+            await self._call(send, topic_partitions, membership.generation, timeout_s)
+        except self._kafka.KafkaException as error:
+            expired = ErrorCode.INVALID_PRODUCER_ID_MAPPING
+            if error.args[0].code() != expired:
+                raise
+            # librdkafka renews an expired id only when it sends a record, so every retry would fail again.
+            problem = "cannot send offsets, because the idle producer's transactional id has expired"
+            raise error_of(problem, kafka_error=expired, is_fatal=True) from error
 
     async def commit(self, *, timeout_s: float) -> None:
         """See `TransactionalClient`."""
@@ -156,16 +191,23 @@ class ConfluentClient:
         await self._call(self._producer.flush, min(timeout_s, _FLUSH_BEFORE_ABORT_S))
         await self._call(self._producer.abort_transaction, timeout_s)
 
-    async def rewind(self, *, timeout_s: float) -> None:
+    async def rewind(self, *, timeout_s: float) -> Mapping[PartitionKey, PlainCommit]:
         """Seek to the committed offsets, or else to the first records, or else as `auto.offset.reset` says."""
         read_from = self.read_positions()
         if not read_from:
-            return
+            return {}
         # Without a member id, the state may be that of an earlier consumer, whose first records were later ones.
         first_offsets = self.consumer_state().first_offsets if self._consumer.memberid() else {}
-        for partition, committed in (await self.committed(read_from, timeout_s=timeout_s)).items():
-            offset = committed if committed >= 0 else first_offsets.get(partition, committed)
+        committed = await self._query(self._consumer.committed, read_from, timeout_s)
+        for partition, each in committed.items():
+            offset = each.offset if each.offset >= 0 else first_offsets.get(partition, each.offset)
             await self._call(self._consumer.seek, self._kafka.TopicPartition(*partition, offset))
+        # A consumer commits its record's leader epoch too. A block does not, so another member's block is not blamed.
+        return {
+            partition: PlainCommit(each.offset, read_from[partition])
+            for partition, each in committed.items()
+            if each.leader_epoch is not None and 0 <= each.offset <= read_from[partition]
+        }
 
     async def pause(self, seconds: float) -> None:
         """See `TransactionalClient`."""

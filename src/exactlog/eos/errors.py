@@ -73,6 +73,15 @@ class OutcomeUnknownError(FatalError, errors.OutcomeUnknownError):
     code = "commit-outcome-unknown"
 
 
+class InputLostError(TransactionError, errors.DataLossError):
+    """A block's consumer has skipped input, which was deleted or which auto-commit has passed. The block aborted.
+
+    New clients would skip that input too, so stop the program and follow the hint.
+    """
+
+    code = "records-lost"
+
+
 class RecordFailedError(ExactlogError):
     """A `Processor` stopped at a record that kept failing. The records before it are committed.
 

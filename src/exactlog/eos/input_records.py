@@ -17,7 +17,7 @@ class InputRecords:
     def __init__(self, records: Records, locate: Callable[[Any], tuple[PartitionKey, int]]) -> None:
         self._records = records
         self._locate = locate
-        self._offsets: dict[PartitionKey, set[int]] = {}
+        self.offsets: dict[PartitionKey, set[int]] = {}
 
     def ranges(self) -> dict[PartitionKey, range]:
         """Return the range of offsets in each partition.
@@ -32,8 +32,8 @@ class InputRecords:
                 raise stale_record(partition, offset, "is listed twice")
             offsets.add(offset)
         for partition, offsets in listed.items():
-            self._offsets.setdefault(partition, set()).update(offsets)
-        return {partition: range(min(offsets), max(offsets) + 1) for partition, offsets in self._offsets.items()}
+            self.offsets.setdefault(partition, set()).update(offsets)
+        return {partition: range(min(offsets), max(offsets) + 1) for partition, offsets in self.offsets.items()}
 
     def _flattened(self) -> Iterable[Any]:
         return chain.from_iterable(self._records.values()) if isinstance(self._records, Mapping) else self._records

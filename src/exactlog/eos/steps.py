@@ -5,8 +5,9 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any, Final, TypeVar
 
+from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, InvariantError
-from exactlog.eos.client import Message, TransactionalClient
+from exactlog.eos.client import Message, PlainCommit, TransactionalClient
 from exactlog.eos.consumer_state import ConsumerState, Membership, PartitionKey
 from exactlog.eos.errors import (
     AbortableError,
@@ -18,11 +19,13 @@ from exactlog.eos.errors import (
     TransactionError,
 )
 from exactlog.eos.input_records import InputRecords, Records, stale_record
+from exactlog.eos.lost_input import check_deleted_input, passed_input_error
 
 Result = TypeVar("Result")
 
 RETRY_PAUSE_S: Final = 0.1
 _SEND_POLL_S: Final = 0.001
+_EXPELLED: Final = frozenset({ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH, ErrorCode.FENCED_INSTANCE_ID})
 
 
 class Steps:
@@ -61,7 +64,7 @@ class Steps:
                     "the consumer was not rewound after an earlier block failed, so it may have skipped records",
                     hint="the consumer was rewound now; continue reading",
                 )
-            await self._check_not_committed(ranges)
+            await self._check_against_group(ranges)
         except BaseException as error:
             await self._undo(error)
             raise
@@ -78,9 +81,9 @@ class Steps:
             self._state.first_offsets.setdefault(partition, offsets.start)
         return ranges
 
-    async def _check_not_committed(self, ranges: Mapping[PartitionKey, range]) -> None:
-        """Reject records below the group's offsets. Only the first block of an assignment needs a request for that."""
-        if self._membership is None:
+    async def _check_against_group(self, ranges: Mapping[PartitionKey, range]) -> None:
+        """Reject records below the group's offsets, or after deleted ones. Usually this needs no request."""
+        if self._membership is None or self._records is None:
             return
         known = self._state.committed(self._membership)
         if any(partition not in known or offsets.start < known[partition] for partition, offsets in ranges.items()):
@@ -88,6 +91,8 @@ class Steps:
         for partition, offsets in ranges.items():
             if offsets.start < known[partition]:
                 raise stale_record(partition, offsets.start, "is already committed")
+        doing = "cannot check for deleted records"
+        await self._retry_step(doing, check_deleted_input, self._client, self._records.offsets, known)
 
     def send(self, message: Message) -> Coroutine[Any, Any, None]:
         """Return a coroutine that sends a record. The transaction cannot commit until that coroutine has run."""
@@ -141,6 +146,7 @@ class Steps:
             known.clear()  # the commit may have succeeded
             raise
         known |= offsets
+        self._state.processed |= offsets
 
     async def _end_with_commit(self) -> None:
         attempt_count = 0
@@ -184,7 +190,7 @@ class Steps:
             reading = self._client.positions(timeout_s=self._timeout_s)
             return await self._typed("cannot get the consumer's positions", reading)
         ranges = self._current_ranges()  # again, because the body may have moved the consumer or added records
-        await self._check_not_committed(ranges)
+        await self._check_against_group(ranges)
         return {partition: offsets.stop for partition, offsets in ranges.items()} | (self.offsets or {})
 
     async def _undo(self, error: BaseException) -> None:
@@ -224,7 +230,7 @@ class Steps:
         if isinstance(error, OutcomeUnknownError):
             return
         try:
-            await self._retry_step("cannot rewind", self._client.rewind)
+            plain_commits = await self._retry_step("cannot rewind", self._client.rewind)
         except Exception as failure:  # noqa: BLE001  any failure leaves the consumer at a wrong position
             not_rewound = FatalError(
                 f"nothing was committed, but the consumer could not be rewound and would skip records: {failure}",
@@ -234,6 +240,32 @@ class Steps:
             _report(not_rewound, error)
         else:
             self._state.needs_rewind = False
+            if plain_commits and not self._is_expelled(error):
+                passed = self._passed_input(plain_commits, self._state.committed(self._membership))
+                if passed:
+                    _report(passed_input_error(passed), error)
+
+    def _is_expelled(self, error: BaseException) -> bool:
+        """Return whether another member may have processed the records. A consumer's state follows its member id."""
+        was_rejected = isinstance(error, TransactionError) and error.kafka_error in _EXPELLED
+        return was_rejected or self._client.consumer_state() is not self._state
+
+    def _passed_input(
+        self, plain_commits: Mapping[PartitionKey, PlainCommit], known: Mapping[PartitionKey, int]
+    ) -> dict[PartitionKey, int | None]:
+        """Return the first unprocessed offset of each partition in which the rewind stopped after it."""
+        given = {} if self._records is None else self._records.offsets
+        passed: dict[PartitionKey, int | None] = {}
+        for partition, commit in plain_commits.items():
+            processed = self._state.processed.get(partition)
+            if partition in given:
+                first = max(min(given[partition]), processed or 0)
+                if commit.offset > first:
+                    passed[partition] = first
+            elif commit.offset == commit.position != processed:  # the consumer read there, and no block committed it
+                passed[partition] = processed if known.get(partition) == processed else None  # stale after a rebalance
+        # If the block knows its records, the other partitions only complete the report. A marker can move them too.
+        return passed if self._records is None or passed.keys() & given.keys() else {}
 
     async def _retry_step(self, doing: str, step: Callable[..., Awaitable[Result]], *arguments: object) -> Result:
         """Run a step, retrying transient errors until the timeout."""
@@ -257,7 +289,7 @@ class Steps:
             raise typed from error
 
 
-def _report(failure: FatalError, error: BaseException) -> None:
+def _report(failure: TransactionError, error: BaseException) -> None:
     """Raise a failure of the clean-up. An interrupt or cancellation must propagate, so it only gets a note."""
     if not isinstance(error, Exception):
         error.add_note(f"{failure} ({failure.hint})")

@@ -7,7 +7,8 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.eos import AbortableError, FencedError, transaction_sync
+from exactlog.eos import AbortableError, FatalError, FencedError, transaction_sync
+from exactlog.testing import Broker
 from tests.conformance.eos.client_adapters import ALL, PATIENCE_S, QUIET, ConfluentFace, Shop
 
 pytestmark = pytest.mark.xdist_group("kafka")
@@ -139,3 +140,17 @@ def test_send_waits_while_the_producer_queue_is_full(shop, bootstrap):
             txn.send(shop.invoices, b"many")
 
     assert shop.sent() == [b"many"] * 100
+
+
+def test_block_without_output_asks_for_a_new_producer_after_its_id_expired():
+    with Broker() as broker, closing(Consumer({**broker.client_config(), **QUIET, "group.id": "filter"})) as consumer:
+        broker.create_topic("orders")
+        consumer.assign([TopicPartition("orders", 0)])
+        producer = Producer({**broker.client_config(), **QUIET, "transactional.id": "filter"})
+        producer.init_transactions(PATIENCE_S)
+        broker.clock.advance_ms(8 * 86_400_000)
+
+        with pytest.raises(FatalError) as raised, transaction_sync(producer, consumer) as txn:
+            txn.use_offsets({("orders", 0): 0})
+
+        assert raised.value.kafka_error is ErrorCode.INVALID_PRODUCER_ID_MAPPING

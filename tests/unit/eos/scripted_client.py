@@ -64,6 +64,7 @@ class ScriptedClient:
 
     async def rewind(self, *, timeout_s):
         await self._step("rewind")
+        return {}
 
     async def pause(self, seconds):
         self.now_s += seconds

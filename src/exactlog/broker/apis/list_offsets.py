@@ -7,6 +7,8 @@ Finds the first record at or after a timestamp, ignoring transaction markers. Th
     -3      the record with the largest timestamp
     -5, -6  tiered storage offsets; always not found, as in Kafka without tiered storage
 
+So is exactlog's own `DELETED_RECORDS_END`.
+
 Version 0 returns a list, which holds the offset that version 1 would return or is empty.
 
 Errors: UNKNOWN_TOPIC_OR_PARTITION, TOPIC_AUTHORIZATION_FAILED, INVALID_REQUEST (duplicate partition, invalid isolation
@@ -28,6 +30,7 @@ from exactlog.core.model.ids import ZERO_UUID, Offset, TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.model.steps import Steps, run_steps
 from exactlog.core.protocol.messages.list_offsets import (
+    DELETED_RECORDS_END,
     ListOffsetsPartition,
     ListOffsetsPartitionResponse,
     ListOffsetsRequest,
@@ -147,6 +150,8 @@ def _find(
 ) -> Steps[FoundRecord]:
     is_committed_only = request.isolation_level == READ_COMMITTED
     end = partition.last_stable_offset if is_committed_only else partition.high_watermark
+    if time == DELETED_RECORDS_END:
+        return FoundRecord(partition.table.deleted_records_end, -1, -1)
     match time:
         case -1:
             return FoundRecord(end, -1, context.broker.leader_epoch)

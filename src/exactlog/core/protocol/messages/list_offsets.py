@@ -15,12 +15,18 @@ because a name does not reveal that the offsets are those of a recreated topic. 
 `count_to`, its result has `record_count`; see docs/formats/record_counts.md.
 """
 
-from typing import Annotated
+from typing import Annotated, Final
 
 from exactlog.core.codec.message_schema import Message, Structure
 from exactlog.core.codec.wire_types import Bool, Field, Int8, Int16, Int32, Int64, String, Uuid
 from exactlog.core.model.ids import ZERO_UUID
 from exactlog.core.protocol.messages.produce import FIRST_TAG_OF_OUR_OWN
+
+DELETED_RECORDS_END: Final = int.from_bytes(b"exactlog")
+"""exactlog's timestamp for the offset after the last deleted record, not counting markers and aborted records.
+
+Other client libraries cannot send a tagged field, but they can search for this time. Other brokers find no offset.
+"""
 
 
 class ListOffsetsPartition(Structure):
