@@ -1,5 +1,6 @@
 """Three `exactlog serve` processes that form a cluster, set up with the command line."""
 
+import os
 import subprocess
 import time
 from collections.abc import Mapping, Sequence
@@ -25,10 +26,12 @@ class ServedCluster:
     Args:
         settings: configuration keys for each node id.
         command_prefixes: for each node id, a command that runs `exactlog serve`, such as `ip netns exec NAME`.
+        source: a folder with another release's `exactlog` package, which the members and commands then run.
         kill_at: a fault point at which node 1, the first leader, kills itself in its first run.
 
     Attributes:
         members: the processes, by node id.
+        source: a change applies to later commands, and to the members that `start_with` starts.
     """
 
     def __init__(
@@ -39,8 +42,10 @@ class ServedCluster:
         name: str = "default",
         settings: Mapping[int, Mapping[str, str]] | None = None,
         command_prefixes: Mapping[int, Sequence[str]] | None = None,
+        source: Path | None = None,
         kill_at: str | None = None,
     ) -> None:
+        self.source = source
         self._kill_at = kill_at
         self._etcd = ("--etcd", etcd_url, "--name", name)
         self._store = EtcdStateStore(etcd_url, name, timeout_s=10)
@@ -52,11 +57,16 @@ class ServedCluster:
         ports = zip(NODE_IDS, reserve_ports(len(NODE_IDS)), strict=True)
         self.members = {node_id: self._new_member(node_id, port) for node_id, port in ports}
 
+    @property
+    def _environment(self) -> dict[str, str]:
+        return {} if self.source is None else {"PYTHONPATH": str(self.source)}
+
     def _new_member(self, node_id: int, port: int) -> ServedBroker:
         return ServedBroker(
             self.directories[node_id],
             log=self._folder / f"node-{node_id}.log",
             port=port,
+            environment=self._environment,
             command=(*self._command_prefixes.get(node_id, ()), str(EXACTLOG)),
             options=[f"--set={key}={value}" for key, value in self._keys[node_id].items()],
         )
@@ -95,9 +105,17 @@ class ServedCluster:
         """Run `exactlog cluster handover`."""
         self._run("handover", str(node_id))
 
+    def upgrade(self) -> None:
+        """Run `exactlog cluster upgrade`."""
+        self._run("upgrade")
+
     def _run(self, command: str, *options: str) -> None:
         done = subprocess.run(
-            [EXACTLOG, "cluster", command, *self._etcd, *options], capture_output=True, text=True, check=False
+            [EXACTLOG, "cluster", command, *self._etcd, *options],
+            capture_output=True,
+            text=True,
+            check=False,
+            env=os.environ | self._environment,
         )
         if done.returncode:
             raise DemoFailedError(f"exactlog cluster {command} failed: {done.stderr}")

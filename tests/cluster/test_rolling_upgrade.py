@@ -1,0 +1,76 @@
+"""A cluster of release 0.4.0 is upgraded one member at a time, under load.
+
+The archive has that release's package, without its libraries and HTTP server. This command wrote it:
+
+    git archive COMMIT:src exactlog ':!exactlog/'{pipeline,journal,testing,http,eos,wal} | xz
+"""
+
+import pytest
+
+from demo.served_cluster import HANDOVER, NODE_IDS
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.limits import COORDINATOR_LOG_BYTES_MAX
+from exactlog.core.record.rewrite_header_format import REWRITE_HEADER
+from tests.cluster.test_processes import move_leader, under_load
+from tests.peers import PROJECT
+from tests.support.archives import unpack
+from tests.support.raw_client import RawClient
+from tests.support.raw_groups import commit, fetch_offset
+from tests.support.waiting import wait_until
+
+pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("etcd"), pytest.mark.timeout(600)]
+
+METADATA = "x" * 4_000
+COMMITS = COORDINATOR_LOG_BYTES_MAX // len(METADATA) + 5
+"""With these, a leader of this release rewrites the offsets' log, and one of 0.4.0 does not."""
+
+
+def commit_for_new_group(cluster, topic, groups):
+    """Check that the leader has the offsets of all earlier groups, and add a group."""
+    with RawClient(cluster.members[cluster.wait_in_sync()].port) as raw:
+        group = f"group-{len(groups)}"
+        wait_until(lambda: commit(raw, group, topic, 0) == ErrorCode.NONE)
+        assert [fetch_offset(raw, each, topic).committed_offset for each in groups] == [COMMITS] * len(groups)
+        for offset in range(1, COMMITS + 1):
+            assert commit(raw, group, topic, offset, metadata=METADATA) == ErrorCode.NONE
+        groups.append(group)
+
+
+def has_rewrite_header(cluster):
+    segments = cluster.directories[cluster.leader].glob("topic=__consumer_offsets*/*.log")
+    return any(REWRITE_HEADER.encode() in path.read_bytes() for path in segments)
+
+
+def test_rolling_upgrade_keeps_every_transaction_and_offset(tmp_path, etcd):
+    unpack(PROJECT / "tests/compatibility/broker_021ffc9e.tar.xz", tmp_path / "old")
+    settings = {node_id: {HANDOVER: "true"} for node_id in NODE_IDS}
+    with under_load(tmp_path, etcd, settings=settings, source=tmp_path / "old") as (cluster, transfers):
+        old_leader, groups = cluster.wait_in_sync(), []
+        first, second = sorted(set(NODE_IDS) - {old_leader})
+        with RawClient(cluster.members[old_leader].port) as raw:
+            topic = raw.create_topic("orders")
+
+        def check():
+            transfers.wait_for(10)
+            commit_for_new_group(cluster, topic, groups)
+
+        def upgrade(node_id):
+            assert cluster.members[node_id].ready["version"] == "0.4.0"
+            cluster.members[node_id].stop()
+            transfers.wait_for(10)
+            wait_until(lambda: node_id not in cluster.in_sync)
+            cluster.start_with(node_id, {HANDOVER: "false"})
+            check()
+
+        check()
+        assert not has_rewrite_header(cluster)
+        cluster.source = None
+        upgrade(first)
+        for node_id in (first, old_leader):  # Each release must be able to lead after the other, as in a failover.
+            move_leader(cluster, node_id)
+            check()
+        assert has_rewrite_header(cluster)
+        upgrade(second)
+        upgrade(old_leader)
+        cluster.upgrade()
+        check()
