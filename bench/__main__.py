@@ -60,7 +60,7 @@ def _parser() -> argparse.ArgumentParser:
         "--events",
         type=_count,
         metavar="N",
-        help="size of the Spark, compaction and replication data",
+        help="size of the Spark, compaction and replication data; partitions of a wide failover",
     )
     add("--minutes", type=_positive, help="length of soak (default 30) and compaction-flat (default 10)")
     add("--rate", type=_count, help=f"records a second for each topic of compaction-flat (default {Options.rate})")

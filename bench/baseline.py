@@ -21,7 +21,7 @@ from bench.systems import exactlog, new_broker, new_folder
 PEER: Final = "The baseline"
 
 
-def _checkout(session: Session) -> Path:
+def baseline_checkout(session: Session) -> Path:
     checkout = session.options.baseline
     if checkout is None or not (checkout / "src" / "exactlog").is_dir():
         raise MeasurementError("--baseline must name a checkout of exactlog. Create one with `git worktree add`.")
@@ -30,12 +30,12 @@ def _checkout(session: Session) -> Path:
 
 @cache
 def _baseline(session: Session) -> str:
-    return session.enter_context(new_broker(session, checkout=_checkout(session))).address
+    return session.enter_context(new_broker(session, checkout=baseline_checkout(session))).address
 
 
 def _wal_scans(session: Session, *, is_baseline: bool) -> Run:
     program = Path(__file__).with_name("wal_scan.py")
-    checkout = _checkout(session) if is_baseline else program.parents[1]
+    checkout = baseline_checkout(session) if is_baseline else program.parents[1]
     command = [sys.executable, "-P", str(program), f"{new_folder()}/log", str(session.size(400, quick=10))]
     environment = os.environ | {"PYTHONPATH": str(checkout / "src")}
     return lambda _seconds: {VALUE: float(subprocess.check_output(command, env=environment))}

@@ -17,7 +17,7 @@ from bench.loads import FIFTY_PRODUCERS, ONE_CLIENT, Transactions, create_topic,
 from bench.rows import VALUE, Figures, MeasurementError, Row, Run, Session, Side, seconds_of
 from bench.systems import KAFKA_HEAP, exactlog, new_broker, new_folder
 from demo.etcd import Etcd, find_etcd, three_etcd_members
-from demo.served_cluster import NODE_IDS, ServedCluster
+from demo.served_cluster import HANDOVER, NODE_IDS, ServedCluster
 from tests.peers import PROJECT
 from tests.peers.apache_kafka import KAFKA_VERSION, three_broker_cluster
 from tests.peers.java_programs import java_client_cases
@@ -84,15 +84,20 @@ def _client_command(client: str, address: str) -> list[str]:
 
 
 @contextmanager
-def _three_members() -> Iterator[ServedCluster]:
+def three_members(*, source: Path | None = None, hands_over: bool = False) -> Iterator[ServedCluster]:
+    """Run a new cluster with its own etcd, optionally from the `src` folder of another checkout."""
+    settings = {node_id: {HANDOVER: str(hands_over).lower()} for node_id in NODE_IDS}
     folder = new_folder()
-    with Etcd(find_etcd(), folder) as etcd, ServedCluster(folder, etcd.url) as cluster:
+    with (
+        Etcd(find_etcd(), folder) as etcd,
+        ServedCluster(folder, etcd.url, settings=settings, source=source) as cluster,
+    ):
         yield cluster
 
 
 @cache
 def _cluster(session: Session) -> ServedCluster:
-    return session.enter_context(_three_members())
+    return session.enter_context(three_members())
 
 
 @cache
@@ -165,7 +170,7 @@ def _lose_machines(session: Session, _seconds: float) -> Figures:
 
 def _failover_with_open_transactions(session: Session, _seconds: float) -> Figures:
     """Kill the leader of a new cluster, and return the time until each client commits again."""
-    with _three_members() as cluster, ExitStack() as stack:
+    with three_members() as cluster, ExitStack() as stack:
         address = cluster.bootstrap_servers
         create_topic(address, TOPIC)
         open_transactions(address, session.size(10_000, quick=100), replicas=3)
@@ -193,7 +198,7 @@ def _open_rows() -> Iterator[Row]:
 
 @contextmanager
 def _new_cluster(_: Session) -> Iterator[str]:
-    with _three_members() as cluster:
+    with three_members() as cluster:
         yield cluster.bootstrap_servers
 
 
