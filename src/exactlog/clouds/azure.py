@@ -49,6 +49,10 @@ class AzureSettings(Struct, frozen=True, kw_only=True):
     def __repr__(self) -> str:
         return f"AzureSettings(endpoint={self.endpoint!r})"
 
+    @property
+    def deletes_in_bulk(self) -> bool:
+        return bool(self.login() or self.has_identity)
+
     def url(self, path: str) -> str:
         """Use the long form, because Iceberg stores it and Java's readers know no other."""
         container, slash, key = path.partition("/")

@@ -38,6 +38,7 @@ class GcsSettings(Struct, frozen=True, kw_only=True):
 
     hint: ClassVar[str] = "Check that the bucket exists, and GOOGLE_APPLICATION_CREDENTIALS on every machine."
     lists_directories: ClassVar[bool] = False
+    deletes_in_bulk: ClassVar[bool] = False
 
     endpoint: str | None = None
     token: str | None = None

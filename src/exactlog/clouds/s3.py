@@ -37,6 +37,7 @@ class S3Settings(Struct, frozen=True):
 
     hint: ClassVar[str] = "Check that the bucket exists, AWS_ENDPOINT_URL, AWS_REGION, and the keys or AWS_PROFILE."
     lists_directories: ClassVar[bool] = True
+    deletes_in_bulk: ClassVar[bool] = True
 
     endpoint: str | None = None
     region: str = "us-east-1"

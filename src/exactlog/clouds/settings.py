@@ -25,6 +25,12 @@ class StoreSettings(Protocol):
     @property
     def attempts_max(self) -> int: ...
 
+    @property
+    def deletes_in_bulk(self) -> bool:
+        """Whether `object_store` has a login, and deletes many objects with one request."""
+
+    def __hash__(self) -> int: ...
+
     def url(self, path: str) -> str:
         """Return the one spelling of a path that is shown and stored."""
 

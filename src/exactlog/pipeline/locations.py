@@ -4,10 +4,14 @@ The driver resolves an address and its cloud's variables once, and sends the res
 no settings of their own, except for a login to Google.
 """
 
-from collections.abc import Iterator
+import logging
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import lru_cache
+from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -18,7 +22,13 @@ from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.pipeline.errors import InvalidOptionError
 
 if TYPE_CHECKING:
+    from obstore.store import ObjectStore
     from pyarrow.fs import FileInfo, FileSystem
+
+_log = logging.getLogger("exactlog.pipeline")
+
+_DELETES_PER_STEP: Final = 1000
+_DELETE_THREADS: Final = 16
 
 
 class StorageError(ExactlogError):
@@ -130,7 +140,7 @@ class Location(Struct, frozen=True):
         assert self.store is not None, "the location is in a bucket"
         bucket, _, key = self.path.partition("/")
         try:
-            self.store.object_store(bucket).put(key, content, mode="create")
+            _object_store(self.store, bucket).put(key, content, mode="create")
         except AlreadyExistsError:
             return False
         except BaseError as error:
@@ -145,6 +155,33 @@ class Location(Struct, frozen=True):
             except FileNotFoundError:
                 return
 
+    def delete_files(self, names: Iterable[str]) -> None:
+        """Delete files by their paths inside this directory. Missing ones are skipped."""
+        files = [self.child(name) for name in names]
+        if self.is_local:
+            for file in files:
+                file.delete()
+            return
+        for start in range(0, len(files), _DELETES_PER_STEP):
+            step = files[start : start + _DELETES_PER_STEP]
+            if not self._delete_in_bulk(step):
+                with ThreadPoolExecutor(_DELETE_THREADS) as pool:
+                    list(pool.map(Location.delete, step))
+
+    def _delete_in_bulk(self, files: "Sequence[Location]") -> bool:
+        """Return False if files may remain. Some stores lack the request, and Azure fails it for a missing object."""
+        if self.store is None or not self.store.deletes_in_bulk or find_spec("obstore") is None:
+            return False
+        from obstore.exceptions import BaseError  # noqa: PLC0415  Arrow sends three requests for each file
+
+        keys = [file.path.partition("/")[2] for file in files]
+        try:
+            _object_store(self.store, self.path.partition("/")[0], attempts_max=1).delete(keys)
+        except (BaseError, OSError, ValueError) as error:
+            _log.debug("deleting the files of %s one by one after a %s", self, type(error).__name__)
+            return False
+        return True
+
     @contextmanager
     def errors(self, action: str) -> Iterator[None]:
         """Turn an `OSError` into a `StorageError` that says "cannot <action> <address>"."""
@@ -153,6 +190,12 @@ class Location(Struct, frozen=True):
         except OSError as error:
             reason = str(error).partition("\n")[0]
             raise StorageError(f"cannot {action} {self}: {reason}", hint=self._hint) from error
+
+
+@lru_cache(maxsize=8)
+def _object_store(store: StoreSettings, bucket: str, attempts_max: int | None = None) -> "ObjectStore":
+    """Keep the client, and with it the temporary keys that it has fetched."""
+    return store.object_store(bucket, attempts_max=attempts_max)
 
 
 def parse_location(address: str | Path, *, what: str = "address") -> Location:

@@ -44,7 +44,7 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
         bytes_per_wave_max: the amount of the log in one commit.
         follow: whether to keep exporting new records until a stop request.
         interval_s: the pause between the passes of a following export.
-        is_paced: whether a following upsert waits longer after a commit that rewrote much of its table.
+        is_paced: whether a following export waits longer after many commits, or after a costly one.
         metrics_address: the host and the port at which to serve metrics.
     """
 

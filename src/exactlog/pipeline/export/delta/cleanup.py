@@ -5,7 +5,7 @@ import re
 from functools import partial
 from typing import Final
 
-from exactlog.pipeline.export.delta.log import DeltaLog
+from exactlog.pipeline.export.delta.log import RETENTION, DeltaLog
 from exactlog.pipeline.export.table.rewrite import CHANGE_FOLDER
 
 RETENTION_S_DEFAULT: Final = 7 * 24 * 3600
@@ -18,9 +18,14 @@ _INTERVAL: Final = re.compile(r"(?:interval\s+)?(\d+)\s+(second|minute|hour|day|
 _SECONDS: Final = {"second": 1, "minute": 60, "hour": 3600, "day": 86_400, "week": 604_800}
 
 
+def has_retention(log: DeltaLog) -> bool:
+    """Return whether the table states its retention, as each new table does."""
+    return RETENTION in log.table.metadata().configuration
+
+
 def retention_s(log: DeltaLog) -> int:
     """Return how long the table keeps the files of its earlier versions. An unknown notation counts as a century."""
-    text = log.table.metadata().configuration.get("delta.deletedFileRetentionDuration")
+    text = log.table.metadata().configuration.get(RETENTION)
     if text is None:
         return RETENTION_S_DEFAULT
     match = _INTERVAL.fullmatch(text.strip().lower())
@@ -41,6 +46,4 @@ def vacuum(log: DeltaLog) -> None:
         unused = {*find(hours), *find(max(hours or 0, _UNLISTED_HOURS_MIN), full=True)}
     depth = len(log.table.metadata().partition_columns)
     data_file = re.compile(rf"(?:{CHANGE_FOLDER}/)?(?:[^/=]+=[^/]*/){{{depth}}}part-[^/]*\.parquet")
-    for path in unused - {file.path for file in log.files()}:
-        if data_file.fullmatch(path):
-            log.location.child(path).delete()
+    log.location.delete_files(filter(data_file.fullmatch, unused - {file.path for file in log.files()}))

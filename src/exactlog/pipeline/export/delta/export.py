@@ -49,7 +49,7 @@ def export_delta(
     """Append the committed records that a Delta table lacks. Create the table if it does not exist.
 
     Each record is exported once, even if runs are killed, repeated or concurrent. Several topics may share a table. A
-    killed run leaves unreferenced files, which Delta's vacuum deletes.
+    run also merges small files, and deletes the history that is older than the table's retention.
 
     Args:
         spark: a session, such as that of `exactlog.pipeline.session()`.
@@ -74,9 +74,9 @@ def export_delta(
         accept_loss: the codes of the errors to continue after, such as `["records-lost"]`, or True for every loss.
         bytes_per_task: the amount of the log that one task reads. The default is 64 MiB.
         bytes_per_commit: the amount of the log in one commit. The default is 4 GiB.
-        follow: whether to keep exporting new records until `is_stopping` returns True, and to maintain the table.
-        interval_s: the pause between the passes of a following export. By default it is 5 seconds, and up to 5 minutes
-            after an upsert has rewritten much of the table.
+        follow: whether to keep exporting new records until `is_stopping` returns True.
+        interval_s: the pause between the passes of a following export. By default it is 5 seconds. It grows to a minute
+            while records keep arriving, and to at most 5 minutes after an upsert has rewritten much of the table.
         metrics_address: the `PORT` on loopback, or the `HOST:PORT`, at which the run serves `/metrics`.
         upsert: whether to keep only the latest row of each topic and key. A record without a value deletes its key.
         order_by_timestamp: whether the records' timestamps decide which record is the latest if a key is in several

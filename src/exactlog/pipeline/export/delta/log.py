@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("exactlog.pipeline")
 
 LOG: Final = "_delta_log"
+RETENTION: Final = "delta.deletedFileRetentionDuration"
 _COMMIT_ID: Final = "exactlogCommitId"
 _CHECKPOINT_INTERVAL: Final = 10
 """Spark's default. With that of delta-rs, which is 100, each load would read 50 commits on average."""
@@ -281,6 +282,13 @@ def commit_info(location: Location, version: int) -> dict[str, Any] | None:
     return next((action["commitInfo"] for action in actions if action.get("commitInfo")), {})
 
 
+def added_names(location: Location, version: int) -> set[str]:
+    """Return the names of the data files that a commit adds, without their directories."""
+    lines = (commit_file(location, version).read() or b"").splitlines()
+    actions = (json.loads(line).get("add") for line in lines if b'"add"' in line)
+    return {unquote(action["path"]).rpartition("/")[2] for action in actions if action}
+
+
 def commit_file(location: Location, version: int) -> Location:
     return location.child(f"{LOG}/{commit_name(version)}")
 
@@ -308,6 +316,7 @@ def _create(location: Location, schema: "Schema", partition_by: Sequence[str]) -
         schema,
         [],
         partition_by=list(partition_by),
+        configuration={RETENTION: "interval 7 days"},
         storage_options=storage_options(location),
         commit_properties=CommitProperties(max_commit_retries=0),
     )

@@ -19,8 +19,9 @@ import logging
 from collections.abc import Iterable, Mapping
 from itertools import takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
+from urllib.parse import unquote
 
-from exactlog.pipeline.export.delta.log import LOG, commit_info, open_table
+from exactlog.pipeline.export.delta.log import LOG, added_names, commit_info, open_table
 from exactlog.pipeline.export.delta.transactions import read_tail
 from exactlog.pipeline.export.losses import how_to_accept
 from exactlog.pipeline.export.plan import ExportedUpTo
@@ -257,10 +258,13 @@ class DeltaProgress:
 
         if restore not in self._restored_versions:
             files = set(self._at(restore).file_uris())
+            names = {unquote(uri).rpartition("/")[2] for uri in files}
+            # Opening an old version replays up to a day of commits, so its own commit is checked first.
             matches = (
                 version
                 for version in reversed(range(restore))
-                if set(open_table(self._location, version).file_uris()) == files
+                if added_names(self._location, version) <= names
+                and set(open_table(self._location, version).file_uris()) == files
             )
             try:
                 self._restored_versions[restore] = next(matches)

@@ -22,7 +22,7 @@ from exactlog.core.log.commit_spans import SpanLookup
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.columns.evolution import covers, extended, needs_rewrite
 from exactlog.pipeline.export.columns.export_columns import ExportColumns
-from exactlog.pipeline.export.delta import cleanup
+from exactlog.pipeline.export.delta import checkpoints, cleanup
 from exactlog.pipeline.export.delta.features import DeltaFeatures, enable_local_times
 from exactlog.pipeline.export.delta.log import Change, DeltaError, DeltaLog, first_line
 from exactlog.pipeline.export.delta.progress import (
@@ -195,7 +195,7 @@ class DeltaTarget:
         if self._is_upsert:
             discard_files(root, files)
 
-    def maintain(self) -> None:
+    def maintain(self, *, is_following: bool = True) -> None:
         if self._compacted_version != self._log.table.version():
             if files_to_merge(self._log.files(), is_upsert=self._is_upsert):
                 self._transact(self._compaction, self._wanted)
@@ -204,6 +204,9 @@ class DeltaTarget:
         if self._vacuumed_at is None or time.monotonic() - self._vacuumed_at >= interval_s:
             self._vacuumed_at = time.monotonic()
             self._load()
+            checkpoints.delete_superseded(self._location, now_s=time.time())
+            if not (is_following or cleanup.has_retention(self._log)):
+                return
             try:
                 cleanup.vacuum(self._log)
             except LibraryError as error:

@@ -22,7 +22,7 @@ class LogTail(Struct):
 
 def read_tail(table: Location, version: int) -> LogTail | None:
     """Return None unless the snapshot consists of commits and at most the last checkpoint, in a single file."""
-    checkpoint = _last_checkpoint(table)
+    checkpoint = last_checkpoint(table)
     if checkpoint > version:
         return None
     tail = LogTail()
@@ -48,7 +48,7 @@ def read_tail(table: Location, version: int) -> LogTail | None:
     return tail
 
 
-def _last_checkpoint(table: Location) -> int:
+def last_checkpoint(table: Location) -> int:
     """Return its version, or -1. The protocol makes this file a hint, which may be missing or incomplete."""
     try:
         return int(json.loads(table.child(f"{LOG}/_last_checkpoint").read() or b"")["version"])

@@ -14,7 +14,9 @@ from exactlog.pipeline.locations import Location
 _AGE: Final = "history.expire.max-snapshot-age-ms"
 _COUNT: Final = "exactlog.history.max-snapshots"
 _DAY_MS: Final = 24 * 3600 * 1000
-HISTORY_PROPERTIES: Final = {_AGE: str(_DAY_MS), _COUNT: "100"}
+_EVERY_RUN: Final = "exactlog.history.expire-in-every-run"
+_LIMITS: Final = {_AGE: str(_DAY_MS), _COUNT: "100"}
+HISTORY_PROPERTIES: Final = _LIMITS | {_EVERY_RUN: "true"}
 """The history of a new table. The count bounds the cost of a commit, and applies until the owner sets another age."""
 
 _SLACK: Final = 1.1
@@ -23,6 +25,13 @@ _ORPHAN_AGE_S: Final = 7 * 24 * 3600
 _EXPORTED_FILE: Final = re.compile(
     r"data/([^/=]+=[^/]*/)*part-\d+-[0-9a-f]{32}\.parquet|metadata/(snap-[-0-9a-f]+|[-0-9a-f]+-m\d+)\.avro"
 )
+
+
+def has_retention(table: Table) -> bool:
+    """Return whether the table is new, or its owner has set a limit. Earlier releases set `_LIMITS` without asking."""
+    if _EVERY_RUN in table.properties:
+        return table.properties[_EVERY_RUN].lower() == "true"
+    return _AGE in table.properties and not _LIMITS.items() <= table.properties.items()
 
 
 def retention_ms(table: Table) -> int:
@@ -41,9 +50,8 @@ def delete_unused(root: Location, table: Table, paths: set[str], manifests: Mani
     if table.properties.get("gc.enabled", "true").lower() != "true":
         return
     names = set(map(basename, needed))  # Another writer may spell a directory differently.
-    for path in paths:
-        if basename(path) not in names and path.startswith(f"{root.path}/"):
-            Location(path, root.store).delete()
+    inside = (path.removeprefix(f"{root.path}/") for path in paths if path.startswith(f"{root.path}/"))
+    root.delete_files(path for path in inside if basename(path) not in names)
 
 
 def old_files(root: Location) -> set[str]:

@@ -196,12 +196,14 @@ class IcebergTarget:
         if self._options.upsert:
             discard_files(self.layout().root, files)
 
-    def maintain(self) -> None:
+    def maintain(self, *, is_following: bool = True) -> None:
         with library_errors(f"maintain {self._address}"):
             if self._compacted_version != self.version() and self._has_planned_layout():
                 if files_to_merge(self._files(), is_upsert=self._options.upsert):
                     self._transact(self._compact, self._wanted)
                 self._compacted_version = self.version()
+            if not (is_following or cleanup.has_retention(self._table)):
+                return
             if cleanup.due_snapshots(self._table):
                 self._expire_snapshots()
             if self._vacuumed_at is None or time.monotonic() - self._vacuumed_at >= _VACUUM_INTERVAL_S:

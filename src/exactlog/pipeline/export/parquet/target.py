@@ -64,6 +64,8 @@ STATE: Final = "_exactlog"
 BATCH: Final = "batch"
 _STAGING: Final = "staging-"
 _READY: Final = "ready-"
+_MANIFESTS_KEPT: Final = 100
+"""Only the newest is read. The others keep their names taken, which stops a second run where locks do not work."""
 _LAYOUT: Final = 1
 _LAYOUT_PARTITIONED: Final = 2
 """The layout of a manifest with `partition_by`, which an older release would ignore."""
@@ -210,8 +212,10 @@ class ParquetTarget:
                     name,
                 )
 
-    def maintain(self) -> None:
-        """Do nothing, because a batch cannot be replaced atomically."""
+    def maintain(self, *, is_following: bool = True) -> None:  # noqa: ARG002  a manifest is not history
+        """Delete superseded manifests. Batches are not merged, because they cannot be replaced atomically."""
+        old = sorted(self._manifest_numbers())[:-_MANIFESTS_KEPT]
+        Location(str(self._state)).delete_files(_manifest_path(self._state, number).name for number in old)
 
     def version(self) -> int | None:
         return None if self._last is None else self._last.batch
@@ -282,8 +286,11 @@ class ParquetTarget:
         for left in (*self._state.glob(f"{_STAGING}*"), *self._state.glob(f"{_READY}*")):
             shutil.rmtree(left)
 
+    def _manifest_numbers(self) -> list[int]:
+        return [int(name.stem) for name in self._state.glob("*.json") if name.stem.isdecimal()]
+
     def _read_last(self) -> _Manifest | None:
-        numbers = [int(name.stem) for name in self._state.glob("*.json") if name.stem.isdecimal()]
+        numbers = self._manifest_numbers()
         return self._read(max(numbers)) if numbers else None
 
     def _read(self, number: int) -> _Manifest:

@@ -118,5 +118,5 @@ def export_settings(
         follow=follow,
         metrics_address=parse_metrics_address(metrics_address),
         interval_s=chosen.interval_s if interval_s is None else interval_s,
-        is_paced=follow and upsert and interval_s is None,
+        is_paced=follow and interval_s is None,
     )

@@ -132,6 +132,8 @@ class Export:
         """Export everything up to the current end of the log. Return False if a stop request interrupted that."""
         self.last_merge = MergeOutcome()
         is_first, self._has_started = not self._has_started, True
+        # Merging the files that a single run has just written would slow a one-time export, and nothing else is due.
+        maintains = self._settings.follow or self._target.stored_type() is not None
         if is_first:
             self._check_value_options()
             self._schema.open()
@@ -144,7 +146,7 @@ class Export:
                     self._mirrors.check_stale_rows()
                 self._mirrors.count_corrupt_rows(may_have_new=is_first or self._tally.corrupt > corrupt)
             self._tally.note(self._mirrors.take_notices())
-        if is_complete and self._settings.follow and self._schema.is_open:
+        if is_complete and maintains and self._schema.is_open:
             self._maintain()
         if self._schema.is_open:
             self._tally.version = self._target.version()
@@ -164,7 +166,7 @@ class Export:
 
     def _maintain(self) -> None:
         try:
-            self._target.maintain()
+            self._target.maintain(is_following=self._settings.follow)
         except ExactlogError as error:  # No row is at risk, and the next pass tries again.
             if not self._is_maintenance_failing:
                 _log.warning("the export could not compact or clean up its table: %s", error)

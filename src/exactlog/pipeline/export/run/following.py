@@ -16,7 +16,7 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.errors import SparkFailedError, SparkGoneError, WorkerFailedError, causes, explain
 from exactlog.pipeline.export.run.driver import Export, Progress, open_export
 from exactlog.pipeline.export.run.metrics import serving_metrics
-from exactlog.pipeline.export.run.pacing import pause_after
+from exactlog.pipeline.export.run.pacing import CommitBudget, pause_after
 from exactlog.pipeline.export.run.report import ExportReport, Tally
 from exactlog.pipeline.export.settings import ExportSettings
 
@@ -105,6 +105,7 @@ class TableJob:
         self._failures = 0
         self._retry_at = 0.0
         self._merge_at = 0.0
+        self._budget = CommitBudget()
 
     def run_pass(self, is_stopping: Callable[[], bool]) -> bool:
         """Export the new records, unless a retry is not due yet. Return False if a stop request interrupted that."""
@@ -136,16 +137,25 @@ class TableJob:
         self._resources.close()
 
     def _paced_pass(self, export: Export, is_stopping: Callable[[], bool]) -> bool:
-        """Run a pass, or only update the metrics if the last merge has earned a pause. Other tables do not wait."""
-        if time.monotonic() < self._merge_at:
+        """Run a pass, or only update the metrics if earlier commits have earned a pause. Other tables do not wait."""
+        began = time.monotonic()
+        if began < max(self._merge_at, self._budget.available_at):
             export.measure_lag()
             return True
+        commits = self.tally.commits
         is_complete = export.run_pass(is_stopping)
-        pause_s = pause_after(export.last_merge)
-        if self._settings.is_paced and pause_s > self._settings.interval_s:
+        if not self._settings.is_paced:
+            return is_complete
+        if self.tally.commits == commits + 1:  # A pass of several commits has a backlog.
+            self._budget.spend(began)
+        interval_s = self._settings.interval_s
+        if (pause_s := pause_after(export.last_merge)) > interval_s:
             self._merge_at = time.monotonic() + pause_s
             megabytes = export.last_merge.replaced_bytes / 1e6
+            pause_s = max(pause_s, self._budget.available_at - time.monotonic())
             self._progress(f"rewrote {megabytes:.1f} MB, so the next commit waits {pause_s:.0f} s; see --interval")
+        elif self._budget.available_at > time.monotonic() + interval_s and self.tally.is_new_warning("pace"):
+            self._progress("while records keep arriving, the export commits once a minute; see --interval")
         return is_complete
 
     def _fail(self, raised: Exception) -> None:

@@ -207,8 +207,7 @@ def unshared_error(problem: str) -> FilesMissingError:
 
 def discard_files(root: Location, files: Iterable[WrittenFile]) -> None:
     """Delete files that no commit will reference."""
-    for file in files:
-        root.child(file.path).delete()
+    root.delete_files(file.path for file in files)
 
 
 def gathered(rows: "Iterable[pa.RecordBatch | pa.Table]", *, bytes_max: int) -> "Iterator[pa.Table]":

@@ -149,8 +149,12 @@ class ExportTarget(Protocol):
             OutcomeUnknownError: the commit may or may not have happened.
         """
 
-    def maintain(self) -> None:
-        """Do the compaction and cleanup that are due. A following export calls it after each pass."""
+    def maintain(self, *, is_following: bool = True) -> None:
+        """Do the compaction and cleanup that are due. An export calls it after each pass.
+
+        A run that does not follow deletes history only if the table asks for that. Up to release 0.4.0 such runs
+        deleted none, so the owner of an older table may rely on all its versions.
+        """
 
     def version(self) -> int | None:
         """Return the version or batch number that readers currently see."""

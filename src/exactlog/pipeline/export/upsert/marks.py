@@ -79,9 +79,7 @@ class Marks:
         manifests = sorted((each for each in old if each.extension == "json"), key=lambda each: each.mtime_ns)
         kept_ids = {manifest_id, *(int(each.base_name.removesuffix(".json")) for each in manifests[-1:])}
         kept = {f"{each}.json" for each in kept_ids} | {file.name for each in kept_ids for file in self._files(each)}
-        for each in old:
-            if each.base_name not in kept:
-                self.folder.child(each.base_name).delete()
+        self.folder.delete_files(each.base_name for each in old if each.base_name not in kept)
 
     def _merge(self, files: Sequence[MarkFile]) -> MarkFile:
         return self.write(highest_ranks(pa.concat_tables(map(self._read, files))))

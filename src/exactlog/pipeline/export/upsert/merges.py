@@ -111,9 +111,8 @@ class Upserts:
         """Delete the marks that no retained version needs, and the staged files of killed runs."""
         now = time.time()
         self._marks.vacuum(marks_id, before_s=now - max(_ABANDONED_S, retention_s))
-        for file in self.staging.root.list_files():
-            if file.mtime_ns < (now - _ABANDONED_S) * 1e9:
-                self.staging.root.child(file.base_name).delete()
+        abandoned = (file for file in self.staging.root.list_files() if file.mtime_ns < (now - _ABANDONED_S) * 1e9)
+        self.staging.root.delete_files(file.base_name for file in abandoned)
 
     def _parts(
         self, ranges: Sequence[KeyRange], staged: Sequence[WrittenFile], files: Sequence[StoredFile], marks_id: int
