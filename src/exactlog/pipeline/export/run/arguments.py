@@ -1,8 +1,8 @@
 """Turns the keyword arguments that all exports share into their settings. `export_delta` documents them."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Unpack
+from typing import Any, Final, Unpack
 
 from msgspec.structs import replace
 
@@ -23,7 +23,7 @@ from exactlog.pipeline.typed.value_conventions import ValueFormat
 
 
 class ExportArguments(TableArguments, total=False):
-    """The arguments of `export_settings`, as far as all formats share them."""
+    """The arguments that all formats share."""
 
     path: str | Path | None
     bootstrap: str | Connection | None
@@ -44,33 +44,29 @@ class ExportArguments(TableArguments, total=False):
     metrics_address: str | int | None
 
 
+_RUN_ARGUMENTS: Final = ExportArguments.__optional_keys__ - TableArguments.__optional_keys__
+
+
+def passed_arguments(parameters: Mapping[str, Any]) -> dict[str, Any]:
+    """Take the `locals()` of a public function that spells out the shared arguments, and return those arguments."""
+    named = {name: value for name, value in parameters.items() if name in ExportArguments.__optional_keys__}
+    return dict(**named, **parameters["options"])
+
+
 def export_settings(
     *,
     kind: str = "delta",
     catalog: str | None = None,
-    path: str | Path | None = None,
-    bootstrap: str | Connection | None = None,
     topics: Sequence[str] = (),
-    connector: Connector = "exactlog",
-    schema: str | None = None,
-    flatten: bool = False,
-    transform: Transform | None = None,
-    partition_by: Sequence[str] = (),
-    partition_by_date: bool = True,
-    version_as_of: int | None = None,
-    timestamp_as_of: str | int | None = None,
-    fail_on_data_loss: bool = True,
-    accept_loss: bool | Collection[str] = False,
-    bytes_per_task: int | None = None,
-    bytes_per_commit: int = BYTES_PER_WAVE_DEFAULT,
-    follow: bool = False,
-    interval_s: float | None = None,
-    metrics_address: str | int | None = None,
     upsert: bool = False,
     order_by_timestamp: bool = False,
-    **others: Unpack[TableArguments],
+    **given: Unpack[ExportArguments],
 ) -> ExportSettings:
     """Validate the arguments as far as possible without Spark. Raises `InvalidOptionError`."""
+    flatten = given.get("flatten", False)
+    partition_by_date = given.get("partition_by_date", True)
+    fail_on_data_loss = given.get("fail_on_data_loss", True)
+    follow = given.get("follow", False)
     check_flags(
         flatten=flatten,
         partition_by_date=partition_by_date,
@@ -79,23 +75,23 @@ def export_settings(
         upsert=upsert,
         order_by_timestamp=order_by_timestamp,
     )
-    log = options_of_log(None if path is None else str(path).removeprefix("file://"), bootstrap, topics)
-    named = {"versionAsOf": version_as_of, "timestampAsOf": timestamp_as_of, "maxBytesPerPartition": bytes_per_task}
-    given = {name: str(value) for name, value in named.items() if value is not None}
-    columns = column_list(partition_by)
+    log = _log_options(given, topics)
+    columns = column_list(given.get("partition_by", ()))
     chosen = table_format(kind, upsert=upsert, catalog=catalog)
-    value_format: dict[str, Any] = dict(others)
-    passed_on = {name: value_format.pop(name) for name in others if name in TableOptions.__struct_fields__}
-    given |= options_of_wait(value_format.pop("wait_for_transactions", None))
-    stated = ValueFormat(**value_format)
+    others: dict[str, Any] = {name: value for name, value in given.items() if name not in _RUN_ARGUMENTS}
+    passed_on = {name: others.pop(name) for name in TableOptions.__struct_fields__ if name in others}
+    log |= options_of_wait(others.pop("wait_for_transactions", None))
+    stated = ValueFormat(**others)  # This rejects an unknown argument.
+    schema = given.get("schema")
     if schema is None and (flatten or not stated.is_default):
         schema = stated.implied_schema
-    options = replace(parse_read_options(log | given | stated.options()), value_schema=schema)
+    options = replace(parse_read_options(log | stated.options()), value_schema=schema)
     if follow and options.transaction_wait_ms is not None:
         raise InvalidOptionError(
             "wait_for_transactions cannot be combined with follow",
             hint="Remove it. A following export gets the hidden records when the transaction ends.",
         )
+    accept_loss = given.get("accept_loss", False)
     table = TableOptions(
         partition_by=columns,
         upsert=upsert,
@@ -104,19 +100,31 @@ def export_settings(
         bytes_per_task=options.bytes_per_partition_max,
         **passed_on,
     )
+    interval_s = given.get("interval_s")
     return ExportSettings(
         kind=kind,
         table=table,
-        transform=transform,
+        transform=given.get("transform"),
         options=options,
-        connector=connector,
+        connector=given.get("connector", "exactlog"),
         schema=schema,
         is_flat=flatten,
         is_ordered_by_timestamp=order_by_timestamp,
         is_by_date=(flat_name(DATE) if flatten else DATE) in columns if columns else partition_by_date,
-        bytes_per_wave_max=bytes_per_commit,
+        bytes_per_wave_max=given.get("bytes_per_commit", BYTES_PER_WAVE_DEFAULT),
         follow=follow,
-        metrics_address=parse_metrics_address(metrics_address),
+        metrics_address=parse_metrics_address(given.get("metrics_address")),
         interval_s=chosen.interval_s if interval_s is None else interval_s,
         is_paced=follow and interval_s is None,
     )
+
+
+def _log_options(given: ExportArguments, topics: Sequence[str]) -> dict[str, str]:
+    path = given.get("path")
+    log = options_of_log(None if path is None else str(path).removeprefix("file://"), given.get("bootstrap"), topics)
+    named = {
+        "versionAsOf": given.get("version_as_of"),
+        "timestampAsOf": given.get("timestamp_as_of"),
+        "maxBytesPerPartition": given.get("bytes_per_task"),
+    }
+    return log | {name: str(value) for name, value in named.items() if value is not None}
