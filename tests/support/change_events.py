@@ -46,9 +46,10 @@ class SourceTable:
         self._producer = Producer(self._config | {"linger.ms": 0})
         self._clock_ms = count(time.time_ns() // 10**6 - 60_000)
 
-    def write(self, number, mark="false", **row):
+    def write(self, number, mark="false", op=None, **row):
+        op = op or ("u" if any(number == sent for sent, _ in self.sent) else "c")
         source = {"connector": self.connector, "snapshot": mark, "ts_ms": next(self._clock_ms)}
-        event = {"op": "u" if mark == "false" else "r", "after": {"id": number, **row}, "source": source}
+        event = {"op": op if mark == "false" else "r", "after": {"id": number, **row}, "source": source}
         if self.columns is not None:
             columns = {"id": required(INT), **self.columns}
             fields = [{"field": name, "optional": True, **column} for name, column in columns.items()]

@@ -196,7 +196,7 @@ def test_avro_declarations_are_followed_too(kind):
     def write(types, **row):
         schema = record("Envelope", op="string", after=["null", record("Value", id="int", **types)])
         schema_id = Api(broker.registry_url).register(f"version-{len(types)}", schema)
-        broker.produce(TOPIC, avro(schema, {"op": "u", "after": row}, schema_id), key={"id": row["id"]})
+        broker.produce(TOPIC, avro(schema, {"op": "c", "after": row}, schema_id), key={"id": row["id"]})
 
     created = {"type": "long", "connect.name": "io.debezium.time.Timestamp"}
     with Broker(registry=True) as broker:
@@ -248,3 +248,17 @@ def test_column_that_was_added_again_is_outdated_but_not_reported_as_dropped(sou
         source.write(number)
 
     assert findings(source.mirror()) == {("column-outdated", "email")}
+
+
+@pytest.mark.parametrize(("kind", "source"), [("delta", 2), ("iceberg", 1)], indirect=True)
+def test_outdated_column_is_withdrawn_once_every_row_is_newer_than_its_migration(source):
+    source.snapshot(0, 1)
+    source.columns = {"tier": TEXT | {"default": "basic"}}
+    source.write(0, tier="gold")
+    for event in source.sent[1:]:  # A restarted connector gives the old row a new offset.
+        source.send(*event)
+    assert findings(source.mirror()) == {("column-outdated", "tier")}
+
+    source.write(1, tier="basic")
+
+    assert source.mirror().notices == source.mirror().notices == ()

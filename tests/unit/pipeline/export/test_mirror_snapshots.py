@@ -5,7 +5,10 @@ import pytest
 
 from exactlog.errors import InvalidOptionError
 from exactlog.pipeline.export.run import following
-from tests.support.change_events import DATE, TOPIC, findings
+from exactlog.testing import Broker
+from tests.support.change_events import DATE, TOPIC, SourceTable, findings
+from tests.support.export_targets import Delta
+from tests.support.waiting import wait_until
 
 delta = pytest.mark.parametrize("kind", ["delta"], indirect=True)
 tables = pytest.mark.parametrize("kind", ["delta", "iceberg"], indirect=True)
@@ -22,7 +25,7 @@ def test_rows_that_a_snapshot_did_not_send_are_reported_and_removed_only_on_requ
     assert findings(source.mirror(bytes_per_commit=1)) == findings(source.mirror()) == {("stale-rows", 3)}
     assert len(source.mirrored()) == 7
     assert findings(source.mirror(remove_stale_rows=True)) == {("stale-rows-removed", 3)}
-    source.write(0)
+    source.write(0, op="c")
     assert source.mirror().notices == ()
     assert sorted(source.mirrored()) == [0, 1, 2, 3, 6]
 
@@ -159,3 +162,37 @@ def test_skipped_truncate_is_reported_until_a_later_snapshot(source):
     assert findings(source.mirror(accept_loss=["change-not-applied"])) == findings(source.mirror()) == MISSING
     source.snapshot(3, 4)
     assert findings(source.mirror()) == {("stale-rows", 3)}
+
+
+@pytest.mark.parametrize(("kind", "op"), [("delta", "u"), ("iceberg", "d")], indirect=["kind"])
+def test_change_of_a_row_that_the_table_never_had_is_reported_until_a_snapshot(source, op):
+    source.write(1, op=op)
+    source.write(2)
+
+    assert findings(source.mirror(bytes_per_commit=1)) == findings(source.mirror()) == MISSING
+    source.write(3, op=op)
+    source.snapshot(1, 2, 3, 4)
+    assert source.mirror().notices == ()
+
+
+@delta
+def test_repeated_changes_of_a_deleted_row_are_no_sign_of_missing_rows(source):
+    for operations in ("cud", "ud"):
+        for op in operations:
+            source.write(1, op=op)
+        assert source.mirror().notices == ()
+
+
+def test_update_whose_insert_was_compacted_is_no_sign_of_missing_rows(tmp_path):
+    def is_compacted():
+        broker.clock.advance_ms(60_000)
+        return broker.records(TOPIC)[0].offset > 0
+
+    with Broker() as broker:
+        broker.create_topic(TOPIC, config={"cleanup.policy": "compact", "max.compaction.lag.ms": "1"})
+        source = SourceTable(broker, Delta(tmp_path))
+        for number in (1, 1, 2):
+            source.write(number)
+        wait_until(is_compacted)
+
+        assert source.mirror().notices == ()

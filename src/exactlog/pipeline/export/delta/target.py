@@ -93,6 +93,7 @@ class DeltaTarget:
                 f"the Delta library misreads the target {location}, which has a backslash or an escape such as %20",
                 hint="Use a path without them.",
             )
+        self.state_of_merge: Callable[[MergeOutcome], ExportState] = lambda _: ExportState()
         self._location = location
         self._options = options
         self._tasks = tasks
@@ -350,6 +351,7 @@ class DeltaTarget:
         self._create_change_folder(rewrites)
         removed, marks_id = self._upserts.merge(staged, self._log.files(), marks_id, rewrites, self._spans)
         own = {UPSERT_ID: self._log.table.version(), MARKS_ID: marks_id}
+        own |= progress_transactions(self.state_of_merge(self.last_merge()).entries(), base=self._log.table.version())
         return Change(
             added=rewrites.added, removed=removed, changes=rewrites.changes, transactions={**transactions, **own}
         )

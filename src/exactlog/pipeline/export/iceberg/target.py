@@ -99,6 +99,7 @@ class IcebergTarget:
     can_widen = True
 
     def __init__(self, target: str | Path, options: TableOptions, tasks: Tasks) -> None:
+        self.state_of_merge: Callable[[MergeOutcome], ExportState] = lambda _: ExportState()
         self._address = table_address(target, options.catalog)
         self._options = options
         self._tasks = tasks
@@ -329,6 +330,7 @@ class IcebergTarget:
         removed, marks_id = upserts.merge(staged, self._files(), progress.marks, rewrites, self._spans)
         self._last_merge = upserts.outcome
         operation = Operation.OVERWRITE if removed else Operation.APPEND
+        progress = progress.advanced(self.state_of_merge(upserts.outcome).entries(), None)
         progress = progress.merged(marks_id, rewrites.hash_change)
         self._add_snapshot(transaction, operation, progress, added=rewrites.added, removed=removed)
 

@@ -40,7 +40,8 @@ class Migrations:
     def follow(self, partitions: Iterable[Sequence[EventRun]], undeclared: t.StructType | None) -> None:
         """Take the runs of each partition. `undeclared` is the type of rows that no recorded declaration describes."""
         state = self._state
-        for run in heapq.merge(*partitions, key=lambda each: each.rank):
+        runs = list(heapq.merge(*partitions, key=lambda each: each.rank))
+        for run in runs:
             new = run.declaration
             if new is None:
                 continue
@@ -59,6 +60,8 @@ class Migrations:
             state.declaration = new
             state.declared_at = run.rank
             state.fingerprints.add(new.fingerprint)
+        for run in runs:
+            self._outdate_through(run)
 
     def notices(self, table: t.StructType) -> Iterator[MirrorNotice]:
         """Report the columns of a table that the steps have dropped, or converted to their present type."""
@@ -72,6 +75,19 @@ class Migrations:
                     yield column_dropped(self._topic, field.name)
             elif new.data_type == field.dataType and can_convert(old.data_type, new.data_type):
                 yield column_converted(self._topic, field.name, old=old.type_name, new=new.type_name)
+
+    def _outdate_through(self, run: EventRun) -> None:
+        """Keep the rows of old events that the connector has repeated from counting as newer than a migration."""
+        state = self._state
+        if run.declaration is None or run.last is None or state.declaration is None:
+            return
+        after = Position(run.last.partition, run.last.offset + 1, run.last.time_ms + 1)
+        for name, outdated in state.outdated.items():
+            old = run.declaration.find(name)
+            new = state.declaration.find(name)
+            is_older = old is None or new is None or _effect_of_change(old, new) is not None
+            if is_older and after.is_after(outdated.since):
+                state.outdated[name] = OutdatedColumn(after, outdated.reason)
 
     def _compare(self, old: Declaration, new: Declaration, run: EventRun) -> None:
         left = [column.name for column in old.columns if new.find(column.name) is None]

@@ -4,18 +4,20 @@ A pass takes these steps, and one that is killed repeats them:
 
 1. `resume` loads each topic's state, and notes where events were deleted before their export.
 2. `follow` compares the declarations of the new events. It adds, converts and fills columns in commits of their own.
-3. The merges commit the rows, together with the result of `record`.
+3. The merges commit the rows, together with the result of `record` and any sign of missing rows.
 4. `check_stale_rows` counts or removes the rows that the last snapshot did not send.
-5. `count_corrupt_rows` counts the rows that are marked in `_corrupt_record`.
+5. `check_outdated_columns` withdraws the notices that no row is old enough for.
+6. `count_corrupt_rows` counts the rows that are marked in `_corrupt_record`.
 """
 
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from copy import deepcopy
 
 from msgspec.structs import replace
 from pyspark.sql.types import StructType
 
+from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.export.mirror.column_types import kept_types, undeclared_fields
 from exactlog.pipeline.export.mirror.decoding import EventDecoder
@@ -34,10 +36,11 @@ from exactlog.pipeline.export.mirror.state import MirrorState, read_mirror_state
 from exactlog.pipeline.export.mirror.stored_rows import CorruptRows, StaleRows
 from exactlog.pipeline.export.mirror.table_changes import MirrorSchema, change_types, fill_defaults
 from exactlog.pipeline.export.plan import Gap
+from exactlog.pipeline.export.state import ExportState
 from exactlog.pipeline.export.table.events import TableEvent
 from exactlog.pipeline.export.table.files import WrittenFile
 from exactlog.pipeline.export.table.snapshot_marks import Position
-from exactlog.pipeline.export.table.target import UpsertTarget
+from exactlog.pipeline.export.table.target import MergeOutcome, UpsertTarget
 
 
 class Mirrors:
@@ -47,15 +50,25 @@ class Mirrors:
         decoder: decodes the events of the current pass.
     """
 
-    def __init__(self, target: UpsertTarget, schema: MirrorSchema, *, removes_stale_rows: bool) -> None:
+    def __init__(
+        self,
+        target: UpsertTarget,
+        schema: MirrorSchema,
+        histories: Callable[[Collection[TopicPartition]], Mapping[TopicPartition, PartitionHistory]],
+        *,
+        removes_stale_rows: bool,
+    ) -> None:
         self.decoder: EventDecoder | None = None
         self._target = target
+        self._target.state_of_merge = self._record_unknown_rows
         self._schema = schema
+        self._histories = histories
         self._removes_stale_rows = removes_stale_rows
         self._states: dict[str, MirrorState] = {}
         self._stored: dict[str, tuple[int | None, MirrorState]] = {}  # The id and the contents of each one's file.
         self._new_gaps: Mapping[TopicPartition, Gap] = {}
         self._stale: dict[str, StaleRows] = {}
+        self._outdated: dict[tuple[str, Position], StaleRows] = {}
         self._corrupt = CorruptRows()
         self._followed: list[MirrorNotice] = []
 
@@ -117,8 +130,30 @@ class Mirrors:
             add_marks(state, (mark for file in files for mark in file.snapshot_marks if mark.topic == topic))
             if is_last:
                 apply_whole_snapshot(state)
+        return self._write_states()
+
+    def _record_unknown_rows(self, merge: MergeOutcome) -> ExportState:
+        """Take a change of a row that the table never had for a gap, because other rows are probably missing too."""
+        for event in merge.unknown:
+            state = self._states[event.topic]
+            position = Position(event.partition, event.offset, event.time_ms)
+            is_repaired = state.snapshot_start is not None and not position.is_after(state.snapshot_start)
+            if state.gaps or is_repaired:
+                continue
+            name = TopicPartition(event.topic, event.partition)
+            if event.offset >= self._histories([name])[name].compacted_end:  # Compaction removes a row's insert.
+                state.gaps[event.partition] = position
+        return ExportState(mirrors=self._write_states())
+
+    def _write_states(self) -> dict[str, int]:
+        for topic, state in self._states.items():
             if state != self._stored[topic][1]:
                 self._stored[topic] = write_mirror_state(self._target.table_root(), state), deepcopy(state)
+        return self.state_ids
+
+    @property
+    def state_ids(self) -> dict[str, int]:
+        """The id of the state that was written last for each topic."""
         return {topic: state_id for topic, (state_id, _) in self._stored.items() if state_id is not None}
 
     def check_stale_rows(self) -> None:
@@ -136,6 +171,19 @@ class Mirrors:
             if stale.count:
                 self._followed.append(stale_rows_removed(topic, stale.count))
             state.snapshot_start = None  # The next commit stores this. Until then, a new run counts again.
+
+    def check_outdated_columns(self) -> None:
+        """Forget an outdated column once every row was sent after its migration. The next commit stores that."""
+        earlier = self._outdated
+        self._outdated = {}
+        for topic, state in self._states.items():
+            for since in {each.since for each in state.outdated.values()}:
+                start = since._replace(partition=-1) if state.has_replaced_log else since
+                older = earlier.get((topic, start)) or StaleRows(topic, start, removes=False, with_doubtful=True)
+                self._target.rewrite_files(older)
+                self._outdated[topic, start] = older
+                if not older.count:
+                    state.outdated = {name: each for name, each in state.outdated.items() if each.since != since}
 
     def count_corrupt_rows(self, *, may_have_new: bool) -> None:
         """Count the marked rows, unless the table is known to have none."""

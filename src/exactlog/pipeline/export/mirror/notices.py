@@ -71,7 +71,8 @@ def type_kept(topic: str, column: str, *, kept: str, declared: str, may_differ: 
 
 def rows_missing(topic: str) -> MirrorNotice:
     message = (
-        "the table may lack rows or changes, because events were deleted before their export or could not be applied"
+        "the table may lack rows or changes, because an event changed a row that the table never had, or because "
+        "events were deleted before their export or could not be applied"
     )
     return MirrorNotice(topic=topic, kind="rows-missing", may_differ=True, message=message, remedy=_TAKE_SNAPSHOT)
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 import msgspec
 import pyarrow as pa
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
@@ -48,12 +49,14 @@ class EventRun(Struct, frozen=True):
     Attributes:
         source_ms: when the database made the first change, or 0.
         doubtful_defaults: the columns whose declared default may not be the database's.
+        last: its last event, if the scan has reached that.
     """
 
     start: Position
     declaration: Declaration | None
     source_ms: int = 0
     doubtful_defaults: frozenset[str] = frozenset()
+    last: Position | None = None
 
     @property
     def rank(self) -> tuple[int, int, int]:
@@ -80,6 +83,8 @@ def scan_runs(spark: "SparkSession", options: ReadOptions, tasks: Sequence[Seque
         for name, run in found:
             if not runs[name] or runs[name][-1].declaration != run.declaration:
                 runs[name].append(run)
+            else:
+                runs[name][-1] = replace(runs[name][-1], last=run.last)
     return dict(runs)
 
 
@@ -87,12 +92,16 @@ def _runs_in(source: Source, pieces: Sequence[Slice], options: ReadOptions) -> l
     reader = _Reader(options)
     found = []
     for piece in pieces:
-        last: EventRun | None = None
+        runs: list[EventRun] = []
         for records in tolerant_rows(source, [piece], _RECORDS):
+            last_indexes = {}
             for index, declaration, decode in reader.declarations(records):
-                if last is None or declaration is not last.declaration:
-                    last = _new_run(position_at(records, index), declaration, decode)
-                    found.append((TopicPartition(piece.topic, piece.partition), last))
+                if not runs or declaration is not runs[-1].declaration:
+                    runs.append(_new_run(position_at(records, index), declaration, decode))
+                last_indexes[len(runs) - 1] = index
+            for number, index in last_indexes.items():
+                runs[number] = replace(runs[number], last=position_at(records, index))
+        found += [(TopicPartition(piece.topic, piece.partition), run) for run in runs]
     return found
 
 

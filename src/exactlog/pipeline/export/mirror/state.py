@@ -39,7 +39,7 @@ class MirrorState(Struct):
         dropped: the names of the columns that have left, in lower case.
         fills: the columns whose default applies to events from before they were added, by name in lower case.
         outdated: the columns that need a snapshot.
-        gaps: where the deleted or skipped events of each partition end, until a snapshot makes up for them.
+        gaps: where the missing or skipped events of each partition end, until a snapshot makes up for them.
         marks: the marks of snapshots after the last complete one.
         snapshot_start: the first event of that one, until the table is known to have no older row.
         has_replaced_log: whether rows may have the offsets of a log that was recreated or restored.

@@ -1,9 +1,9 @@
 """The tasks that convert, fill, count and remove a mirror's stored rows without an event."""
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -21,6 +21,7 @@ from exactlog.pipeline.typed.value_schema import CORRUPT
 _POSITION: Final = ("topic", "partition", "offset", "timestamp", "timestamp_type")
 _DELIVERY_MS_MAX: Final = 300_000
 """With the broker's timestamps, a snapshot's rows in other partitions may be this much older than its first row."""
+_Select: TypeAlias = Callable[[pa.Table, ExportColumns], pa.Array]
 
 
 def retype_rows(rows: pa.Table, columns: ExportColumns, *, old: pa.Schema) -> pa.Table:
@@ -50,26 +51,30 @@ def fill_files(
 
 
 class StaleRows:
-    """The `FileRewrite` for the rows of a topic that are older than the start of a snapshot.
+    """The `FileRewrite` for the rows of a topic that are older than the start of a snapshot, or than a migration.
+
+    Args:
+        with_doubtful: whether a row counts although the broker's timestamps cannot prove that it is older.
 
     Attributes:
         count: how many the last call found.
     """
 
-    def __init__(self, topic: str, start: Position, *, removes: bool) -> None:
+    def __init__(self, topic: str, start: Position, *, removes: bool, with_doubtful: bool = False) -> None:
         self.start = start
         self.count = 0
-        self._topic = topic
+        margin_ms = _DELIVERY_MS_MAX if with_doubtful else -_DELIVERY_MS_MAX
+        self._select = partial(_is_stale, topic=topic, start=start, margin_ms=margin_ms)
         self._removes = removes
         self._counts: dict[str, int] = {}  # By path, so that a following export reads each file once.
 
     def __call__(self, files: Sequence[StoredFile], rewrites: Rewrites) -> Sequence[StoredFile]:
         unread = [file for file in files if file.path not in self._counts]
-        known = self._counts | dict(rewrites.run(partial(_count_stale, topic=self._topic, start=self.start), unread))
+        known = self._counts | dict(rewrites.run(partial(_count_stale, select=self._select), unread))
         self._counts = {file.path: known[file.path] for file in files}
         self.count = sum(self._counts.values())
         replaced = [file for file in files if self._removes and self._counts[file.path]]
-        rewrites.run(partial(_remove_stale, topic=self._topic, start=self.start, has_feed=rewrites.has_feed), replaced)
+        rewrites.run(partial(_remove_stale, select=self._select, has_feed=rewrites.has_feed), replaced)
         return replaced
 
 
@@ -114,17 +119,16 @@ def _fill(file: StoredFile, rewrite: Rewrite, *, topic: str, defaults: Mapping[s
     rewrite.write(map(filled, rewrite.read(file)))
 
 
-def _count_stale(file: StoredFile, rewrite: Rewrite, *, topic: str, start: Position) -> tuple[str, int]:
+def _count_stale(file: StoredFile, rewrite: Rewrite, *, select: _Select) -> tuple[str, int]:
     names = [rewrite.columns.name_of(name) for name in _POSITION]
-    masks = (_is_stale(rows, rewrite.columns, topic, start) for rows in _read_columns(file, rewrite, names))
+    masks = (select(rows, rewrite.columns) for rows in _read_columns(file, rewrite, names))
     return file.path, sum(mask.true_count for mask in masks)
 
 
-def _remove_stale(file: StoredFile, rewrite: Rewrite, *, topic: str, start: Position, has_feed: bool) -> None:
-    is_stale = partial(_is_stale, columns=rewrite.columns, topic=topic, start=start)
+def _remove_stale(file: StoredFile, rewrite: Rewrite, *, select: _Select, has_feed: bool) -> None:
     if has_feed:
-        rewrite.write_changes(("delete", rows.filter(is_stale(rows))) for rows in rewrite.peek(file))
-    rewrite.write(rows.filter(pc.invert(is_stale(rows))) for rows in rewrite.read(file))
+        rewrite.write_changes(("delete", rows.filter(select(rows, rewrite.columns))) for rows in rewrite.peek(file))
+    rewrite.write(rows.filter(pc.invert(select(rows, rewrite.columns))) for rows in rewrite.read(file))
 
 
 def _read_columns(file: StoredFile, rewrite: Rewrite, names: Sequence[str]) -> Iterator[pa.Table]:
@@ -136,10 +140,10 @@ def _read_columns(file: StoredFile, rewrite: Rewrite, names: Sequence[str]) -> I
         yield convert_rows(rewrite.with_partition_values(parquet.read(schema.names), file), schema)
 
 
-def _is_stale(rows: pa.Table, columns: ExportColumns, topic: str, start: Position) -> pa.Array:
-    """Mark the rows that are certainly older. One that another program has added has no position, and stays."""
+def _is_stale(rows: pa.Table, columns: ExportColumns, *, topic: str, start: Position, margin_ms: int) -> pa.Array:
+    """Mark the rows that are older. One that another program has added has no position, and stays."""
     topics, partitions, offsets, times, time_types = (rows[columns.name_of(name)] for name in _POSITION)
-    before_ms = pc.if_else(pc.equal(time_types, "LogAppendTime"), start.time_ms - _DELIVERY_MS_MAX, start.time_ms)
+    before_ms = pc.if_else(pc.equal(time_types, "LogAppendTime"), start.time_ms + margin_ms, start.time_ms)
     is_earlier = pc.less(times.cast(pa.int64()), pc.multiply(before_ms, 1000))
     is_older = pc.if_else(pc.equal(partitions, start.partition), pc.less(offsets, start.offset), is_earlier)
     return pc.and_(pc.equal(topics, topic), is_older).fill_null(fill_value=False).combine_chunks()

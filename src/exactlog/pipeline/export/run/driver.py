@@ -126,7 +126,7 @@ class Export:
         self._tally = tally
         self._partition_counts: Counter[str] = Counter()
         self._is_maintenance_failing = False
-        self._mirrors = _mirrors_of(target, schema, settings)
+        self._mirrors = _mirrors_of(source, target, schema, settings)
 
     def run_pass(self, is_stopping: Callable[[], bool]) -> bool:
         """Export everything up to the current end of the log. Return False if a stop request interrupted that."""
@@ -144,6 +144,7 @@ class Export:
             if is_first or self._tally.commits > commits:
                 if is_complete:
                     self._mirrors.check_stale_rows()
+                    self._mirrors.check_outdated_columns()
                 self._mirrors.count_corrupt_rows(may_have_new=is_first or self._tally.corrupt > corrupt)
             self._tally.note(self._mirrors.take_notices())
         if is_complete and maintains and self._schema.is_open:
@@ -267,6 +268,8 @@ class Export:
         if self._mirrors is not None:
             state |= ExportState(mirrors=self._mirrors.record(files, is_last=is_last))
         self._target.commit(files, state, before=self._positions.stored)
+        if self._mirrors is not None:  # The merge may have changed a state again.
+            state |= ExportState(mirrors=self._mirrors.state_ids)
         self._positions.committed(state)
         self._tally.commits += 1
         self._tally.version = self._target.version()
@@ -343,13 +346,15 @@ class Export:
         return files, files
 
 
-def _mirrors_of(target: ExportTarget, schema: TableSchema, settings: ExportSettings) -> "Mirrors | None":
+def _mirrors_of(
+    source: "BrokerSource | PathSource", target: ExportTarget, schema: TableSchema, settings: ExportSettings
+) -> "Mirrors | None":
     if not settings.is_mirror:
         return None
     from exactlog.pipeline.export.mirror.mirrors import Mirrors  # noqa: PLC0415  needs Spark
 
     assert isinstance(target, UpsertTarget), "other formats reject upsert"
-    return Mirrors(target, schema, removes_stale_rows=settings.table.remove_stale_rows)
+    return Mirrors(target, schema, source.histories, removes_stale_rows=settings.table.remove_stale_rows)
 
 
 def _shown_size(size_bytes: int) -> str:

@@ -23,6 +23,8 @@ UNSENT: Final = "_exactlog_unsent"
 """A staged column: the fields whose cells come from the key's previous row. NULL stands for all fields."""
 RAW: Final = "_exactlog_raw"
 """A staged column: the value that marks the row if there is no such cell."""
+OPERATION: Final = "_exactlog_op"
+"""A staged column: the event's `op`."""
 
 _ACCEPT: Final = f"To continue with a table that differs from its source, {how_to_accept('change-not-applied')}."
 
@@ -34,7 +36,7 @@ class ChangeNotAppliedError(ExactlogError):
 
 
 class TableEvent(Struct, frozen=True):
-    """A truncate, or else an update or a delete without a key."""
+    """A truncate, or else an update or a delete whose key is missing or unknown."""
 
     topic: str
     partition: int
@@ -78,6 +80,7 @@ class TableEvents:
             cells = pc.if_else(pa.array(is_truncate), pa.scalar(cell, field.type), rows[name])
             rows = rows.set_column(rows.schema.get_field_index(name), field, cells)
         self.snapshot_marks += marks_in(records, typed.events.field("snapshot"))
+        rows = rows.append_column(OPERATION, typed.events.field("op"))
         return rows.append_column(UNSENT, self._kept_cells(typed)).append_column(RAW, typed.corrupt)
 
     def _kept_cells(self, typed: "TypedRows") -> "pa.Array":

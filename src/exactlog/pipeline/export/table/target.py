@@ -2,7 +2,7 @@
 
 import random
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
@@ -16,6 +16,7 @@ from exactlog.pipeline.export.columns.export_columns import ExportColumns
 from exactlog.pipeline.export.formats import table_format
 from exactlog.pipeline.export.options import TableOptions
 from exactlog.pipeline.export.state import ExportState, Key
+from exactlog.pipeline.export.table.events import TableEvent
 from exactlog.pipeline.export.table.files import FileLayout, FilesMissingError, WrittenFile
 from exactlog.pipeline.export.table.rules import TableRuleError
 from exactlog.pipeline.locations import Location, parse_location
@@ -80,16 +81,21 @@ class MergeOutcome(Struct, frozen=True):
         incomplete_rows: how many rows it marked, because the table lacks a cell that Debezium did not send.
         replaced_bytes: the size of the files that it replaced.
         table_bytes: the size of all files before it.
+        unknown: change events that update or delete a row which the table never had.
     """
 
     incomplete_rows: int = 0
     replaced_bytes: int = 0
     table_bytes: int = 0
+    unknown: Sequence[TableEvent] = ()
 
 
 @runtime_checkable
 class UpsertTarget(Protocol):
     """The additional methods of an `ExportTarget` that keeps the latest row of each key."""
+
+    state_of_merge: Callable[[MergeOutcome], ExportState]
+    """Returns further state for the commit of a merge. After a conflict it is called again."""
 
     def order_by_commit(self, spans: SpanLookup) -> None:
         """Order the records of a key in several partitions as the broker did, not by timestamp.

@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from exactlog.core.log.commit_spans import SpanLookup
 from exactlog.pipeline.export.columns.evolution import convert_rows
-from exactlog.pipeline.export.table.events import RAW, UNSENT
+from exactlog.pipeline.export.table.events import OPERATION, RAW, UNSENT, TableEvent
 from exactlog.pipeline.export.table.files import StoredFile
 from exactlog.pipeline.export.table.key_search import ROW, KeyRange, KeySearch
 from exactlog.pipeline.export.table.periods import with_periods
@@ -21,6 +21,7 @@ from exactlog.pipeline.export.table.rewrite import Rewrite, rows_per_file
 from exactlog.pipeline.export.upsert.key_columns import ColumnsByTopic, columns_by_topic
 from exactlog.pipeline.export.upsert.marks import MarkFile, Marks
 from exactlog.pipeline.export.upsert.order import KEY, RANKS, as_ranks, latest_records, ranks_of
+from exactlog.pipeline.export.upsert.unknown_rows import changes_of_unknown_rows
 from exactlog.pipeline.export.upsert.unsent_cells import with_unsent_cells
 from exactlog.pipeline.typed.value_schema import CORRUPT
 
@@ -60,6 +61,7 @@ class Merged(Struct):
         key_versions: the versions of the new keys of each topic, if the export uses a registry.
         key_columns: the columns of the new keys, if they belong to change events.
         incomplete: how many rows it has marked, because the table lacks a cell that Debezium did not send.
+        unknown: see `changes_of_unknown_rows`.
     """
 
     replaced: list[str] = []
@@ -68,6 +70,7 @@ class Merged(Struct):
     key_versions: "dict[str, set[KeyVersion]]" = {}
     key_columns: ColumnsByTopic = {}
     incomplete: int = 0
+    unknown: list[TableEvent] = []
 
 
 class Merge(Struct, frozen=True):
@@ -117,7 +120,8 @@ class Merge(Struct, frozen=True):
             read_stored = partial(_stored_rows, stored=stored, part=part, rewrite=rewrite)
             completed = with_unsent_cells(new, ranks, latest.rows, read_stored, rewrite.columns)
             result.incomplete = winners[CORRUPT].null_count - completed[CORRUPT].null_count
-            winners = completed.drop_columns([UNSENT, RAW])
+            winners = completed.drop_columns([OPERATION, UNSENT, RAW])
+            result.unknown = changes_of_unknown_rows(ranks, new[OPERATION], known)
         winners = winners.combine_chunks()
         if self.has_feed:
             rewrite.write_changes(self._changes(winners, latest.ranks, stored, part, rewrite))
@@ -177,7 +181,7 @@ class Merge(Struct, frozen=True):
             staged = staged.filter((pc.field(names.topic) != topic) | (pc.field(names.offset) > offset))
         if not staged.num_rows:
             return rewrite.columns.arrow_schema.empty_table()
-        extra = [field for field in staged.schema if field.name in {UNSENT, RAW}]
+        extra = [field for field in staged.schema if field.name in {OPERATION, UNSENT, RAW}]
         return convert_rows(staged, pa.schema([*rewrite.columns.arrow_schema, *extra]))
 
     def _keyless_rows(self, part: MergePart, rewrite: Rewrite) -> Iterator[pa.Table]:

@@ -103,6 +103,7 @@ class Upserts:
             incomplete_rows=sum(result.incomplete for result in results),
             replaced_bytes=sum(file.size_bytes for file in removed),
             table_bytes=sum(file.size_bytes for file in files),
+            unknown=[event for result in results for event in result.unknown],
         )
         marks = [file for result in results for file in result.marks]
         return removed, self._marks.add(marks_id, marks, rewrites.tasks)
