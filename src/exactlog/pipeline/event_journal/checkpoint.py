@@ -13,7 +13,7 @@ The job's own state is in `exactlog-journal.json`:
 import re
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec import Struct
@@ -22,8 +22,8 @@ from msgspec.structs import replace
 from exactlog.core.journal.errors import COPY_HINT, Repartitioned
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.capabilities import checkpoint_package
 from exactlog.pipeline.read.stream_offsets import OtherLogError, parse_offset
+from exactlog.pipeline.write.checkpoint_files import checkpoint_at
 from exactlog.user_paths import user_path
 
 if TYPE_CHECKING:
@@ -75,15 +75,11 @@ class JournalCheckpoint:
         self.location = text if _HAS_SCHEME.match(text) else user_path(text).as_uri()
         self._source = source
         self._state = _JobState(source=source)
-        jvm: Any = spark._jvm  # noqa: SLF001  no public API exposes Spark's checkpoint file manager
-        self._path = jvm.org.apache.hadoop.fs.Path
-        configuration = spark._jsc.hadoopConfiguration()  # noqa: SLF001
-        files = getattr(jvm, f"{checkpoint_package()}.CheckpointFileManager")
-        self._files = files.create(self._path(self.location), configuration)
+        self._files = checkpoint_at(spark, self.location)
 
     def open(self) -> None:
         """Read the state file, or create it. Raise `OtherQueryError` if another query owns the directory."""
-        text = self._read(STATE_FILE_NAME)
+        text = self._files.read(STATE_FILE_NAME)
         if text is None:
             if self._numbers_in(_OFFSETS):
                 raise OtherQueryError(f"{self.location} is the checkpoint of another query", hint=START_AGAIN)
@@ -152,7 +148,7 @@ class JournalCheckpoint:
         Raises:
             OtherQueryError: the checkpoint has no such batch, or the batch is from another source.
         """
-        text = self._read(f"{_OFFSETS}/{batch_id}")
+        text = self._files.read(f"{_OFFSETS}/{batch_id}")
         if text is None:
             raise OtherQueryError(f"{self.location} has no micro-batch {batch_id}", hint=START_AGAIN)
         of_source = text.rstrip("\n").rpartition("\n")[2]
@@ -167,30 +163,11 @@ class JournalCheckpoint:
             ) from None
         return {topic_partition: position.offset for topic_partition, position in offset.positions.items()}
 
-    def _at(self, name: str) -> Any:  # noqa: ANN401  a Java object
-        return self._path(f"{self.location}/{name}")
-
-    def _read(self, name: str) -> str | None:
-        if not self._files.exists(self._at(name)):
-            return None
-        stream = self._files.open(self._at(name))
-        try:
-            return bytes(stream.readAllBytes()).decode()
-        finally:
-            stream.close()
-
-    def _numbers_in(self, name: str) -> list[int]:
-        if not self._files.exists(self._at(name)):
-            return []
-        names = [str(status.getPath().getName()) for status in self._files.list(self._at(name))]
-        return [int(each) for each in names if each.isdigit()]
+    def _numbers_in(self, folder: str) -> list[int]:
+        return [int(name) for name in self._files.names_in(folder) if name.isdigit()]
 
     def _write_state(self) -> None:
-        """Replace the state file atomically."""
-        self._files.mkdirs(self._path(self.location))
-        stream = self._files.createAtomic(self._at(STATE_FILE_NAME), True)  # noqa: FBT003  overwrite
-        stream.write(msgspec.json.encode(self._state))
-        stream.close()
+        self._files.write(STATE_FILE_NAME, msgspec.json.encode(self._state))
 
 
 _SOURCES: Final = {"path": "a directory", "broker": "a broker", KAFKA_SOURCE: "Spark's source for Kafka"}

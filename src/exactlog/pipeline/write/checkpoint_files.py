@@ -18,6 +18,9 @@ class CheckpointFiles(Protocol):
     def read(self, name: str) -> str | None:
         """Return the text of a file, or None if it is missing."""
 
+    def names_in(self, folder: str) -> list[str]:
+        """List a folder. A missing one is empty."""
+
     def write(self, name: str, content: bytes) -> None:
         """Replace a file. After a crash it is whole, but on a remote file system it may be missing."""
 
@@ -64,6 +67,10 @@ class _LocalFiles:
         path = self._root / name
         return path.read_text() if path.is_file() else None
 
+    def names_in(self, folder: str) -> list[str]:
+        path = self._root / folder
+        return [each.name for each in path.iterdir()] if path.is_dir() else []
+
     def write(self, name: str, content: bytes) -> None:
         self._root.mkdir(parents=True, exist_ok=True)
         temporary = self._root / f".{name}.{os.getpid()}.tmp"
@@ -88,6 +95,12 @@ class _SparkFiles:
             return bytes(stream.readAllBytes()).decode()
         finally:
             stream.close()
+
+    def names_in(self, folder: str) -> list[str]:
+        path = self._root.suffix(f"/{folder}")
+        if not self._manager.exists(path):
+            return []
+        return [str(status.getPath().getName()) for status in self._manager.list(path)]
 
     def write(self, name: str, content: bytes) -> None:
         path = self._root.suffix(f"/{name}")
