@@ -24,13 +24,21 @@ from werkzeug.serving import make_server
 logging.getLogger("werkzeug").setLevel(logging.ERROR)
 store = DomainDispatcherApplication(create_backend_app)
 requests = []
+expired = set()
 conditional_write = threading.Lock()  # moto checks the condition and writes in two steps.
 
 def application(request, respond):
     if request["PATH_INFO"] == "/_requests":
         respond("200 OK", [])
         return [b"%d" % len(requests)]
+    if request["PATH_INFO"] == "/_expire":
+        expired.add(request["QUERY_STRING"])
+        respond("200 OK", [])
+        return []
     requests.append(None)
+    if request.get("HTTP_X_AMZ_SECURITY_TOKEN") in expired:
+        respond("403 Forbidden", [])
+        return []
     if request["PATH_INFO"].startswith("/unconditional-"):
         request.pop("HTTP_IF_NONE_MATCH", None)
     if "HTTP_IF_NONE_MATCH" in request:
@@ -76,6 +84,11 @@ class S3Server:
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         with opener.open(f"{self.endpoint}/_requests", timeout=60) as response:
             return int(response.read())
+
+    def expire_token(self, token: str) -> None:
+        """Reject all later requests with this session token."""
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        opener.open(f"{self.endpoint}/_expire?{token}", timeout=60).close()
 
     def create_bucket(self, name: str | None = None) -> str:
         """Create a bucket and return its name, which is a new one by default.

@@ -15,6 +15,7 @@ from exactlog.backup.object_store import PAGE
 from exactlog.clouds.addresses import BucketAddress
 from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.errors import ConfigError
+from exactlog.secret_text import safe_cause, without_secrets
 
 _logger = logging.getLogger(__name__)
 
@@ -50,7 +51,7 @@ class BucketStore:
         try:
             self._store = settings.object_store(bucket, attempts_max=1)
         except (BaseError, OSError, ValueError) as error:
-            raise ConfigError(_reason(error), hint=self._hint) from error
+            raise ConfigError(_reason(error), hint=self._hint) from safe_cause(error)
 
     def create(self, name: str, content: bytes) -> bool:
         def put() -> bool:
@@ -121,9 +122,9 @@ class BucketStore:
             except (BaseError, OSError, ValueError) as error:
                 problem = f"cannot {action} {self.url}/{name}: {_reason(error)}"
                 if _reason(error).startswith(("NoSuchBucket:", "ContainerNotFound:")):
-                    raise MissingBucketError(problem, hint=self._hint) from error
+                    raise MissingBucketError(problem, hint=self._hint) from safe_cause(error)
                 if attempts >= self._attempts_for(str(error)):
-                    raise BackupUnavailableError(problem, hint=self._hint) from error
+                    raise BackupUnavailableError(problem, hint=self._hint) from safe_cause(error)
                 if attempts == _ATTEMPTS_BEFORE_WARNING:
                     _logger.warning("%s; trying again", problem)
             else:
@@ -141,7 +142,7 @@ class BucketStore:
 
 def _reason(error: Exception) -> str:
     """Return the server's error if there is one, and otherwise the client's with its innermost cause."""
-    text, _, details = str(error).partition("\n\nDebug source")
+    text, _, details = without_secrets(str(error)).partition("\n\nDebug source")
     if found := _SERVER_ERROR.search(text):
         return f"{found[1]}: {' '.join(found[2].split())}"
     if found := _CERTIFICATE_ERROR.search(details):

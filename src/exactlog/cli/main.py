@@ -21,6 +21,7 @@ from exactlog.cli.formats.output import (
 from exactlog.cli.guidance import option_advice, value_advice
 from exactlog.cli.settings import LazyGroup, Settings
 from exactlog.core.model.errors import ExactlogError
+from exactlog.secret_text import safe_cause, without_secrets
 
 COMMANDS: Final = {
     "dev": ("exactlog.cli.commands.dev", "Run a throwaway broker, with the console and the schema registry."),
@@ -79,7 +80,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         _report(_usage_error(error), settings)
         return ExitCode.USAGE
     except OSError as error:
-        _report(OperatingSystemError(str(error)), settings)
+        _report(OperatingSystemError(without_secrets(str(error))), settings)
         _flush_or_discard_output()
         return ExitCode.FAILED
     except (KeyboardInterrupt, click.Abort):
@@ -112,14 +113,15 @@ def _explain(error: Exception, settings: Settings) -> ExactlogError:
     if settings.verbose:
         import traceback  # noqa: PLC0415  keeps startup fast
 
-        click.echo(escape_controls("".join(traceback.format_exception(error)), keeps_lines=True), err=True)
+        click.echo(escape_controls("".join(traceback.format_exception(safe_cause(error))), keeps_lines=True), err=True)
     if isinstance(error, UnicodeEncodeError):
         return InvalidUsageError(
             f"{error.object[:200]!r} cannot be encoded as {error.encoding}",
             hint="Pass names as UTF-8, in a UTF-8 locale.",
         )
     return InternalError(
-        f"unexpected {type(error).__name__}: {error}", hint="This is a bug. Add -v to see where it happened."
+        f"unexpected {type(error).__name__}: {without_secrets(str(error))}",
+        hint="This is a bug. Add -v to see where it happened.",
     )
 
 

@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.errors import ConfigError, ExactlogError, UnavailableError
+from exactlog.secret_text import note_secrets, without_secrets
 
 TIMEOUT_MS_DEFAULT: Final = 30_000
 """The time limit of one request, including its retries."""
@@ -95,7 +96,9 @@ class RegistryClient:
         self._servers = [server for server, _ in parsed]
         self._headers = {"Accept": f"{_MEDIA_TYPE}, application/json", "Content-Type": _MEDIA_TYPE}
         if login := next((login for _, login in parsed if login), None):
-            self._headers["Authorization"] = f"Basic {b64encode(login.encode(errors='surrogateescape')).decode()}"
+            encoded = b64encode(login.encode(errors="surrogateescape")).decode()
+            self._headers["Authorization"] = f"Basic {encoded}"
+            note_secrets(encoded, login.partition(":")[2])
         self._timeout_s = (timeout_ms or TIMEOUT_MS_DEFAULT) / 1000
         self.url = ",".join(server.shown for server in self._servers)
 
@@ -213,4 +216,5 @@ def _error_of(text: bytes) -> tuple[int | None, str]:
     if not isinstance(found, dict):
         return None, "the response is not a registry's error"
     error_code, message = found.get("error_code"), str(found.get("message") or found.get("detail") or "no message")
+    message = without_secrets(message)
     return error_code if isinstance(error_code, int) else None, " ".join(message.split())[:_MESSAGE_LENGTH_MAX]

@@ -61,6 +61,8 @@ def parse_address(text: str) -> Path | BucketAddress:
         raise ConfigError("the URL needs two slashes, a bucket's name, and no empty, . or .. segment", hint=_FORMS)
     if re.search(r"[?&]sig=", text) and scheme in _AZURE:
         raise ConfigError("the URL has a shared access signature", hint="Put it in AZURE_STORAGE_SAS_TOKEN.")
+    if re.search(r"(?i)[?&](x-amz-|x-goog-)?signature=", text):
+        raise ConfigError("the URL has a signature", hint=_FORMS)
     return BucketAddress(scheme, "/".join((bucket, *names)), host.lower())
 
 

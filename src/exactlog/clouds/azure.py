@@ -1,5 +1,6 @@
 """The settings of Azure Blob Storage and Data Lake Storage, from the address and the `AZURE_*` variables."""
 
+import logging
 import re
 from functools import lru_cache
 from os import environ
@@ -15,11 +16,15 @@ from exactlog.clouds.settings import (
     obstore_arguments,
 )
 from exactlog.core.model.errors import ConfigError
+from exactlog.secret_text import note_secrets
 
 if TYPE_CHECKING:
     from obstore.store import AzureStore
     from pyarrow.fs import FileSystem
 
+_log = logging.getLogger(__name__)
+
+_ARROW_WITH_IDENTITY: Final = 21
 _PUBLIC_CLOUD: Final = "core.windows.net"
 _HOST: Final = re.compile(r"(?P<account>[a-z0-9]+)(?:\.(?:dfs|blob)\.core\.windows\.net)?")
 _IDENTITY_VARIABLES: Final = ("AZURE_CLIENT_ID", "AZURE_CREDENTIAL_TYPE", "AZURE_USE_AZURE_CLI", "IDENTITY_ENDPOINT")
@@ -31,6 +36,7 @@ class AzureSettings(Struct, frozen=True, kw_only=True):
     Attributes:
         endpoint: the URL of its Blob service. That of an emulator has the account as its path.
         has_identity: whether the variables name a login that each library finds itself.
+        has_other_identity: whether that login is not a managed identity, even if it has a `client_id`.
     """
 
     hint: ClassVar[str] = "Check that the container exists, the storage account, and the login in AZURE_* variables."
@@ -44,6 +50,7 @@ class AzureSettings(Struct, frozen=True, kw_only=True):
     client_id: str | None = None
     client_secret: str | None = None
     has_identity: bool = False
+    has_other_identity: bool = False
     attempts_max: int = ATTEMPTS_DEFAULT
 
     def __repr__(self) -> str:
@@ -81,12 +88,15 @@ class AzureSettings(Struct, frozen=True, kw_only=True):
 
     def login(self) -> dict[str, str]:
         """Return one kind of credentials, under the names that all three libraries take."""
+        note_secrets(self.account_key, self.client_secret)
         if self.account_key:
             return {"account_key": self.account_key}
         if self.sas_token:
             return {"sas_token": f"?{self.sas_token.removeprefix('?')}"}  # Arrow appends it to the URL as it is.
         if self.tenant_id and self.client_id and self.client_secret:
             return {"tenant_id": self.tenant_id, "client_id": self.client_id, "client_secret": self.client_secret}
+        if self.client_id and not self.has_other_identity:
+            return {"client_id": self.client_id}  # A user-assigned identity. Arrow does not read the variable.
         return {}
 
     def _rust_config(self) -> dict[str, str]:
@@ -130,7 +140,16 @@ def azure_settings(host: str = "") -> AzureSettings:
         client_id=environ.get("AZURE_CLIENT_ID") or _variable("CLIENT_ID"),
         client_secret=environ.get("AZURE_CLIENT_SECRET") or _variable("CLIENT_SECRET"),
         has_identity=any(map(environ.get, _IDENTITY_VARIABLES)),
+        has_other_identity=_has_other_identity(),
     )
+
+
+def _has_other_identity() -> bool:
+    """Return whether the variables select a workload identity, a certificate or `az login`."""
+    if (kind := environ.get("AZURE_CREDENTIAL_TYPE") or "auto") != "auto":
+        return kind != "managed_identity"
+    uses_cli = environ.get("AZURE_USE_AZURE_CLI", "").lower() in {"1", "true", "on", "yes", "y"}
+    return uses_cli or any(map(environ.get, ("AZURE_FEDERATED_TOKEN_FILE", "AZURE_CLIENT_CERTIFICATE_PATH")))
 
 
 def _account(host: str | None) -> str:
@@ -162,8 +181,13 @@ def _connection_string() -> dict[str, str]:
 
 @lru_cache(maxsize=8)
 def _arrow_filesystem(azure: AzureSettings) -> "FileSystem":
-    from pyarrow.fs import AzureFileSystem  # noqa: PLC0415  optional dependency
+    from pyarrow import __version__  # noqa: PLC0415  optional dependency
+    from pyarrow.fs import AzureFileSystem  # noqa: PLC0415
 
+    login = azure.login()
+    if login.keys() == {"client_id"} and int(__version__.partition(".")[0]) < _ARROW_WITH_IDENTITY:
+        _log.warning("pyarrow %s ignores AZURE_CLIENT_ID and uses the default identity; upgrade it", __version__)
+        login = {}
     url = urlsplit(azure.endpoint)
     # Arrow puts the account before an authority that starts with a dot, and after any other.
     authority = url.netloc if url.path else url.netloc.removeprefix(azure.account)
@@ -173,5 +197,5 @@ def _arrow_filesystem(azure: AzureSettings) -> "FileSystem":
         blob_storage_authority=authority,
         dfs_storage_scheme=url.scheme,
         dfs_storage_authority=authority.replace(".blob.", ".dfs.", 1),
-        **azure.login(),
+        **login,
     )

@@ -18,6 +18,7 @@ from exactlog.clouds.settings import (
     obstore_arguments,
 )
 from exactlog.core.model.errors import ConfigError
+from exactlog.secret_text import note_secrets
 
 if TYPE_CHECKING:
     from obstore.store import GCSStore
@@ -36,7 +37,10 @@ class GcsSettings(Struct, frozen=True, kw_only=True):
         has_login: whether a file or a variable names the credentials.
     """
 
-    hint: ClassVar[str] = "Check that the bucket exists, and GOOGLE_APPLICATION_CREDENTIALS on every machine."
+    hint: ClassVar[str] = (
+        "Check that the bucket exists, and GOOGLE_APPLICATION_CREDENTIALS on every machine. "
+        "Delta tables and backups cannot use a file for federation or impersonation."
+    )
     lists_directories: ClassVar[bool] = False
     deletes_in_bulk: ClassVar[bool] = False
 
@@ -98,6 +102,7 @@ def gcs_settings() -> GcsSettings:
 def _arrow_filesystem(gcs: GcsSettings) -> "FileSystem":
     from pyarrow.fs import GcsFileSystem  # noqa: PLC0415  optional dependency
 
+    note_secrets(gcs.token)
     arguments: dict[str, object] = {}
     if gcs.endpoint:
         arguments["scheme"], _, arguments["endpoint_override"] = gcs.endpoint.partition("://")

@@ -1,8 +1,7 @@
 """The settings of Amazon S3 and compatible stores, from the `AWS_*` variables and profiles."""
 
 import re
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from os import environ
@@ -12,6 +11,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
+from exactlog.clouds.aws_profile import AwsProfile, aws_profile
 from exactlog.clouds.settings import (
     ATTEMPTS_DEFAULT,
     REQUEST_TIMEOUT_S,
@@ -20,7 +20,7 @@ from exactlog.clouds.settings import (
     obstore_arguments,
 )
 from exactlog.core.model.errors import ConfigError
-from exactlog.extras import install_hint
+from exactlog.secret_text import note_secrets, without_secrets
 
 if TYPE_CHECKING:
     from obstore.store import S3Credential, S3Store
@@ -32,7 +32,7 @@ class S3Settings(Struct, frozen=True):
 
     Attributes:
         has_role: whether the variables name a role, which the libraries assume if there are no keys.
-        profile_credentials: botocore's source of a profile's keys, which renews them before they expire.
+        profile_credentials: the source of a profile's keys, which renews them before they expire.
     """
 
     hint: ClassVar[str] = "Check that the bucket exists, AWS_ENDPOINT_URL, AWS_REGION, and the keys or AWS_PROFILE."
@@ -47,10 +47,10 @@ class S3Settings(Struct, frozen=True):
     ca_bundle: str | None = None
     attempts_max: int = ATTEMPTS_DEFAULT
     has_role: bool = False
-    profile_credentials: Any = None
+    profile_credentials: AwsProfile | None = None
 
     def __repr__(self) -> str:
-        return f"S3Settings(endpoint={self.endpoint!r}, region={self.region!r})"
+        return without_secrets(f"S3Settings(endpoint={self.endpoint!r}, region={self.region!r})")
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Send the current keys to a Spark task, because its machine may not have the profile."""
@@ -58,9 +58,10 @@ class S3Settings(Struct, frozen=True):
 
     def with_current_keys(self) -> "S3Settings":
         if self.profile_credentials is None:
+            note_secrets(self.secret_key, self.session_token)
             return self
-        with _profile_errors():
-            key, secret, token, *_ = self.profile_credentials.get_frozen_credentials()
+        key, secret, token = self.profile_credentials.current_keys()
+        note_secrets(secret, token)
         return replace(self, access_key=key, secret_key=secret, session_token=token, profile_credentials=None)
 
     def url(self, path: str) -> str:
@@ -132,7 +133,9 @@ def s3_settings() -> S3Settings:
     profile, credentials = _read_profile(has_credentials=has_role or access_key is not None)
     endpoint = _variable("ENDPOINT_URL_S3", "ENDPOINT_URL", "ENDPOINT") or profile.get("endpoint_url", "")
     if endpoint and not re.fullmatch(r"https?://[^\s/]+(/\S*)?", endpoint):
-        raise ConfigError(f"AWS_ENDPOINT_URL must start with http:// or https://, unlike {endpoint!r}")
+        raise ConfigError(
+            f"AWS_ENDPOINT_URL must start with http:// or https://, unlike {endpoint.rpartition('@')[2]!r}"
+        )
     attempts = _variable("MAX_ATTEMPTS") or profile.get("max_attempts", str(ATTEMPTS_DEFAULT))
     if not attempts.isdecimal() or int(attempts) < 1:
         raise ConfigError(f"AWS_MAX_ATTEMPTS must be a positive integer, not {attempts!r}")
@@ -157,30 +160,13 @@ def _variable(*names: str) -> str | None:
     return next(filter(None, (environ.get(f"AWS_{name}") for name in names)), None)
 
 
-def _read_profile(*, has_credentials: bool) -> tuple[Mapping[str, str], Any]:
+def _read_profile(*, has_credentials: bool) -> tuple[Mapping[str, str], AwsProfile | None]:
     """Return the profile's settings and credentials. A forgotten `~/.aws` must not redirect a complete environment."""
     is_named = _variable("PROFILE", "DEFAULT_PROFILE", "CONFIG_FILE", "SHARED_CREDENTIALS_FILE")
     if not is_named and (has_credentials or not Path("~/.aws").expanduser().is_dir()):
         return {}, None
-    with _profile_errors():
-        from botocore.session import Session  # noqa: PLC0415  optional, and slow to import
-
-        session = Session()
-        for provider in ("container-role", "iam-role"):
-            session.get_component("credential_provider").remove(provider)
-        profile = session.get_scoped_config()
-        services = session.full_config.get("services", {}).get(profile.get("services"), {})
-        return profile | services.get("s3", {}), session.get_credentials()
-
-
-@contextmanager
-def _profile_errors() -> Iterator[None]:
-    try:
-        yield
-    except ModuleNotFoundError as error:
-        raise ConfigError("an AWS profile needs the package botocore", hint=install_hint("backup")) from error
-    except Exception as error:  # botocore's errors have no common base, and a credential process adds its own.
-        raise ConfigError(f"cannot use the AWS profile: {error}", hint="Check AWS_PROFILE and ~/.aws.") from error
+    profile = aws_profile()
+    return profile.settings(), profile if profile.has_keys else None
 
 
 @lru_cache(maxsize=8)

@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import HINT_NOTE, ExactlogError, KafkaError
+from exactlog.secret_text import without_secrets
 
 JARS_HINT: Final = "In a clone of exactlog, make spark-jars fetches the connectors. Load them with session(jars=...)."
 VIEW_HINT: Final = "Use CREATE TEMPORARY VIEW NAME USING exactlog OPTIONS (...), which takes the same options."
@@ -311,4 +312,5 @@ def _is_session_dead() -> bool:
 
 
 def _shortened(message: str) -> str:
+    message = without_secrets(message)
     return message if len(message) <= _MESSAGE_LENGTH_MAX else f"{message[:_MESSAGE_LENGTH_MAX]}…"

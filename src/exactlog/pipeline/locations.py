@@ -20,6 +20,7 @@ from exactlog.clouds.addresses import parse_address
 from exactlog.clouds.settings import StoreSettings
 from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.pipeline.errors import InvalidOptionError
+from exactlog.secret_text import first_line, safe_cause
 
 if TYPE_CHECKING:
     from obstore.store import ObjectStore
@@ -89,7 +90,7 @@ class Location(Struct, frozen=True):
             self.filesystem().get_file_info(FileSelector(self.path))
         except OSError as error:
             if "NO_SUCH_BUCKET" in str(error) or (isinstance(error, FileNotFoundError) and self._lacks_bucket()):
-                raise StorageError(f"the bucket of {self} does not exist", hint=self._hint) from error
+                raise StorageError(f"the bucket of {self} does not exist", hint=self._hint) from safe_cause(error)
 
     def _lacks_bucket(self) -> bool:
         from pyarrow.fs import FileType  # noqa: PLC0415  optional dependency
@@ -144,7 +145,7 @@ class Location(Struct, frozen=True):
         except AlreadyExistsError:
             return False
         except BaseError as error:
-            raise OSError(str(error)) from error
+            raise OSError(first_line(error)) from safe_cause(error)
         return True
 
     def delete(self) -> None:
@@ -178,7 +179,7 @@ class Location(Struct, frozen=True):
         try:
             _object_store(self.store, self.path.partition("/")[0], attempts_max=1).delete(keys)
         except (BaseError, OSError, ValueError) as error:
-            _log.debug("deleting the files of %s one by one after a %s", self, type(error).__name__)
+            _log.debug("deleting the files of %s one by one after this error: %s", self, first_line(error))
             return False
         return True
 
@@ -188,8 +189,7 @@ class Location(Struct, frozen=True):
         try:
             yield
         except OSError as error:
-            reason = str(error).partition("\n")[0]
-            raise StorageError(f"cannot {action} {self}: {reason}", hint=self._hint) from error
+            raise StorageError(f"cannot {action} {self}: {first_line(error)}", hint=self._hint) from safe_cause(error)
 
 
 @lru_cache(maxsize=8)

@@ -1,9 +1,11 @@
 """The addresses and variables of Azure and Google. No test here creates a client."""
 
 import pickle
+from unittest.mock import patch
 
 import pytest
 
+from exactlog.clouds import azure
 from exactlog.clouds.addresses import parse_address
 from exactlog.errors import ConfigError
 from exactlog.pipeline.export.iceberg.io import location_of, path_of
@@ -43,6 +45,9 @@ def test_azure_address_has_one_spelling(resolve, text):
             {"tenant_id": "t", "client_id": "c", "client_secret": SECRET},
         ),
         ({"AZURE_CREDENTIAL_TYPE": "managed_identity"}, {}),
+        ({"AZURE_CLIENT_ID": "c", "AZURE_TENANT_ID": "t"}, {"client_id": "c"}),
+        ({"AZURE_CLIENT_ID": "c", "AZURE_TENANT_ID": "t", "AZURE_FEDERATED_TOKEN_FILE": "token"}, {}),
+        ({"AZURE_CLIENT_ID": "c", "AZURE_USE_AZURE_CLI": "true"}, {}),
     ],
 )
 def test_azure_login_reaches_a_task_and_is_never_shown(resolve, variables, login):
@@ -64,6 +69,7 @@ def test_azure_login_reaches_a_task_and_is_never_shown(resolve, variables, login
         (LONG, {"AZURE_STORAGE_KEY": f'"{SECRET}"'}),
         (LONG, {"AZURE_STORAGE_CONNECTION_STRING": "DefaultEndpointsProtocol=https"}),
         ("gs://lake/a", {}),
+        (f"s3://lake/a?X-Amz-Signature={SECRET}", {}),
         ("gs://lake/a", {"GOOGLE_APPLICATION_CREDENTIALS": f'{{"private_key": "{SECRET}"}}'}),
     ],
 )
@@ -80,3 +86,17 @@ def test_token_of_an_iceberg_catalog_replaces_the_login_of_the_environment(monke
 
     assert location_of(LONG, issued).store.login() == {"sas_token": "?sig=shop"}
     assert location_of("gs://lake/a", {"gcs.oauth2.token": "t"}).store.token == "t"
+
+
+@pytest.mark.parametrize(("version", "arrow_id"), [("21.0.0", "c"), ("20.0.0", None)])
+def test_user_assigned_identity_is_passed_to_each_library_that_takes_it(resolve, monkeypatch, version, arrow_id):
+    monkeypatch.setattr(azure, "_arrow_filesystem", azure._arrow_filesystem.__wrapped__)
+    monkeypatch.setattr("pyarrow.__version__", version)
+    settings = resolve(LONG, AZURE_CLIENT_ID="c")
+
+    with patch("pyarrow.fs.AzureFileSystem") as arrow, patch("obstore.store.AzureStore") as obstore:
+        settings.arrow_filesystem()
+        settings.object_store("lake")
+
+    assert arrow.call_args.kwargs.get("client_id") == arrow_id
+    assert obstore.call_args.kwargs["config"]["client_id"] == settings.delta_options()["client_id"] == "c"

@@ -3,6 +3,7 @@
 import json
 import os
 import pickle
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -83,3 +84,21 @@ def test_backup_without_keys_does_not_use_the_instance_role(resolve):
 def test_wrong_variable_is_named(resolve, name):
     with pytest.raises(ConfigError, match=f"AWS_{name}"):
         resolve(**{name: "wrong"})
+
+
+@pytest.mark.parametrize(("minutes", "used"), [(60, "first"), (14, "first"), (9, "second")])
+def test_temporary_keys_are_shared_until_they_are_about_to_expire(resolve, tmp_path, minutes, used):
+    end = (datetime.now(UTC) + timedelta(minutes=minutes)).isoformat()
+    for key in ("first", "second"):
+        keys = {"Version": 1, "AccessKeyId": key, "SecretAccessKey": "s", "SessionToken": "t", "Expiration": end}
+        (tmp_path / "keys.json").write_text(json.dumps(keys))
+        current = resolve(PROFILE="lake").with_current_keys()
+
+    assert current.access_key == used
+
+
+def test_keys_that_another_program_writes_to_the_profile_are_used(resolve, tmp_path):
+    settings = resolve()
+    (tmp_path / ".aws" / "credentials").write_text("[default]\naws_access_key_id = new\naws_secret_access_key = s\n")
+
+    assert settings.with_current_keys().access_key == "new"

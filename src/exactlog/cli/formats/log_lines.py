@@ -4,6 +4,7 @@ import logging
 import sys
 
 from exactlog.cli.formats.output import escape_controls
+from exactlog.secret_text import without_secrets
 from exactlog.storage.rate_limited_log import RateLimitedLog
 
 
@@ -17,6 +18,8 @@ class EscapingFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         """Format the message and its traceback, which keeps its lines. Each of those starts with the time too."""
         text = escape_controls(super().format(record), keeps_lines=True)
+        if record.exc_info or not record.name.startswith("exactlog"):
+            text = without_secrets(text)
         return text.replace("\n", f"\n{self.formatTime(record)} | ")
 
 

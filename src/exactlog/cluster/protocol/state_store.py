@@ -23,6 +23,7 @@ from exactlog.cluster.errors import EtcdLoginError, EtcdUnavailableError
 from exactlog.cluster.protocol.tls import ClusterTls
 from exactlog.core.cluster.cluster_state_format import ClusterState, decode_state, encode_state, state_key
 from exactlog.core.model.errors import ConfigError
+from exactlog.secret_text import note_secrets, without_secrets
 
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,100}")
 _LOGIN_IN_URL: Final = re.compile(r"(https?://)(.*)@([^@]*)", re.DOTALL)
@@ -231,6 +232,7 @@ class EtcdStateStore:
                 if login is None or not any(text in str(error) for text in _EXPIRED_TOKEN):
                     raise
         try:
+            note_secrets(login.password)
             credentials = {"name": login.user, "password": login.password}
             self._token = str(self._post(attempt, "auth/authenticate", credentials).get("token", ""))
         except _RejectedError as error:
@@ -240,6 +242,7 @@ class EtcdStateStore:
         return self._post(attempt, method, request, token=self._token)
 
     def _post(self, attempt: _Attempt, method: str, request: object, *, token: str | None = None) -> dict[str, Any]:
+        note_secrets(token)
         headers = {"Content-Type": "application/json", **({"Authorization": token} if token else {})}
         with closing(self._connect(attempt.endpoint)) as connection:
             attempt.repeat_at = math.inf
@@ -265,7 +268,8 @@ def _parse_response(status: int, body: bytes) -> dict[str, Any]:
         response = None
     if status != http.client.OK:
         message = response.get("message") if isinstance(response, dict) else None
-        raise _RejectedError(f"HTTP status {status}: {str(message or body.decode(errors='replace'))[:200].strip()!r}")
+        reason = without_secrets(str(message or body.decode(errors="replace")))
+        raise _RejectedError(f"HTTP status {status}: {reason[:200].strip()!r}")
     if not isinstance(response, dict) or "header" not in response:
         raise ValueError("the response is not from etcd's v3 API")
     return response

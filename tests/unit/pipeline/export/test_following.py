@@ -1,8 +1,11 @@
 """A following export outlasts outages, serves metrics, and gives each piece of advice once."""
 
+import json
+import os
 import socket
 import time
 from contextlib import closing, contextmanager
+from datetime import UTC, datetime, timedelta
 from http.client import HTTPConnection
 from urllib.parse import urlsplit
 
@@ -147,6 +150,45 @@ def test_export_outlasts_an_outage_of_the_bucket(broker, follow, s3, tmp_path, *
 
         assert numbers(table) == [1, 2]
     assert caplog.text.count("has resumed") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("table_class", [Delta, Iceberg])
+def test_export_renews_its_keys_and_waits_for_their_issuer(
+    broker, follow, s3, tmp_path, *, monkeypatch, caplog, table_class
+):
+    s3.export(monkeypatch)
+    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+        monkeypatch.delenv(name)
+    (tmp_path / "config").write_text(f"[default]\ncredential_process = cat {tmp_path}/keys\n")
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
+    monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", os.devnull)
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+
+    def issue(number):
+        token = f"{table_class.__name__}{number}"
+        end = (datetime.now(UTC) + timedelta(minutes=9)).isoformat()
+        keys = {"Version": 1, "AccessKeyId": "a", "SecretAccessKey": "s", "SessionToken": token, "Expiration": end}
+        (tmp_path / "keys").write_text(json.dumps(keys))
+        s3.expire_token(f"{table_class.__name__}{number - 1}")
+
+    def steps():
+        issue(2)
+        broker.produce("orders", {"n": 2})
+        yield
+        assert "keeps trying" not in caplog.text
+        (tmp_path / "keys").unlink()
+        broker.produce("orders", {"n": 3})
+        yield
+        yield
+        issue(3)
+        yield
+
+    issue(1)
+    table = table_class(f"s3://{s3.create_bucket()}/orders")
+    follow(table.run, steps(), target=table.address)
+
+    assert numbers(table) == [1, 2, 3]
 
 
 @pytest.mark.slow  # waits for the client's timeout

@@ -21,6 +21,7 @@ from exactlog.pipeline.export.delta.commit_file import create_commit_file, is_re
 from exactlog.pipeline.export.table.files import StoredFile, WrittenFile, sync_files, sync_path
 from exactlog.pipeline.export.table.target import TargetError, make_directory, unknown_outcome
 from exactlog.pipeline.locations import Location, StorageError
+from exactlog.secret_text import first_line, safe_cause
 
 if TYPE_CHECKING:
     from deltalake import DeltaTable, Field, Schema
@@ -72,6 +73,7 @@ class DeltaLog:
     def __init__(self, location: Location) -> None:
         self.location = location
         self._table: DeltaTable | None = None
+        self._opened_with: dict[str, str] | None = None
         self._stamp: tuple[int, int] | None = None
 
     @property
@@ -91,12 +93,25 @@ class DeltaLog:
         from deltalake.exceptions import DeltaError as LibraryError  # noqa: PLC0415  optional dependency
 
         if self._stamp is not None and not self.has_newer_version() and self._stamp == self._commit_stamp():
+            self._renew_keys()
             return
         try:
-            self._table = open_table(self.location)
+            self._open()
         except LibraryError as error:
-            raise TargetError(f"target {self.location} is not a Delta table: {first_line(error)}") from error
+            raise TargetError(f"target {self.location} is not a Delta table: {first_line(error)}") from safe_cause(
+                error
+            )
         self._stamp = self._commit_stamp()
+
+    def _open(self, version: int | None = None) -> None:
+        options = storage_options(self.location)
+        self._table = open_table(self.location, version)
+        self._opened_with = options
+
+    def _renew_keys(self) -> None:
+        """Open the same snapshot again if there are new keys, because delta-rs keeps those that it was opened with."""
+        if storage_options(self.location) != self._opened_with:
+            self._open(self.table.version())
 
     def _commit_stamp(self) -> tuple[int, int] | None:
         """Identify the file of the snapshot's commit, which changes if the log is cleaned up or created again."""
@@ -120,13 +135,14 @@ class DeltaLog:
                 _create(self.location, schema, partition_by)
         except LibraryError as error:
             if not self.exists():
-                raise TargetError(f"cannot create target {self.location}: {first_line(error)}") from error
+                raise TargetError(f"cannot create target {self.location}: {first_line(error)}") from safe_cause(error)
 
     def files(self) -> list[StoredFile]:
         """List the data files of the snapshot."""
         import pyarrow as pa  # noqa: PLC0415  optional dependency
         import pyarrow.compute as pc  # noqa: PLC0415
 
+        self._renew_keys()
         actions = pa.table(self.table.get_add_actions(flatten=False))
         if not actions.num_rows:
             return []
@@ -151,6 +167,7 @@ class DeltaLog:
         from deltalake.exceptions import DeltaError as LibraryError  # noqa: PLC0415  optional dependency
         from deltalake.transaction import CommitProperties, PostCommitHookProperties, Transaction  # noqa: PLC0415
 
+        self._renew_keys()
         table, commit_id = self.table, uuid.uuid4().hex
         version = table.version() + 1
         properties = CommitProperties(
@@ -235,12 +252,14 @@ class DeltaLog:
         try:
             info = commit_info(self.location, version)
         except StorageError:
-            raise unknown_outcome(self.location, first_line(error)) from error
+            raise unknown_outcome(self.location, first_line(error)) from safe_cause(error)
         if info is not None:
             return info.get(_COMMIT_ID)
         if self.location.is_local:
-            raise DeltaError(f"the commit to {self.location} failed: {first_line(error)}") from error
-        raise unknown_outcome(self.location, first_line(error)) from error  # The request may still be on its way.
+            raise DeltaError(f"the commit to {self.location} failed: {first_line(error)}") from safe_cause(error)
+        raise unknown_outcome(self.location, first_line(error)) from safe_cause(
+            error
+        )  # The request may still be on its way.
 
     def _create_on_disk(self, schema: "Schema", partition_by: Sequence[str]) -> None:
         """Write version 0 in a temporary directory, and link it into the log once it is durable."""
@@ -299,10 +318,6 @@ def commit_name(version: int) -> str:
 
 def checkpoint_name(version: int) -> str:
     return f"{version:020d}.checkpoint.parquet"
-
-
-def first_line(error: BaseException) -> str:
-    return str(error).partition("\n")[0]
 
 
 def _create(location: Location, schema: "Schema", partition_by: Sequence[str]) -> None:

@@ -27,6 +27,7 @@ from exactlog.pipeline.export.losses import how_to_accept
 from exactlog.pipeline.export.plan import ExportedUpTo
 from exactlog.pipeline.export.table.target import TargetRestoredError
 from exactlog.pipeline.locations import Location
+from exactlog.secret_text import safe_cause
 
 if TYPE_CHECKING:
     from deltalake import DeltaTable
@@ -269,7 +270,9 @@ class DeltaProgress:
             try:
                 self._restored_versions[restore] = next(matches)
             except (DeltaError, StopIteration) as error:
-                raise self._unknown(restore, "the restored version is no longer in the table's log") from error
+                raise self._unknown(restore, "the restored version is no longer in the table's log") from safe_cause(
+                    error
+                )
         return self._restored_versions[restore]
 
     def _at(self, version: int) -> "DeltaTable":
@@ -279,7 +282,7 @@ class DeltaProgress:
             try:
                 self._snapshots[version] = open_table(self._location, version)
             except DeltaError as error:
-                raise self._unknown(version, "that version can no longer be read") from error
+                raise self._unknown(version, "that version can no longer be read") from safe_cause(error)
         return self._snapshots[version]
 
     def _unknown(self, restore: int, reason: str) -> TargetRestoredError:

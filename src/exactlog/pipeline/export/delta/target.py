@@ -24,7 +24,7 @@ from exactlog.pipeline.export.columns.evolution import covers, extended, needs_r
 from exactlog.pipeline.export.columns.export_columns import ExportColumns
 from exactlog.pipeline.export.delta import checkpoints, cleanup
 from exactlog.pipeline.export.delta.features import DeltaFeatures, enable_local_times
-from exactlog.pipeline.export.delta.log import Change, DeltaError, DeltaLog, first_line
+from exactlog.pipeline.export.delta.log import Change, DeltaError, DeltaLog
 from exactlog.pipeline.export.delta.progress import (
     CHECKSUM_ID,
     COLUMN_ID,
@@ -72,6 +72,7 @@ from exactlog.pipeline.export.upsert.merges import Upserts
 from exactlog.pipeline.locations import Location, StorageError
 from exactlog.pipeline.tasks import Tasks
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
+from exactlog.secret_text import first_line, safe_cause
 
 _log = logging.getLogger("exactlog.pipeline")
 
@@ -211,7 +212,7 @@ class DeltaTarget:
             try:
                 cleanup.vacuum(self._log)
             except LibraryError as error:
-                raise DeltaError(f"the vacuum of {self._location} failed: {first_line(error)}") from error
+                raise DeltaError(f"the vacuum of {self._location} failed: {first_line(error)}") from safe_cause(error)
             self._vacuum_upsert_state()
 
     def version(self) -> int | None:

@@ -13,6 +13,7 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.table.target import make_directory, target_location
 from exactlog.pipeline.locations import Location
+from exactlog.secret_text import clean_logs_of, first_line, note_settings, safe_cause
 
 if TYPE_CHECKING:
     from pyiceberg.catalog import Catalog
@@ -89,6 +90,7 @@ def open_catalog(address: TableAddress) -> "Catalog":
     """Connect to the catalog. This creates a missing SQLite file. Raises `InvalidOptionError` or `IcebergError`."""
     from pyiceberg.utils.config import Config  # noqa: PLC0415  optional dependency
 
+    clean_logs_of("pyiceberg.catalog", "pyiceberg.table", "pyiceberg.io", "pyiceberg.io.pyarrow")
     name = address.catalog
     with library_errors(f"open the catalog of {address}"):
         if name is None:
@@ -99,6 +101,11 @@ def open_catalog(address: TableAddress) -> "Catalog":
             return _open_sqlite(name)
         if name.startswith(("http://", "https://")):
             return _open_configured(_REST_NAME, {**(Config().get_catalog_config(_REST_NAME) or {}), "uri": name})
+        if "://" in name:  # It may have a password.
+            raise InvalidOptionError(
+                "the URL of a catalog must start with http://, https:// or sqlite:",
+                hint="Set PYICEBERG_CATALOG__LAKE__URI to this URL, and give the name lake instead.",
+            )
         settings = Config().get_catalog_config(name)
         if settings is None:
             raise InvalidOptionError(
@@ -111,6 +118,7 @@ def open_catalog(address: TableAddress) -> "Catalog":
 def _open_configured(name: str, settings: dict[str, Any]) -> "Catalog":
     from pyiceberg.catalog import PY_CATALOG_IMPL, load_catalog  # noqa: PLC0415
 
+    note_settings(settings)
     properties = settings | _PROPERTIES
     is_rest = str(settings.get("type", "rest")).lower() == "rest" and str(settings.get("uri")).startswith("http")
     if not is_rest or PY_CATALOG_IMPL in settings:
@@ -151,6 +159,5 @@ def library_errors(action: str) -> Iterator[None]:
         yield
     except ExactlogError:
         raise
-    except Exception as error:
-        reason = str(error).partition("\n")[0]
-        raise IcebergError(f"cannot {action}: {type(error).__name__}: {reason}") from error
+    except Exception as error:  # noqa: BLE001  raised again without its secrets
+        raise IcebergError(f"cannot {action}: {type(error).__name__}: {first_line(error)}") from safe_cause(error)

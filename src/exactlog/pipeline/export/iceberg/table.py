@@ -37,6 +37,7 @@ from exactlog.pipeline.export.table.target import (
     unknown_outcome,
 )
 from exactlog.pipeline.locations import Location
+from exactlog.secret_text import first_line, safe_cause, without_secrets
 
 _log = logging.getLogger("exactlog.pipeline")
 
@@ -127,7 +128,7 @@ class IcebergTable:
         if location.child("data").list_files():
             raise TargetError(
                 f"target {location} holds files of a table that is not in the catalog "
-                f"{self._address.catalog_file or self._address.catalog}",
+                f"{self._address.catalog_file or without_secrets(self._address.catalog or '')}",
                 hint="Use the catalog of the earlier runs, register the table in this one, or export elsewhere.",
             )
         require_empty(location, kind="an Iceberg table", allowed={"data", "metadata"})
@@ -150,16 +151,16 @@ class IcebergTable:
             table._do_commit(updates, requirements)  # noqa: SLF001
         except (ForbiddenError, UnauthorizedError):
             raise
-        except Exception as error:
-            reason = f"{type(error).__name__}: {str(error).partition(chr(10))[0]}"
+        except Exception as error:  # noqa: BLE001  the reloaded table decides the outcome
+            reason = f"{type(error).__name__}: {first_line(error)}"
             try:
                 self.load()
             except ExactlogError:
-                raise unknown_outcome(self._address, reason) from error
+                raise unknown_outcome(self._address, reason) from safe_cause(error)
             if new_id is None or self.table.snapshot_by_id(new_id) is None:
                 if isinstance(error, CommitFailedException):
                     return False
-                raise unknown_outcome(self._address, reason) from error
+                raise unknown_outcome(self._address, reason) from safe_cause(error)
         self.publish()
         return True
 

@@ -91,6 +91,8 @@ _PROPERTIES: Final = {
 """Without these, the metadata and the cost of a commit grow with each commit."""
 
 _VACUUM_INTERVAL_S: Final = 3600
+_RELOAD_INTERVAL_S: Final = 60
+"""A catalog issues temporary keys with each load, so a quiet table is loaded too."""
 
 
 class IcebergTarget:
@@ -113,6 +115,7 @@ class IcebergTarget:
         self._spans: SpanLookup | None = None
         self._last_merge = MergeOutcome()
         self._compacted_version: int | None = None
+        self._loaded_at = time.monotonic()
         self._vacuumed_at: float | None = None
 
     def order_by_commit(self, spans: SpanLookup) -> None:
@@ -199,6 +202,8 @@ class IcebergTarget:
 
     def maintain(self, *, is_following: bool = True) -> None:
         with library_errors(f"maintain {self._address}"):
+            if self._address.catalog is not None and time.monotonic() - self._loaded_at >= _RELOAD_INTERVAL_S:
+                self._load()
             if self._compacted_version != self.version() and self._has_planned_layout():
                 if files_to_merge(self._files(), is_upsert=self._options.upsert):
                     self._transact(self._compact, self._wanted)
@@ -279,6 +284,7 @@ class IcebergTarget:
     def _load(self) -> None:
         if not self._store.load():
             raise TargetError(f"the table {self._address} was dropped while the export ran")
+        self._loaded_at = time.monotonic()
         self._read_progress()
         if self._progress.partitions or self._has_rows():
             require_same_mode(self._address, was_upsert=self._progress.is_upsert, is_upsert=self._options.upsert)

@@ -11,14 +11,16 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from exactlog.clouds.aws_profile import forget_aws_profile
 from exactlog.core.model.backoff import Backoff
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.pipeline.errors import SparkFailedError, SparkGoneError, WorkerFailedError, causes, explain
 from exactlog.pipeline.export.run.driver import Export, Progress, open_export
 from exactlog.pipeline.export.run.metrics import serving_metrics
 from exactlog.pipeline.export.run.pacing import CommitBudget, pause_after
 from exactlog.pipeline.export.run.report import ExportReport, Tally
 from exactlog.pipeline.export.settings import ExportSettings
+from exactlog.secret_text import safe_cause
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -167,14 +169,16 @@ class TableJob:
         if isinstance(error, SparkGoneError) or (self._is_alone and not waits):
             if error is raised:
                 raise error
-            raise error from raised
+            raise error from safe_cause(raised)
         if self.tally.error is None or self.tally.error.code != error.code:
             self._log_failure(error, waits=waits)
         self.tally.error = error
         self._failures += 1
         backoff_s = Backoff(first=_RETRY_S_MIN, longest=_OUTAGE_RETRY_S_MAX if waits else _RETRY_S_MAX)
         self._retry_at = time.monotonic() + backoff_s.pause_after(self._failures)
-        if not waits:
+        if waits:
+            forget_aws_profile()
+        else:
             self.tally.version = None  # The user may cure this failure by deleting the table.
 
     def _log_failure(self, error: ExactlogError, *, waits: bool) -> None:
@@ -191,6 +195,8 @@ def is_outage(raised: Exception, settings: ExportSettings) -> bool:
     error = explain(raised)
     if error.retryable or error.code in _OUTAGE_CODES:
         return True
+    if any(isinstance(each, ConfigError) and each.retryable for each in causes(raised)):
+        return True  # Temporary keys could not be renewed.
     if isinstance(raised, SparkFailedError | WorkerFailedError):
         return settings.transform is None  # The user's code would fail at the same record again.
     # delta-rs, which may not be installed, reports some failed requests with its base class.

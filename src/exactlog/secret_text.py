@@ -1,0 +1,97 @@
+"""Removes secrets from the messages of libraries and servers, which may quote a signed URL or a whole request.
+
+A secret is found by its form, such as `sig=...`, or because `note_secrets` has seen it. exactlog's own messages never
+quote a login.
+"""
+
+import logging
+import re
+from collections import deque
+from collections.abc import Iterator, Mapping
+from traceback import format_exception_only
+from typing import Final
+from urllib.parse import quote, unquote
+
+_HIDDEN: Final = "***"
+_NAME: Final = (
+    r"password|secret|signature|\bsig|assertion|(?:secret.?access|account|private).?key"
+    r"|(?:security|session|access|refresh|sas|identity).?token"
+)
+_FORMS: Final = (
+    r"(://[^\s/:@]*:)[^\s/]+(?=@)",
+    rf"((?:{_NAME}|[?&]token)=|security-token:)[^\s&;'\"<>)]+",
+    rf"((?:{_NAME}|authorization)['\"]: ?b?['\"])[^'\"]+",
+    r"(<(?:Token-\d+|CanonicalRequestBytes|SessionToken|SecretAccessKey)>)[^<]+",
+    r"(\bBearer |authorization: Basic )[\w.~+/=-]{16,}",
+)
+"""The first group of each is the text before the secret."""
+_WORD: Final = r".{0,7}|[A-Za-z]{8,15}"
+"""Hiding a password such as `postgres` wherever it occurs would garble messages, and so reveal it."""
+
+_noted: deque[str] = deque(maxlen=256)  # Temporary keys keep arriving.
+
+
+def note_secrets(*secrets: str | None) -> None:
+    """Remember secrets that are about to be passed to a library or a server."""
+    for secret in secrets:
+        if secret and secret not in _noted and not re.fullmatch(_WORD, secret):
+            _noted.extend({secret, quote(secret, safe="", errors="replace")})
+
+
+def note_settings(settings: Mapping[str, object]) -> None:
+    """Remember the secrets among a library's settings, which may be nested."""
+    for name, value in settings.items():
+        if isinstance(value, Mapping):
+            note_settings(value)
+        elif login := re.search(r"://[^/:@]*:([^/]+)@", str(value)):
+            note_secrets(unquote(login[1]))
+        elif isinstance(value, str) and re.search(rf"(?i)(?:{_NAME}|token|credential|authorization)$", name):
+            note_secrets(value, value.partition(":")[2])  # A credential is ID:SECRET.
+
+
+def without_secrets(text: str) -> str:
+    for secret in sorted(_noted, key=len, reverse=True):
+        text = text.replace(secret, _HIDDEN)
+    for form in _FORMS:
+        text = re.sub(form, rf"\1{_HIDDEN}", text, flags=re.IGNORECASE)
+    return text
+
+
+def first_line(error: BaseException) -> str:
+    """Return the start of a library's message, for an error of our own."""
+    return without_secrets(str(error)).partition("\n")[0]
+
+
+def safe_cause(error: BaseException) -> BaseException:
+    """Return the error for `raise ... from`, or an `OSError` in its place if its traceback would show a secret."""
+    text = "".join(line for each in _chain(error) for line in format_exception_only(each))
+    cleaned = without_secrets(text)
+    if cleaned == text:
+        return error
+    return OSError(cleaned.rstrip()).with_traceback(error.__traceback__)
+
+
+def clean_logs_of(*loggers: str) -> None:
+    """Filter the loggers with which a library reports failed requests."""
+    for name in loggers:
+        logging.getLogger(name).addFilter(_clean_record)
+
+
+def _clean_record(record: logging.LogRecord) -> bool:
+    """Remove the secrets from a record. This is a filter that passes every record."""
+    message = record.getMessage()
+    if (cleaned := without_secrets(message)) != message:
+        record.msg = cleaned
+        record.args = None
+    if record.exc_info and record.exc_info[1] is not None:
+        error = safe_cause(record.exc_info[1])
+        record.exc_info = type(error), error, record.exc_info[2]
+    return True
+
+
+def _chain(error: BaseException | None) -> Iterator[BaseException]:
+    seen = set()
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        yield error
+        error = error.__cause__ if error.__suppress_context__ else error.__context__
