@@ -338,7 +338,6 @@ def test_checkpoint_of_another_query_source_or_version_is_rejected(spark, broker
     assert re.search(r"replicate-journal .*broker.*replicate-journal .*directory", one_sentence(raised))
     page = tmp_path / "checkpoint" / "exactlog-journal.json"
     page.write_text(page.read_text().replace('"v":1', '"v":2'))
-    page.with_name(".exactlog-journal.json.crc").unlink()
     with pytest.raises(OtherQueryError, match="layout 2"):
         replicate()
 
