@@ -14,7 +14,7 @@ from typing import Final
 from exactlog.broker.state.long_work import LongWork
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.errors import DecodeError
-from exactlog.core.record.batch_format import BatchHeader, iter_headers
+from exactlog.core.record.batch_format import BatchHeader, decode_header, iter_headers
 from exactlog.core.record.batch_slicing import RecordIndex, index_records
 
 CACHED_BYTES_MAX: Final = 64 * 2**20
@@ -36,7 +36,7 @@ class BatchSlices:
         parts: list[Buffer] = []
         for position, header in iter_headers(batches):
             batch: Buffer = memoryview(batches)[position : position + header.size_bytes]
-            key = (reader, header)  # the header has the CRC, so a compacted or erased batch gets a new index
+            key = (reader, header.base_offset, header.size_bytes, header.crc)  # a rewritten batch gets a new index
             if _is_worth_slicing(header, offsets):
                 index = self._take(key) or await self._decode(key, batch, work=work, now_ms=now_ms)
                 if index is not None:
@@ -50,9 +50,7 @@ class BatchSlices:
             parts.append(batch)
         return batches if sum(map(len, parts)) == len(batches) else b"".join(parts)
 
-    async def _decode(
-        self, key: tuple[Hashable, BatchHeader], batch: Buffer, *, work: LongWork, now_ms: int
-    ) -> RecordIndex | None:
+    async def _decode(self, key: Hashable, batch: Buffer, *, work: LongWork, now_ms: int) -> RecordIndex | None:
         async with self._decoding:
             if key in self._entries:  # another fetch has decoded it meanwhile
                 return self._take(key)
@@ -62,7 +60,7 @@ class BatchSlices:
                     return None
                 self._take(oldest)
             try:
-                return await work.run(index_records(batch, key[1]))
+                return await work.run(index_records(batch, decode_header(batch)))
             except DecodeError:
                 return None  # the client gets the whole batch, and reports the malformed record
 

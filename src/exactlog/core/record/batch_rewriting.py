@@ -84,6 +84,19 @@ def keep_records(
     )
 
 
+def sliced_batch(header: BatchHeader, kept: KeptRecords, *, last_offset_delta: int) -> bytes:
+    """Build an uncompressed copy that may end at an earlier offset. It is for a response, and must not be stored."""
+    return _pack(
+        header,
+        kept.content,
+        attributes=header.attributes & ~_COMPRESSION_BITS,
+        base_timestamp=header.base_timestamp,
+        max_timestamp=header.max_timestamp,
+        record_count=kept.count,
+        last_offset_delta=last_offset_delta,
+    )
+
+
 def empty_batch(header: BatchHeader) -> bytes:
     """Build a copy of the batch without records. It preserves the offset range and the producer state."""
     kept = header.attributes & (LOG_APPEND_TIME_BIT | TRANSACTIONAL_BIT | CONTROL_BIT)
@@ -127,6 +140,7 @@ def _pack(
     max_timestamp: int,
     record_count: int,
     has_producer: bool = True,
+    last_offset_delta: int | None = None,
 ) -> bytes:
     size_bytes = BATCH_OVERHEAD + len(stored)
     if not stored:
@@ -138,7 +152,7 @@ def _pack(
         MAGIC,
         0,  # the CRC is filled in below
         attributes,
-        header.last_offset_delta,
+        header.last_offset_delta if last_offset_delta is None else last_offset_delta,
         base_timestamp,
         max_timestamp,
         header.producer_id if has_producer else NO_PRODUCER_ID,

@@ -9,13 +9,12 @@ from bisect import bisect_left
 from typing import Final
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from exactlog.core.codec.compression import Compression
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.steps import Steps
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, BatchHeader
-from exactlog.core.record.batch_rewriting import KeptRecords, keep_records
+from exactlog.core.record.batch_rewriting import KeptRecords, sliced_batch
 from exactlog.core.record.record_format import decompress_in_steps
 from exactlog.core.record.record_scan import RecordCursor
 
@@ -50,13 +49,8 @@ class RecordIndex(Struct, frozen=True):
         end = min(bisect_left(self.offset_deltas, offsets[-1] - header.base_offset) + 1, count)
         records = self.decompressed or memoryview(batch)[BATCH_OVERHEAD:]
         kept = KeptRecords(bytes(records[self.positions[first] : self.positions[end]]), end - first)
-        sliced = replace(
-            header,
-            attributes=header.attributes & ~int(header.compression),
-            last_offset_delta=header.last_offset_delta if end == count else self.offset_deltas[end - 1],
-            record_count=kept.count,
-        )
-        return keep_records(sliced, kept, delete_horizon_ms=None)
+        last_delta = header.last_offset_delta if end == count else self.offset_deltas[end - 1]
+        return sliced_batch(header, kept, last_offset_delta=last_delta)
 
 
 def index_records(batch: Buffer, header: BatchHeader) -> Steps[RecordIndex]:
