@@ -13,6 +13,8 @@ TIMEOUT_S = 30
 class HandWritten:
     """A right loop that uses only confluent-kafka. It exits after a fatal error."""
 
+    overrides = ()
+
     def __init__(self, kafka, *, group, topics, handle, name, **_):
         self.kafka, self.group, self.topics, self.handle = kafka, group, topics, handle
         self.name = name or uuid.uuid4().hex
@@ -24,12 +26,15 @@ class HandWritten:
     def run(self):
         self.producer = self.create_producer()
         settings = {"auto.offset.reset": "earliest", "enable.auto.commit": False, "heartbeat.interval.ms": 300}
-        with Consumer({**self.kafka, "group.id": self.group, **settings}) as self.consumer:
-            self.consumer.subscribe(self.topics)
+        with Consumer({**self.kafka, "group.id": self.group, **settings, **dict(self.overrides)}) as self.consumer:
+            self.subscribe()
             while not self.is_stopping:
                 order = self.consumer.poll(0.1)
                 if order is not None and not order.error():
                     self.process(order)
+
+    def subscribe(self):
+        self.consumer.subscribe(self.topics)
 
     def create_producer(self):
         producer = Producer({**self.kafka, "transactional.id": self.name, "metadata.recovery.strategy": "none"})
@@ -87,6 +92,38 @@ class SyncBlock(HandWritten):
                 self.handle(each, txn)
 
 
+class Batching(HandWritten):
+    """A right loop that commits up to three orders in one transaction. It exits after any error."""
+
+    linger_s = 0.1
+
+    def process(self, order):
+        self.producer.begin_transaction()
+        for each in [order, *self.consumer.consume(2, self.linger_s)]:
+            self.handle(each, SimpleNamespace(send=self.producer.produce))
+        self.commit(self.consumer.position(self.consumer.assignment()))
+
+
+class FullBatches(Batching):
+    linger_s = TIMEOUT_S
+
+
+class StartsOver(Batching):
+    def subscribe(self):
+        def rewind(consumer, partitions):
+            consumer.assign([TopicPartition(each.topic, each.partition, 0) for each in partitions])
+
+        self.consumer.subscribe(self.topics, on_assign=rewind)
+
+
+class AutoCommit(Batching):
+    overrides = (("enable.auto.commit", True),)
+
+
+class ReadsAborted(Batching):
+    overrides = (("isolation.level", "read_uncommitted"),)
+
+
 class AiokafkaBlock(HandWritten):
     def run(self):
         asyncio.run(self.serve())
@@ -98,6 +135,7 @@ class AiokafkaBlock(HandWritten):
 
         servers = {"bootstrap_servers": self.kafka["bootstrap.servers"]}
         settings = {"auto_offset_reset": "earliest", "enable_auto_commit": False, "heartbeat_interval_ms": 300}
+        settings["isolation_level"] = "read_committed"
         async with (
             AIOKafkaProducer(**servers, transactional_id=self.name) as producer,
             AIOKafkaConsumer(*self.topics, **servers, group_id=self.group, **settings) as consumer,

@@ -4,7 +4,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Unpack
 
-from exactlog.broker.faults.response_faults import Fault, ResponseFaults, Selection
+from exactlog.broker.faults.response_faults import Call, Fault, ResponseFaults, Selection
+from exactlog.broker.request_context import ResponseSlot
 from exactlog.broker.services import BrokerServices
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
@@ -26,6 +27,15 @@ class Faults(ResponseFaults):
     def drop_response(self, api: str | ApiKey, **only: Unpack[Selection]) -> Fault:
         """Execute matching requests, then close the connection instead of responding. An alias of `drop_answer`."""
         return self.drop_answer(api, **only)
+
+    @contextmanager
+    def _intercepting(self, intercept: Callable[[Call, ResponseSlot], ResponseSlot]) -> Iterator[None]:
+        """Wrap the response slot of each request that is executed while any fault is active."""
+        self._intercept = intercept
+        try:
+            yield
+        finally:
+            self._intercept = None
 
     def _keep_only(self, kept: tuple[Fault, ...]) -> None:
         """Remove all other faults, including those that are used up but still delay a response."""

@@ -14,7 +14,8 @@ from uuid import uuid4
 import pytest
 
 from exactlog.testing.plain_imports import PlainImports
-from exactlog.testing.sweep.cases import case_id, select_cases
+from exactlog.testing.sweep.cases import Case, case_id, select_cases
+from exactlog.testing.sweep.missed_faults import MissedFaults, note_missed_fault
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
@@ -63,6 +64,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers", "exactlog_sweep(faults, requests, occurrences): choose the cases of a fault sweep"
     )
+    config.pluginmanager.register(MissedFaults())
     if config.getoption("exactlog_env"):
         config.addinivalue_line("usefixtures", "exactlog_broker")  # any test may reach it through the variables
 
@@ -70,9 +72,8 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "exactlog_sweep" not in metafunc.fixturenames:
         return
-    marker = metafunc.definition.get_closest_marker("exactlog_sweep")
     try:
-        cases = select_cases(*marker.args, **marker.kwargs) if marker else select_cases()
+        cases = _cases_of(metafunc.definition)
     except (TypeError, ValueError) as error:
         usage = "the marker exactlog_sweep takes faults=, requests= and occurrences="
         raise pytest.fail.Exception(f"{metafunc.definition.name}: {usage}: {error}", pytrace=False) from None
@@ -110,7 +111,7 @@ def exactlog_own_broker(request: pytest.FixtureRequest) -> "Iterator[Broker]":
 
 @pytest.fixture
 def exactlog_sweep(request: pytest.FixtureRequest) -> "Iterator[Sweep]":
-    """Runs the test once without a fault, and once for each fault at each kind of write request of a worker."""
+    """Runs the test once without a fault, and once for each fault that a worker must survive."""
     from exactlog.testing.sweep.fixture import Sweep  # noqa: PLC0415  slow to import
 
     config = {**_SWEEP_CONFIG, **(request.getfixturevalue("exactlog_options").get("config") or {})}
@@ -176,10 +177,17 @@ def pytest_runtest_makereport(item: pytest.Item) -> "Generator[None, Any, None]"
         elif report.passed and (reason := sweep._skip_reason()):  # noqa: SLF001
             report.outcome = "skipped"
             report.longrepr = (str(item.path), (item.location[1] or 0) + 1, f"Skipped: {reason}")
+            if (case := sweep._case) is not None:  # noqa: SLF001
+                note_missed_fault(report, case, fault_count=len(_cases_of(item)) - 1, reason=reason)
     if report.failed and report.when == "call":
         requested = getattr(item, "fixturenames", ())
         running = item.config.stash.get(_running, {})
         report.sections += [(name, _description(broker)) for name, broker in running.items() if name in requested]
+
+
+def _cases_of(test: pytest.Item) -> list[Case | None]:
+    marker = test.get_closest_marker("exactlog_sweep")
+    return select_cases(*marker.args, **marker.kwargs) if marker else select_cases()
 
 
 def _variable_name(text: str) -> str:

@@ -131,8 +131,48 @@ def test_once(exactlog_sweep):
     assert re.search(r"starts.*Produce 1: invoices-0.*FAULT.*clock.*starts.*worker-1  billing", shown, re.DOTALL), shown
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("options", "summary"),
+    [
+        pytest.param([], "1 failed, 1 passed, 1 skipped", marks=pytest.mark.quick),
+        (["-p", "xdist.plugin", "-n2"], "1 failed, 1 passed, 1 skipped"),
+        (["-k", "freeze"], "1 skipped, 2 deselected"),
+    ],
+)
+def test_whole_sweep_in_which_no_fault_struck_fails(tmp_path, options, summary):
+    (tmp_path / "test_worker.py").write_text("""
+import sys, pytest
+from tests.unit.testing.test_sweep import AT_LEAST_ONCE, run
+
+@pytest.mark.exactlog_sweep(faults=["error", "freeze"], requests="EndTxn")
+def test_once(exactlog_sweep):
+    run(exactlog_sweep, sys.executable, "-c", AT_LEAST_ONCE)
+""")
+    command = [sys.executable, "-m", "pytest", "-o", f"pythonpath={PROJECT}", "-p", "exactlog.testing.pytest_plugin"]
+    env = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+
+    ran = subprocess.run([*command, *options], cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
+
+    assert f"= {summary}" in ran.stdout, ran.stdout
+    assert ran.returncode == ("failed" in summary)
+
+
 def test_default_cases_have_distinct_ids():
-    assert len({case_id(case) for case in select_cases()}) == 31
+    assert len({case_id(case) for case in select_cases()}) == 34
+
+
+@pytest.mark.parametrize(
+    ("marker", "is_included"),
+    [
+        ({"occurrences": [1, 2]}, True),
+        ({"occurrences": 2}, False),
+        ({"requests": "EndTxn"}, False),
+        ({"requests": "EndTxn", "faults": ["freeze", "stall"]}, True),
+    ],
+)
+def test_marker_that_narrows_the_requests_has_only_the_scenarios_that_it_names(marker, is_included):
+    assert ("stall" in map(case_id, select_cases(**marker))) is is_included
 
 
 @pytest.mark.parametrize("marker", [{"faults": ["kill"]}, {"requests": ["Fetch"]}, {"occurrences": [0]}])

@@ -181,6 +181,7 @@ class ResponseFaults:
         self.orders: tuple[Fault, ...] = ()
         self._guard = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._intercept: Callable[[Call, ResponseSlot], ResponseSlot] | None = None  # may edit the handlers' responses
         self._delayed_responses: dict[DelayedResponse, Fault] = {}
 
     # --- for tests ----------------------------------------------------------------------------------------------
@@ -273,7 +274,8 @@ class ResponseFaults:
         for fault, delay_ms in delays:
             slot = self._delayed(slot, call, fault, delay_ms)
         if not isinstance(outcome, Fail | Drop):
-            return slot
+            intercept = self._intercept
+            return slot if intercept is None else intercept(call, slot)
         if isinstance(call.request, ProduceRequest) and call.request.acks == 0:
             slot.skip()
         else:

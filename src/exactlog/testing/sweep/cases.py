@@ -13,32 +13,48 @@ ERROR_BY_REQUEST: Final = {
     "OffsetCommit": "REBALANCE_IN_PROGRESS",
 }
 FAULTS: Final = ("lost_response", "error", "kill_before", "kill_after", "freeze")
+SCENARIOS: Final = ("restart", "stall", "aborted_input")
+"""The faults that have one case each, instead of one for each request."""
+
+
+class CaseFailedError(Exception):
+    """The workers did not consume the topics as they must."""
 
 
 class Case(NamedTuple):
-    """A fault that strikes the `occurrence`-th request of one kind."""
+    """A fault that strikes the `occurrence`-th request of one kind. A scenario has no request."""
 
     fault: str
-    request: str
-    occurrence: int
+    request: str = ""
+    occurrence: int = 1
 
 
 def case_id(case: Case | None) -> str:
-    return "no_fault" if case is None else f"{case.fault}-{case.request}-{case.occurrence}"
+    if case is None:
+        return "no_fault"
+    return f"{case.fault}-{case.request}-{case.occurrence}" if case.request else case.fault
 
 
 def select_cases(
     *,
-    faults: Iterable[str] = FAULTS,
-    requests: Iterable[str] = tuple(ERROR_BY_REQUEST),
+    faults: Iterable[str] | None = None,
+    requests: Iterable[str] | None = None,
     occurrences: Iterable[int] | int = 1,
 ) -> list[Case | None]:
     """Return the cases for the arguments of the marker. The first, None, has no fault. Raises `ValueError`."""
     numbers = [occurrences] if isinstance(occurrences, int) else list(occurrences)
     if any(number < 1 for number in numbers):
         raise ValueError(f"occurrences count from 1, so {numbers} is invalid")
-    combinations = product(_known(requests, ERROR_BY_REQUEST), numbers, _known(faults, FAULTS))
-    return [None, *(Case(fault, request, number) for request, number, fault in combinations)]
+    if faults is None:
+        is_narrowed = requests is not None or 1 not in numbers
+        faults = FAULTS if is_narrowed else FAULTS + SCENARIOS
+    names = _known(faults, FAULTS + SCENARIOS)
+    kinds = _known(ERROR_BY_REQUEST if requests is None else requests, ERROR_BY_REQUEST)
+    return [
+        None,
+        *(Case(fault, request, number) for request, number, fault in product(kinds, numbers, names) if fault in FAULTS),
+        *(Case(fault) for fault in names if fault in SCENARIOS),
+    ]
 
 
 def _known(names: Iterable[str], choices: Collection[str]) -> list[str]:

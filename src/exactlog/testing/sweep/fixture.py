@@ -2,10 +2,12 @@
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
+from uuid import UUID
 
 from exactlog.testing.broker import Broker
-from exactlog.testing.sweep.cases import Case
-from exactlog.testing.sweep.supervisor import CaseFailedError, Supervisor
+from exactlog.testing.sweep.cases import Case, CaseFailedError
+from exactlog.testing.sweep.scenarios import BY_FAULT, Scenario
+from exactlog.testing.sweep.supervisor import Supervisor
 from exactlog.testing.sweep.timeline import Timeline
 from exactlog.testing.sweep.trigger import Trigger
 from exactlog.testing.sweep.worker import Command
@@ -22,7 +24,8 @@ class Sweep:
         self.broker = broker
         self._case = case
         self._timeline = Timeline()
-        self._trigger = Trigger(case, self._timeline)
+        self._trigger = Trigger(case if case and case.request else None, self._timeline, self._topic_name)
+        self._scenario = BY_FAULT.get(case.fault if case else "", Scenario)(broker, self._timeline)
         self._has_run = False
 
     def run(
@@ -46,7 +49,7 @@ class Sweep:
             timeout_s: how long a worker may take to commit more, or to exit after SIGTERM.
 
         Raises:
-            AssertionError: a worker hangs or keeps ending, or there is nothing to consume.
+            AssertionError: a worker hangs, keeps ending or reads aborted input, or there is nothing to consume.
         """
         __tracebackhide__ = True
         if isinstance(command, str):
@@ -56,6 +59,7 @@ class Sweep:
             Command(command, {**os.environ, **(env or {})}, cwd),
             self._trigger,
             self._timeline,
+            scenario=Scenario(self.broker, self._timeline) if self._has_run else self._scenario,
             group=group,
             topics=[topics] if isinstance(topics, str) else list(topics),
             timeout_s=timeout_s,
@@ -67,10 +71,18 @@ class Sweep:
         except CaseFailedError as error:
             raise AssertionError(str(error)) from None
 
+    def _topic_name(self, key: str | UUID) -> str:
+        """Resolve a request's name or id of a topic. This runs on the broker's thread."""
+        if isinstance(key, str):
+            return key
+        topic = self.broker._running_node().services.topics.by_id(key)  # noqa: SLF001  not for tests
+        return str(key) if topic is None else topic.name
+
     def _skip_reason(self) -> str | None:
         """Return why this case has tested nothing, or None if it has."""
         if not self._has_run:
             return "the test did not call exactlog_sweep.run()"
-        if self._case is None or self._trigger.has_struck:
+        if self._case is None or self._trigger.has_struck or self._scenario.has_struck:
             return None
-        return f"the fault never struck: the worker finished without {self._case.request} {self._case.occurrence}"
+        missed = self._scenario.missed or f"the worker finished without {self._case.request} {self._case.occurrence}"
+        return f"the fault never struck: {missed}"

@@ -12,6 +12,8 @@ from typing import Final
 
 from exactlog.testing.broker import Broker
 from exactlog.testing.group_progress import GroupProgress
+from exactlog.testing.sweep.cases import CaseFailedError
+from exactlog.testing.sweep.scenarios import Scenario
 from exactlog.testing.sweep.timeline import Timeline, now_s
 from exactlog.testing.sweep.trigger import Trigger
 from exactlog.testing.sweep.worker import Command, Worker
@@ -24,10 +26,6 @@ _SETTLE_TIMEOUT_S: Final = 2.0
 _REJOIN_TIMEOUT_S: Final = 10.0
 
 
-class CaseFailedError(Exception):
-    """The workers did not consume the topics."""
-
-
 class Supervisor(ExitStack):
     """Owns the worker processes, and kills them on exit."""
 
@@ -38,6 +36,7 @@ class Supervisor(ExitStack):
         trigger: Trigger,
         timeline: Timeline,
         *,
+        scenario: Scenario,
         group: str,
         topics: Sequence[str],
         timeout_s: float,
@@ -47,6 +46,7 @@ class Supervisor(ExitStack):
         self._command = command
         self._trigger = trigger
         self._timeline = timeline
+        self._scenario = scenario
         self._group = group
         self._topics = topics
         self._timeout_s = timeout_s
@@ -60,6 +60,7 @@ class Supervisor(ExitStack):
     def run(self) -> None:
         if self._is_consumed():
             raise CaseFailedError(f"group {self._group} has nothing to consume; produce the input before run()")
+        self._scenario.begin(self, self._topics, self._observe())
         self._supervise(self._start("worker-1"))
 
     def _supervise(self, worker: Worker) -> None:
@@ -67,7 +68,8 @@ class Supervisor(ExitStack):
         while True:
             self._watch(worker)
             self._trigger.target = None
-            self._observe()  # a call of the broker's thread, so that a fault that is striking now has finished
+            progress = self._observe()  # a call of the broker's thread, so a fault that is striking now has finished
+            self._scenario.end(worker, progress)
             if self._trigger.frozen is worker:
                 self._take_over_from(worker)
                 continue
@@ -89,7 +91,9 @@ class Supervisor(ExitStack):
         """Wait until the worker has ended, is frozen, or has finished the work."""
         self._deadline_s = now_s() + self._timeout_s
         while worker.is_running() and self._trigger.frozen is None:
-            if self._is_consumed():
+            if self._scenario.holds_up(worker, self._observe()):
+                self._deadline_s = now_s() + self._timeout_s
+            elif self._is_consumed():
                 # A worker that commits too early may still send a record, or repeat one.
                 self._wait(worker, self._is_quiet, _SETTLE_TIMEOUT_S)
                 if self._is_consumed():

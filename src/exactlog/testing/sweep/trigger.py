@@ -2,12 +2,12 @@
 
 import signal
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Any, Final
 
-from exactlog.broker.faults.request_names import names_of
+from exactlog.broker.faults.request_names import TopicKey, names_of
 from exactlog.testing.faults import Faults
 from exactlog.testing.sweep.cases import ERROR_BY_REQUEST, Case
 from exactlog.testing.sweep.timeline import Timeline, now_s
@@ -32,7 +32,8 @@ class Trigger:
         awaits_retry: the worker has yet to repeat the request that was struck.
     """
 
-    def __init__(self, case: Case | None, timeline: Timeline) -> None:
+    def __init__(self, case: Case | None, timeline: Timeline, topic_name: Callable[[TopicKey], str]) -> None:
+        self._topic_name = topic_name
         self._case = case
         self._timeline = timeline
         self.counts: Counter[str] = Counter()
@@ -63,7 +64,7 @@ class Trigger:
             self.last_produce_s = now_s()
         if self._case is not None and name == self._case.request:
             self.awaits_retry = False
-        self._timeline.add_detail("request", f"{name} {self.counts[name]}: {_subject(name, request)}")
+        self._timeline.add_detail("request", f"{name} {self.counts[name]}: {_subject(name, request, self._topic_name)}")
         return False
 
     def _strike(self, case: Case, _request: object) -> bool:
@@ -82,14 +83,14 @@ class Trigger:
         return True
 
 
-def _subject(name: str, request: Any) -> str:  # noqa: ANN401
+def _subject(name: str, request: Any, topic_name: Callable[[TopicKey], str]) -> str:  # noqa: ANN401
     if name == "EndTxn":
         return "commit" if request.committed else "abort"
     if name.endswith("OffsetCommit"):
         return ", ".join(
-            f"{topic.name or topic.topic_id}-{each.partition_index} to offset {each.committed_offset}"
+            f"{topic_name(topic.name or topic.topic_id)}-{each.partition_index} to offset {each.committed_offset}"
             for topic in request.topics
             for each in topic.partitions
         )
     names = names_of(request)
-    return ", ".join(sorted(f"{topic}-{index}" for topic, index in names.partitions) or names.groups)
+    return ", ".join(sorted(f"{topic_name(topic)}-{index}" for topic, index in names.partitions) or names.groups)
