@@ -81,7 +81,8 @@ _TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "may_differ", "of
     "--interval",
     metavar="SECONDS",
     type=click.FloatRange(min=0),
-    help="Pause between the passes of --follow. Default: 5, or 60 for Iceberg, and up to 300 after a costly upsert.",
+    help="Pause between the passes of --follow. Default: 5, but 60 for Iceberg or while records keep arriving, and up "
+    "to 300 after a costly upsert.",
 )
 @click.option("--metrics-address", metavar="[HOST:]PORT", help="Serve /metrics here. Default host: 127.0.0.1.")
 @click.option(
