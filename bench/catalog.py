@@ -10,6 +10,7 @@ from bench import (
     cluster,
     compaction,
     console,
+    delta_log_size,
     failover,
     fetch_cost,
     footprint,
@@ -61,6 +62,7 @@ SECTIONS: Final = (
     Section("Cluster", cluster.ROWS),
     Section("Cluster", failover.ROWS),
     Section("Spark", table_age.ROWS),
+    Section("Spark", delta_log_size.ROWS),
     Section("Spark", spark_growth.ROWS),
     Section("Spark", upsert_costs.ROWS),
     Section("Spark", (*spark.ROWS, *spark_writes.ROWS)),  # last, because its JVM lives until this process ends
