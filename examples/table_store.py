@@ -15,8 +15,8 @@ import json
 import os
 import signal
 import sys
-from collections import defaultdict
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Self
 from uuid import uuid4
@@ -36,7 +36,6 @@ class TableStore:
         self.memtables: dict[int, dict[str, str]] = {}
         self.replayed = 0
         self._applied: dict[int, int] = {}  # each memtable has all entries up to this sequence
-        self._locks: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def __aenter__(self) -> Self:
         self._directory.mkdir(parents=True, exist_ok=True)
@@ -56,10 +55,14 @@ class TableStore:
     async def put(self, table: int, key: str, value: str) -> None:
         """Store a value. The log is written first, so that any value that a reader sees survives a crash."""
         assert self._region is not None
-        async with self._locks[table]:  # so that the memtable gets a table's entries in the order of the log
-            sequence = await self._region.write(table, [json.dumps([key, value]).encode()])
-            self.memtables.setdefault(table, {})[key] = value
-            self._applied[table] = sequence
+        await self._region.write(
+            table, [json.dumps([key, value]).encode()], apply=partial(self._apply, table, key, value)
+        )
+
+    def _apply(self, table: int, key: str, value: str, sequence: int) -> None:
+        """Put an entry into its memtable. The region calls this in the order of the log."""
+        self.memtables.setdefault(table, {})[key] = value
+        self._applied[table] = sequence
 
     async def flush(self, table: int) -> None:
         """Write a table to its file, mark its entries, and trim the log.
@@ -103,11 +106,9 @@ class TableStore:
     async def _replay(self, region: Region[bytes]) -> None:
         """Apply the log entries that the files do not include."""
         async for entry in region.scan():
-            if entry.sequence > self._applied.get(entry.table, 0):
-                key, value = json.loads(entry.payload)
-                self.memtables.setdefault(entry.table, {})[key] = value
-                self._applied[entry.table] = entry.sequence
-                self.replayed += 1
+            key, value = json.loads(entry.payload)
+            self._apply(entry.table, key, value, entry.sequence)
+            self.replayed += 1
 
 
 async def main(directory: Path, command: str, *arguments: str) -> None:

@@ -17,6 +17,7 @@ from exactlog.lazy_exports import lazy_exports
 if TYPE_CHECKING:
     from exactlog.core.wal.bounds import Excluded, Included, Max, Min
     from exactlog.core.wal.errors import (
+        ApplyFailedError,
         EmptyBatchError,
         EntryTooLargeError,
         InvalidBoundsError,
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
     from exactlog.wal.wal import Wal
 
 __all__ = [
+    "ApplyFailedError",
     "CleanResult",
     "EmptyBatchError",
     "EntryTooLargeError",
@@ -82,6 +84,7 @@ __all__ = [
 _NAMES_BY_MODULE = {
     "exactlog.core.wal.bounds": ["Excluded", "Included", "Max", "Min"],
     "exactlog.core.wal.errors": [
+        "ApplyFailedError",
         "EmptyBatchError",
         "EntryTooLargeError",
         "InvalidBoundsError",

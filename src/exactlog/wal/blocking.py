@@ -1,7 +1,7 @@
 """A blocking API for the WAL. The async implementation runs on an event loop in a background thread."""
 
 import asyncio
-from collections.abc import Callable, Collection, Coroutine, Generator, Iterator, Mapping
+from collections.abc import Callable, Collection, Coroutine, Generator, Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import closing
 from functools import partial
@@ -12,6 +12,8 @@ from exactlog.core.wal.bounds import Bound, Max, Min
 from exactlog.core.wal.errors import RegionClosedError
 from exactlog.core.wal.limits import SCAN_BATCH_ENTRIES
 from exactlog.node.event_loop import new_event_loop
+from exactlog.wal.applier import Written
+from exactlog.wal.blocking_apply import BlockingApply
 from exactlog.wal.entries import OnProgress, RegionStats, WalEntry
 from exactlog.wal.region import Region
 from exactlog.wal.region_opening import Flushed, read_flushed
@@ -23,8 +25,6 @@ _READ_AHEAD = SCAN_BATCH_ENTRIES  # entries passed between the threads at a time
 class SyncRegion(BlockingWrapper[Region[Any]]):
     """A `Region` with blocking methods. Several threads may use it."""
 
-    write = blocking_method(Region[Any].write)
-    write_batch = blocking_method(Region[Any].write_batch)
     sequence_num = blocking_method(Region[Any].sequence_num)
     mark_deleted = blocking_method(Region[Any].mark_deleted)
     drop_table = blocking_method(Region[Any].drop_table)
@@ -52,6 +52,25 @@ class SyncRegion(BlockingWrapper[Region[Any]]):
     def is_read_only(self) -> bool:
         """See `Region`."""
         return self.original.is_read_only
+
+    def write(
+        self,
+        table: int,
+        entries: Sequence[Any],
+        *,
+        expected_last: int | None = None,
+        apply: Callable[[int], object] | None = None,
+    ) -> int:
+        """See `Region`. `apply` may block. It runs in the caller's thread, or in a new one if the caller has left."""
+        write = partial(self.original.write, table, entries, expected_last=expected_last)
+        return self.loop.wait(write()) if apply is None else BlockingApply(self.loop, apply).write(write)
+
+    def write_batch(
+        self, batch: Mapping[int, Sequence[Any]], *, apply: Callable[[Written], object] | None = None
+    ) -> Written:
+        """See `Region`. `apply` runs as in `write`."""
+        write = partial(self.original.write_batch, batch)
+        return self.loop.wait(write()) if apply is None else BlockingApply(self.loop, apply).write(write)
 
     def read(self, table: int, start: Bound = Min, end: Bound = Max) -> Iterator[WalEntry[Any]]:
         """See `Region`."""

@@ -3,7 +3,7 @@
 import asyncio
 import inspect
 import logging
-from collections.abc import AsyncGenerator, Collection, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Generic, TypeVar
 
 from exactlog.client.arguments import check_integer
@@ -17,13 +17,14 @@ from exactlog.core.wal.limits import MARK_SNAPSHOT_DELAY_S, SCAN_BATCH_ENTRIES, 
 from exactlog.core.wal.region_topics import RegionTopics
 from exactlog.core.wal.table_meta import TableMeta
 from exactlog.core.wal.write_batches import WriteBatch, check_batch
+from exactlog.wal.applier import Applier, Written, check_apply
 from exactlog.wal.entries import CleanResult, OnProgress, RegionStats, TableStats, WalEntry
 from exactlog.wal.log_check import LogCheck
 from exactlog.wal.ports import PayloadCodec, WalBackend
 from exactlog.wal.region_opening import OpenedRegion
 from exactlog.wal.region_reader import RegionReader, check_batch_size
 from exactlog.wal.region_writer import RegionWriter
-from exactlog.wal.write_queue import WriteQueue, Written
+from exactlog.wal.write_queue import WriteQueue
 
 _log = logging.getLogger(__name__)
 
@@ -53,17 +54,29 @@ class Region(Generic[Payload]):
         self._writer: RegionWriter | None = None
         self._is_closed = False
         self._saving_marks: asyncio.Task[None] | None = None
+        self._applier = Applier(topics.region)
+        self._flushed = opened.flushed
         if opened.writer is not None:
             self._writer = RegionWriter(
                 backend, topics, opened.writer, opened.meta, self._log_check, meta_end=opened.meta_end
             )
             self._writer.replayed_since = opened.replayed_count
-            self._queue = WriteQueue(topics.region, self._writer)
+            self._queue = WriteQueue(topics.region, self._writer, self._applier)
+            self._mark_flushed(self._writer)
+
+    def _mark_flushed(self, writer: RegionWriter) -> None:
+        """Set the marks that the previous owner lost in a crash, because an idle table would pin the log for good."""
+        for table, sequence in self._flushed.items():
+            known = self._meta.tables.get(table)
+            if known is not None and sequence >= known.latest_mark_deleted:
+                self._meta.replay_mark(table, sequence + 1)
+                writer.marks_since += 1
 
     @property
     def is_usable(self) -> bool:
-        """Whether the region is open, is not known to be fenced, and its topics have not been replaced."""
-        return not self._is_closed and not self.is_fenced and self._log_check.failure is None
+        """Whether the region is open, is not known to be fenced, has its original topics, and no `apply` failed."""
+        has_failed = self._log_check.failure is not None or self._applier.failure is not None
+        return not self._is_closed and not self.is_fenced and not has_failed
 
     @property
     def is_fenced(self) -> bool:
@@ -82,7 +95,14 @@ class Region(Generic[Payload]):
 
     # --- writing ---------------------------------------------------------------------------------------------
 
-    async def write(self, table: int, entries: Sequence[Payload], *, expected_last: int | None = None) -> int:
+    async def write(
+        self,
+        table: int,
+        entries: Sequence[Payload],
+        *,
+        expected_last: int | None = None,
+        apply: Callable[[int], object] | None = None,
+    ) -> int:
         """Write entries of one table atomically. Return the last entry's sequence once they are durable.
 
         Args:
@@ -90,8 +110,11 @@ class Region(Generic[Payload]):
             entries: one or more payloads.
             expected_last: write only if this is the table's last sequence (0 for a new table). This makes it safe to
                 repeat a write with an unknown outcome.
+            apply: a function, plain or async, that is called with the result before this returns. A region calls these
+                functions one at a time in log order, for each stored write, even if its caller has stopped waiting.
 
         Raises:
+            ApplyFailedError: the entries are committed, but a function raised. The region must be opened again.
             WriteOutcomeUnknownError: the entries may be committed. Every other error means that they are not.
             TypeError, ValueError, EmptyBatchError, EntryTooLargeError: an argument is invalid.
             TableDroppedError, SequenceConflictError: the table's state does not allow the write.
@@ -101,18 +124,33 @@ class Region(Generic[Payload]):
         table = _check_table(table)
         if expected_last is not None:
             expected_last = check_integer("expected_last", expected_last, lowest=0, highest=SEQUENCE_MAX)
-        return (await self._write(WriteBatch(((table, self._encode_all(entries)),), expected_last)))[table]
+        self._check_apply(apply)
+        batch = WriteBatch(((table, self._encode_all(entries)),), expected_last)
+        return (await self._write(batch, None if apply is None else lambda written: apply(written[table])))[table]
 
-    async def write_batch(self, batch: Mapping[int, Sequence[Payload]]) -> Written:
-        """Write entries of several tables atomically, and return each table's last sequence. Raises as `write`."""
+    async def write_batch(
+        self, batch: Mapping[int, Sequence[Payload]], *, apply: Callable[[Written], object] | None = None
+    ) -> Written:
+        """Write entries of several tables atomically, and return each table's last sequence. See `write`."""
         _check_is_mapping(batch)
+        self._check_apply(apply)
         tables = tuple((_check_table(table), self._encode_all(entries)) for table, entries in batch.items())
-        return await self._write(WriteBatch(tables))
+        return await self._write(WriteBatch(tables), apply)
 
-    async def _write(self, batch: WriteBatch) -> Written:
+    async def _write(self, batch: WriteBatch, apply: Callable[[Written], object] | None) -> Written:
         self._owner()
         check_batch(self.region, batch)
-        return await self._queue.write(batch)
+        return await self._queue.write(batch, apply)
+
+    def _check_apply(self, apply: object) -> None:
+        if apply is None:
+            return
+        check_apply(apply)
+        if self._applier.is_caller_inside:
+            raise ValueError(
+                f"region {self.region}: a write with apply cannot run inside an apply function, because each would "
+                "wait for the other; write both with one write_batch"
+            )
 
     def _encode_all(self, entries: Iterable[Payload]) -> tuple[bytes, ...]:
         if type(entries) is not list:
@@ -131,13 +169,19 @@ class Region(Generic[Payload]):
     # --- reading ---------------------------------------------------------------------------------------------
 
     async def sequence_num(self, table: int) -> int:
-        """Return a table's last sequence, or 0 if it has no entries. An unknown write outcome is resolved first."""
+        """Return a table's last sequence, or 0 if it has no entries.
+
+        It first waits for the outcome of the table's earlier writes, including cancelled ones and those in doubt.
+        """
         self._check_open()
         table = _check_table(table)
+        if self._writer is not None:
+            await self._queue.wait_for(table)
         if self._log_check.failure is not None:
             raise self._log_check.failure.with_traceback(None)
         if self._writer is not None:
             await self._writer.settle()
+            await asyncio.sleep(0)  # starts the `apply` functions of the writes that were in doubt
         known = self._meta.tables.get(table)
         return 0 if known is None else known.last_sequence
 
@@ -220,8 +264,8 @@ class Region(Generic[Payload]):
         up_to = check_integer("up_to", up_to, lowest=-SEQUENCE_MAX, highest=SEQUENCE_MAX)
         if up_to == 0 and table not in self._meta.tables:  # the engine has flushed an empty table
             return
-        mark = self._meta.table(table).decide_mark(up_to, region=self.region)
-        self._meta.replay_mark(table, mark)
+        if not 0 <= up_to < self._flushed.get(table, 0):  # the opening has marked these, ahead of the engine
+            self._meta.replay_mark(table, self._meta.table(table).decide_mark(up_to, region=self.region))
         writer.marks_since += 1
         if durable:
             await writer.write_snapshot()
@@ -236,14 +280,19 @@ class Region(Generic[Payload]):
                 if writer.marks_since:
                     await writer.write_snapshot()
         except ExactlogError as error:
-            _log.warning("the marks of region %s are not durable yet: %s", self.region, error)
+            _log.log(
+                self._level_of_lost_snapshot(), "the marks of region %s are not durable yet: %s", self.region, error
+            )
 
     async def drop_table(self, table: int) -> None:
-        """Durably mark all of a table's entries and reject further writes to it. Raises as `mark_deleted`."""
+        """Durably mark all of a table's entries, if it has any, and reject further writes to it."""
         writer = self._owner()
         table = _check_table(table)
-        self._meta.table(table).check_is_live(region=self.region)
+        if table in self._meta.tables:
+            self._meta.table(table).check_is_live(region=self.region)
         self._meta.replay_drop(table)
+        await self._queue.wait_for(table)
+        self._meta.replay_drop(table)  # also marks a write that was being appended
         writer.marks_since += 1
         await writer.write_snapshot()
 
@@ -310,19 +359,25 @@ class Region(Generic[Payload]):
         self._is_closed = True
         if self._writer is None:
             return
+        await self._queue.close()
+        await self._applier.finish()
         if self._saving_marks is not None:
             await stop_task(self._saving_marks)
-        await self._queue.close()
         try:
             if self._writer.replayed_since or self._writer.marks_since:
                 await self._writer.write_snapshot()
         except ExactlogError as error:  # no data is lost; at worst, marked entries are replayed
-            _log.warning("region %s was closed without a snapshot: %s", self.region, error)
+            _log.log(self._level_of_lost_snapshot(), "region %s was closed without a snapshot: %s", self.region, error)
         finally:
             await self._writer.close()
+        await self._applier.finish()  # the snapshot may have resolved a write that was in doubt
+
+    def _level_of_lost_snapshot(self) -> int:
+        """Return the log level. A fenced owner cannot write a snapshot, which is normal in a handover."""
+        return logging.INFO if self.is_fenced else logging.WARNING
 
     def _check_open(self) -> None:
-        if self._is_closed:
+        if self._is_closed and not self._applier.is_caller_inside:  # a pending write's function may flush and mark
             raise RegionClosedError(
                 f"region {self.region} is closed", region=self.region, hint="call open_region to open it again"
             )
@@ -332,6 +387,7 @@ class Region(Generic[Payload]):
         if self._writer is None:
             raise RegionReadOnlyError(f"region {self.region} was opened read-only", region=self.region)
         self._writer.check_may_write()
+        self._applier.check()
         return self._writer
 
 

@@ -76,6 +76,7 @@ class OpenedRegion(Struct, frozen=True):
         is_changed: whether the metadata has skips, accepted losses or a checked restore that need a new snapshot.
         meta_end: the stable end of the meta topic when the snapshot was read.
         epoch: the leader epoch of the last record of the data topic that `meta` reflects, or None.
+        flushed: each table's last sequence that the caller has stored elsewhere.
     """
 
     meta: RegionMeta
@@ -85,6 +86,7 @@ class OpenedRegion(Struct, frozen=True):
     is_changed: bool
     meta_end: int
     epoch: int | None
+    flushed: Mapping[int, int]
 
 
 class RegionOpening:
@@ -117,7 +119,8 @@ class RegionOpening:
             recovery, history, meta_end = await self._read_topics(is_meta_new=is_meta_new)
             self._is_changed |= await self._check_restore(history)
             # An engine flushes before it marks, so files that are read after the snapshot cover all of its marks.
-            self._check_losses(recovery, await read_flushed(self._options.flushed))
+            flushed = dict(await read_flushed(self._options.flushed))
+            self._check_losses(recovery, flushed)
         except BaseException:
             if writer is not None:
                 await writer.close()
@@ -132,6 +135,7 @@ class RegionOpening:
             self._is_changed,
             meta_end,
             history.epoch_before(recovery.meta.high_watermark),
+            flushed,
         )
 
     async def _read_topics(self, *, is_meta_new: bool) -> tuple[Recovery, PartitionHistory, int]:

@@ -2,8 +2,9 @@
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import aclosing
+from functools import partial
 
 from exactlog.core.model.errors import ExactlogError, UnavailableError
 from exactlog.core.wal.errors import RegionFenced, WriteOutcomeUnknownError
@@ -59,6 +60,7 @@ class RegionWriter:
         self._must_check_owner = False
         self._lock = asyncio.Lock()
         self._unsettled: tuple[LogKey, ...] | None = None
+        self._on_stored: Callable[[], None] | None = None  # of the last write, until it is known to be stored
         if isinstance(writer, ChecksLog):
             writer.check_log_with(self._log_check.verify)
 
@@ -69,8 +71,12 @@ class RegionWriter:
         if self._log_check.failure is not None:
             raise self._log_check.failure
 
-    async def write(self, group: Sequence[WriteBatch]) -> AssignedGroup:
-        """Append the valid writes of a group atomically.
+    async def write(
+        self, group: Sequence[WriteBatch], on_stored: Callable[[AssignedGroup], None] = lambda _: None
+    ) -> None:
+        """Append the valid writes of a group atomically, and then call `on_stored`.
+
+        After an unknown outcome, `on_stored` is called when the writes turn out to be stored, before any later append.
 
         Raises:
             WriteOutcomeUnknownError: they may be committed.
@@ -81,9 +87,11 @@ class RegionWriter:
             await self._settle()
             assigned = assign_sequences(self._meta, group)
             if assigned.records:
+                self._on_stored = partial(on_stored, assigned)
                 offsets = await self._append(self._topics.data, assigned.records, assigned.keys)
                 self._replay(assigned.keys, offsets)
-            return assigned
+                self._on_stored = None
+            on_stored(assigned)
 
     async def write_snapshot(self) -> None:
         """Write a durable snapshot, and delete the older ones. Raises as `write`."""
@@ -164,6 +172,8 @@ class RegionWriter:
                 ) from error
             if offsets is not None and keys:
                 self._replay(keys, offsets)
+                assert self._on_stored is not None, "only a write has keys"
+                self._on_stored()
             elif offsets is not None:
                 self._meta_end = offsets[0] + 1
         if self._must_check_owner:

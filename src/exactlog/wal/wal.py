@@ -180,8 +180,8 @@ class Wal(Generic[Payload]):
             accept_loss: open the region even if entries or snapshots are missing. Its `findings` list them.
             flushed: a function, plain or async, that returns each table's last sequence that the caller has stored
                 elsewhere. It is called once, after the previous owner is fenced. If no other owner can be running, the
-                mapping itself will do. The region never assigns these sequences again. The first owner after a restore
-                must pass it, as `{}` if nothing was flushed.
+                mapping itself will do. The owner marks these sequences, and never assigns them again. The first owner
+                after a restore must pass it, as `{}` if nothing was flushed.
 
         Raises:
             RegionNotFoundError: the region does not exist.

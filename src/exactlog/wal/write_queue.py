@@ -2,23 +2,27 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.wal.errors import RegionClosedError, WalError
 from exactlog.core.wal.limits import PENDING_BYTES_MAX, WRITE_GROUP_BYTES_MAX, WRITE_GROUP_CALLS_MAX
-from exactlog.core.wal.write_batches import WriteBatch
+from exactlog.core.wal.write_batches import AssignedGroup, WriteBatch
+from exactlog.wal.applier import Applier, Written
 from exactlog.wal.region_writer import RegionWriter
-
-Written = dict[int, int]
 
 
 class _Call:
     """A pending write."""
 
-    __slots__ = ("batch", "outcome", "size_bytes")
+    __slots__ = ("apply", "batch", "has_ended", "outcome", "size_bytes")
 
-    def __init__(self, batch: WriteBatch, outcome: asyncio.Future[Written]) -> None:
+    def __init__(
+        self, batch: WriteBatch, outcome: asyncio.Future[Written], apply: Callable[[Written], object] | None
+    ) -> None:
+        self.apply = apply
+        self.has_ended = False  # its append has succeeded or failed
         self.batch = batch
         self.outcome = outcome
         self.size_bytes = batch.size_bytes
@@ -27,51 +31,65 @@ class _Call:
 class WriteQueue:
     """A region's pending writes in arrival order. New writes wait while too many bytes are pending."""
 
-    def __init__(self, region: int, writer: RegionWriter) -> None:
+    def __init__(self, region: int, writer: RegionWriter, applier: Applier) -> None:
+        self._applier = applier
         self._region = region
         self._writer = writer
         self._calls: deque[_Call] = deque()
+        self._group: Sequence[_Call] = ()  # the calls that are being appended
         self._pending_bytes = 0
-        self._has_room = asyncio.Event()
+        self._group_ended = asyncio.Event()
         self._working: asyncio.Task[None] | None = None
         self._is_closed = False
 
-    async def write(self, batch: WriteBatch) -> Written:
-        """Write a batch, and return each table's last sequence once it is durable.
+    async def write(self, batch: WriteBatch, apply: Callable[[Written], object] | None) -> Written:
+        """Write a batch, and return each table's last sequence once it is durable and applied.
 
         Cancelling the caller does not withdraw a queued write.
         """
         while self._pending_bytes >= PENDING_BYTES_MAX and not self._is_closed:
-            self._has_room.clear()
-            await self._has_room.wait()
+            self._group_ended.clear()
+            await self._group_ended.wait()
         if self._is_closed:
             raise RegionClosedError(f"region {self._region} is closed", region=self._region)
         self._writer.check_may_write()
-        call = _Call(batch, asyncio.get_running_loop().create_future())
+        call = _Call(batch, asyncio.get_running_loop().create_future(), apply)
         self._calls.append(call)
         self._pending_bytes += call.size_bytes
         if self._working is None or self._working.done():
             self._working = asyncio.create_task(self._work())
         return await call.outcome
 
+    async def wait_for(self, table: int) -> None:
+        """Wait until the appends of a table's queued writes have ended, whether or not their callers still wait."""
+        queued = reversed((*self._group, *self._calls))
+        last = next((call for call in queued if any(each == table for each, _ in call.batch.tables)), None)
+        while last is not None and not last.has_ended:
+            self._group_ended.clear()
+            await self._group_ended.wait()
+
     async def close(self) -> None:
         """Reject new writes, and wait for the queued ones."""
         self._is_closed = True
-        self._has_room.set()
+        self._group_ended.set()
         if self._working is not None:
             await asyncio.wait([self._working])
 
     async def _work(self) -> None:
         while self._calls:
-            group = self._next_group()
+            group = self._group = self._next_group()
             try:
                 await self._write(group)
-            finally:
+            except BaseException:  # the worker was cancelled with its event loop
                 for call in group:
-                    if not call.outcome.done():  # the worker was cancelled with its event loop
-                        call.outcome.cancel()
+                    call.outcome.cancel()
+                raise
+            finally:
+                self._group = ()
+                for call in group:
+                    call.has_ended = True
                     self._pending_bytes -= call.size_bytes
-                self._has_room.set()
+                self._group_ended.set()
 
     def _next_group(self) -> list[_Call]:
         group = [self._calls.popleft()]
@@ -85,7 +103,8 @@ class WriteQueue:
 
     async def _write(self, group: Sequence[_Call]) -> None:
         try:
-            assigned = await self._writer.write([call.batch for call in group])
+            self._applier.check()
+            await self._writer.write([call.batch for call in group], partial(self._on_stored, group))
         except ExactlogError as error:
             if len(group) > 1 and not error.retryable and not isinstance(error, WalError):
                 for call in group:  # retry one by one, so that only the rejected write fails
@@ -93,14 +112,16 @@ class WriteQueue:
                 return
             for call in group:
                 _fail(call, error)
-            return
         except Exception as error:  # noqa: BLE001  a bug: fail this group's callers, and continue with the next group
             for call in group:
                 _fail(call, error)
-            return
+
+    def _on_stored(self, group: Sequence[_Call], assigned: AssignedGroup) -> None:
         for call, result in zip(group, assigned.results, strict=True):
             if isinstance(result, WalError):
                 _fail(call, result)
+            elif call.apply is not None:
+                self._applier.add(call.apply, result, call.outcome)
             elif not call.outcome.done():
                 call.outcome.set_result(result)
 

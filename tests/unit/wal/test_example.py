@@ -63,7 +63,8 @@ async def test_flushes_among_concurrent_puts_lose_nothing(tmp_path):
 
     open_store = runpy.run_path(PROGRAM)["TableStore"]
     async with open_store(tmp_path) as opened:
-        await asyncio.gather(*map(write, "abcdefgh"))
+        for keys in ("abc", "defgh"):  # the puts of each round share a group commit
+            await asyncio.gather(*map(write, keys))
     async with open_store(tmp_path) as reopened:
         assert reopened.memtables == {1: {key: key.upper() for key in "abcdefgh"}}
         assert reopened.replayed == 5

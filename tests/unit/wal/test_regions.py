@@ -64,8 +64,6 @@ async def test_unknown_table_is_rejected(region):
     with pytest.raises(TableNotFoundError, match=r"region 1.*table 9"):
         await region.mark_deleted(9, 1)
     with pytest.raises(TableNotFoundError):
-        await region.drop_table(9)
-    with pytest.raises(TableNotFoundError):
         region.read(9)
     assert await region.sequence_num(9) == 0
 

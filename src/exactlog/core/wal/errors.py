@@ -32,6 +32,12 @@ class WalError(ExactlogError):
         self.offset = offset
 
 
+class ApplyFailedError(WalError):
+    """A write is stored but not applied, because its `apply` function or an earlier one raised the `__cause__`."""
+
+    code = "apply-failed"
+
+
 class EmptyBatchError(WalError):
     """A write has no entries."""
 

@@ -140,8 +140,8 @@ class RegionMeta:
         self.table(table).replay_mark(mark)
 
     def replay_drop(self, table: int) -> None:
-        """Drop a table, and allow all of its entries to be deleted."""
-        found = self.table(table)
+        """Drop a table, and allow all of its entries to be deleted. It need not have any."""
+        found = self.tables.setdefault(table, TableMeta(table))
         found.replay_mark(found.next_seq_num)
         found.is_dropped = True
 

@@ -1,0 +1,74 @@
+"""Runs the `apply` function of a blocking write in the caller's thread.
+
+On the event loop, a function that waits for the engine's lock would deadlock with a flush that marks under that lock.
+"""
+
+import asyncio
+import inspect
+import threading
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from contextvars import Context, copy_context
+from copy import copy
+from typing import Any, Generic, TypeVar
+
+from exactlog.client.blocking_loop import BlockingLoop
+from exactlog.wal.applier import check_apply, continued_in
+
+Result = TypeVar("Result")
+
+
+class BlockingApply(Generic[Result]):
+    """One blocking write with a function."""
+
+    def __init__(self, loop: BlockingLoop, apply: Callable[[Result], object]) -> None:
+        check_apply(apply)
+        self._loop = loop
+        self._apply = apply
+        self._context = copy_context()
+        self._turn: Future[tuple[Context, Result]] = Future()
+        self._applied: Future[Exception | Coroutine[Any, Any, object] | None] = Future()
+        self._applied.set_running_or_notify_cancel()
+        self._has_started = False
+
+    def write(self, write: Callable[..., Coroutine[Any, Any, Result]]) -> Result:
+        """Run `write(apply=...)` on the loop, and call the function here when its turn comes."""
+        woken = threading.Event()
+        self._turn.add_done_callback(lambda _: woken.set())
+        writing = None
+        try:
+            writing = self._loop.submit(write(apply=self._on_turn))
+            writing.add_done_callback(lambda _: woken.set())
+            woken.wait()
+            if self._turn.done():
+                self._call()
+                if self._applied.result() is None:
+                    return self._turn.result()[1]  # this saves a switch to the loop's thread and back
+            return writing.result()
+        except BaseException:
+            if writing is not None:
+                writing.cancel()
+            if not self._has_started:  # after an interrupt or an unknown outcome, the write may still be stored
+                self._turn.add_done_callback(lambda _: threading.Thread(target=self._call, daemon=True).start())
+            raise
+
+    async def _on_turn(self, result: Result) -> None:
+        self._turn.set_result((continued_in(self._context), result))
+        rest = await asyncio.wrap_future(self._applied)
+        if isinstance(rest, Exception):
+            raise rest
+        if rest is not None:
+            await rest
+
+    def _call(self) -> None:
+        """Call the function, and pass its error, or the coroutine of an async one, to the loop."""
+        context, result = self._turn.result()
+        rest: Exception | Coroutine[Any, Any, object] | None = InterruptedError("the function did not return")
+        try:
+            self._has_started = True
+            returned = context.run(self._apply, copy(result))
+            rest = returned if inspect.iscoroutine(returned) else None
+        except Exception as error:  # noqa: BLE001  the write raises it as the cause of its error
+            rest = error
+        finally:
+            self._applied.set_result(rest)
