@@ -13,6 +13,7 @@ from weakref import WeakSet
 
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import AppendConditions, Committed, Unavailable
+from exactlog.core.deltalog.origin_alias import with_shown_origins
 from exactlog.core.deltalog.table_state import TableSnapshot
 from exactlog.core.model.errors import DamageError, NotFoundError
 from exactlog.core.model.flags import check_flags
@@ -131,10 +132,10 @@ class Partition:
         """Return an immutable snapshot of the newest version: segments, origins, next offset and metadata."""
         self._check_open()
         if self._claim is not None:
-            return self._claim.writer.snapshot()
+            return with_shown_origins(self._claim.writer.snapshot())
         with self._reading, correcting_advice(self.directory):
             self._reader.refresh()
-            return self._reader.table(Path(self.directory)).snapshot()
+            return with_shown_origins(self._reader.table(Path(self.directory)).snapshot())
 
     def read(
         self,
@@ -227,7 +228,7 @@ class Partition:
             expected_version: append only if this is the newest version.
             txn_id: an idempotency key. A retry with the same key and records returns the first result. The last 10,000
                 keys are remembered.
-            origin_id: identifies a writer that numbers its appends. It must differ from the node id.
+            origin_id: identifies a writer that numbers its appends.
             origin_seq: the writer's number for this append, starting at 1. Defaults to the next number. No number is
                 appended twice.
             expected_origin_seq: append only if this is the origin's last number (0 for none). Appends of other writers
@@ -237,7 +238,7 @@ class Partition:
         Returns:
             `Committed`, or the reason why nothing was appended: `Conflicted` (an expectation failed), `PayloadDiffers`
                 (the same id was used with other records), `Superseded` (the origin has reached a higher number), or
-                `Unavailable` (a disk write failed; retry).
+                `Unavailable` (a disk write failed; retry). Only `Committed` is true.
 
         Raises:
             InvalidArgumentError: there are no records, or an argument has the wrong type or size.

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.append_conditions import (
@@ -17,6 +18,7 @@ from exactlog.core.deltalog.append_conditions import (
     Superseded,
     Unavailable,
 )
+from exactlog.core.deltalog.origin_alias import stored_origin, with_shown_origins
 from exactlog.core.deltalog.table_state import TableSnapshot
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
@@ -139,6 +141,9 @@ class TableWriter:
             PartitionStoppedError: this call or an earlier one left the state on disk unknown.
         """
         with self._locked():
+            if (origin_id := conditions.origin_id) is not None:
+                stored = stored_origin(origin_id, node_id=self._log.settings.node_id, known=self._log.table.origins)
+                conditions = replace(conditions, origin_id=stored)
             outcome = self._log.append_conditional(header, memoryview(batch), conditions, now_ms=self._clock.now_ms())
             rejection = self._commit_pending()
             match outcome:
@@ -146,6 +151,12 @@ class TableWriter:
                     raise InvalidArgumentError(message)
                 case Committed() if rejection is not None:
                     return Unavailable(rejection)
+                case Superseded():
+                    return replace(outcome, origin_id=origin_id)
+                case PayloadDiffers(message=message):
+                    return replace(
+                        outcome, message=message.replace(f"origin {conditions.origin_id} ", f"origin {origin_id} ")
+                    )
                 case _:
                     return outcome
 
@@ -164,7 +175,7 @@ class TableWriter:
                 raise InvalidArgumentError(
                     f"offset {offset} is past the end of the log, which is {self._log.high_watermark}"
                 )
-            return self._log.table.freeze() if rejection is None else Unavailable(rejection)
+            return with_shown_origins(self._log.table.freeze()) if rejection is None else Unavailable(rejection)
 
     def compact(
         self, compaction: Compaction, *, check: Callable[[], None] = lambda: None

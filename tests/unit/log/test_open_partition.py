@@ -457,7 +457,6 @@ def test_compression_does_not_affect_reads_or_deduplication(path, compression):
     [
         {"origin_seq": 1},
         {"expected_origin_seq": 1},
-        {"origin_id": 1, "origin_seq": 1},
         {"expected_version": -1},
         {"expected_version": "1"},
         {"origin_id": -1},

@@ -43,7 +43,10 @@ class AppendConditions(Struct, frozen=True, kw_only=True):
 
 
 class Committed(Struct, frozen=True):
-    """The append is committed, by this attempt or an earlier one. `offset_end` is inclusive."""
+    """The append is committed, by this attempt or an earlier one. `offset_end` is inclusive.
+
+    It is the only outcome that is true.
+    """
 
     version: int
     offset_start: int
@@ -60,13 +63,19 @@ class Conflicted(Struct, frozen=True):
     expected: int
     actual: int
 
+    def __bool__(self) -> bool:
+        return False
+
 
 class Superseded(Struct, frozen=True):
-    """The origin has already appended a later sequence, so the result of this one is no longer known."""
+    """The origin has already appended a later sequence, so this one may be stored. Do not retry it."""
 
     origin_id: int
     origin_seq: int
     last_seq: int
+
+    def __bool__(self) -> bool:
+        return False
 
 
 class PayloadDiffers(Struct, frozen=True):
@@ -75,11 +84,17 @@ class PayloadDiffers(Struct, frozen=True):
     message: str
     version: int
 
+    def __bool__(self) -> bool:
+        return False
+
 
 class Unavailable(Struct, frozen=True):
     """A temporary failure of the disk or the broker. The records will never become visible."""
 
     reason: str
+
+    def __bool__(self) -> bool:
+        return False
 
 
 class InvalidConditions(Struct, frozen=True):

@@ -20,6 +20,7 @@ from exactlog.core.deltalog.log_path import (
     parse_partition_directory_name,
     print_partition_directory_name,
 )
+from exactlog.core.deltalog.origin_alias import shown_origin
 from exactlog.core.deltalog.table_history import table_history
 from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.log.commit_spans import CommitSpan
@@ -434,7 +435,7 @@ class _Adds:
             adds = [operation for operation in commit.operations if operation.type == "add"]
             self._commit = commit
             self._starts = [operation.offset_start for operation in adds]
-            self._origin_ids = [str(operation.origin_id) for operation in adds]
+            self._origin_ids = [str(shown_origin(operation.origin_id)) for operation in adds]
         return commit.version, self._origin_ids[bisect_right(self._starts, offset) - 1]
 
 
