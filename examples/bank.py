@@ -35,6 +35,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from exactlog.journal import (
     Appended,
     Conflict,
+    EventIdReused,
     Journals,
     NotYetReplicated,
     Projection,
@@ -206,7 +207,7 @@ def saga_of(journals: Journals) -> Projection:
 
         await transaction.update(journals[TOPIC, event.key_id], Account, evolve, decide, idempotency_key=key)
 
-    return journals.projection(f"payments-{TOPIC}", TOPIC, settle, types=[PaymentSent], forget=lambda *_: None)
+    return journals.projection(f"payments-{TOPIC}", TOPIC, settle, types=[PaymentSent])
 
 
 # --- the API ----------------------------------------------------------------------------------------------------------
@@ -230,6 +231,11 @@ AccountId = Annotated[UUID, Body()]
 async def ask_for_a_retry(_request: Request, error: Retriable) -> Response:
     """A killed worker's transaction can block its accounts until another worker has taken over."""
     return JSONResponse({"detail": f"{error}; retry with the same Idempotency-Key"}, 503, {"Retry-After": "1"})
+
+
+@app.exception_handler(EventIdReused)
+async def reject_reused_key(_request: Request, _error: EventIdReused) -> Response:
+    return JSONResponse({"detail": "this Idempotency-Key belongs to another transfer"}, 422)
 
 
 def request_key(idempotency_key: Annotated[str | None, Header(max_length=200)] = None) -> str:
@@ -299,16 +305,12 @@ async def transfer(payer: AccountId, payee: AccountId, cents: Cents, key: Key, r
         return [Deposited(cents)]
 
     journals = app.state.journals
-    command = f"{payer} {payee} {key}"  # two payers may send the same key to one payee
+    command = f"{payer} {key}"  # two payers may send the same key to one payee
     for _ in range(TRANSFER_ATTEMPTS):
         with suppress(Conflict):
-            async with journals.transaction() as transaction:
-                source = await transaction.update(
-                    journals[TOPIC, payer], Account, evolve, withdraw, idempotency_key=f"withdraw {command}"
-                )
-                target = await transaction.update(
-                    journals[TOPIC, payee], Account, evolve, deposit, idempotency_key=f"deposit {command}"
-                )
+            async with journals.transaction(idempotency_key=command) as transaction:
+                source = await transaction.update(journals[TOPIC, payer], Account, evolve, withdraw)
+                target = await transaction.update(journals[TOPIC, payee], Account, evolve, deposit)
             await wait_for_views(response, source.appended, target.appended)
             return
     raise HTTPException(503, "the accounts are busy, and nothing was transferred")

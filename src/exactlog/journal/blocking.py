@@ -80,7 +80,9 @@ class BlockingJournal(BlockingWrapper[Journal]):
         update = self.original.new_update(initial, evolve, decide, options)
         with self.loop.within(update.turn()):
             while (entity := self.loop.wait(update.load())).appended is None:
-                if self.loop.wait(update.commit(decide_here(decide, entity.state))):
+                with update.deciding():
+                    events = decide_here(decide, entity.state)
+                if self.loop.wait(update.commit(events)):
                     break
             return entity
 
@@ -97,11 +99,13 @@ class BlockingTransaction:
         journal: BlockingJournal,
         events: Iterable[object],
         expect: Expectation | int = ANY,
+        *,
+        idempotency_key: str | UUID | None = None,
         **options: Unpack[AppendOptions],
     ) -> PendingAppend:
         """See `JournalTransaction.append`."""
         original = cast("Journal", getattr(journal, "original", None))  # the transaction rejects anything else
-        return self._transaction.append(original, events, expect, **options)
+        return self._transaction.append(original, events, expect, idempotency_key=idempotency_key, **options)
 
     @contextmanager
     def for_writing(
@@ -187,10 +191,14 @@ class BlockingJournals(BlockingWrapper[OpenJournals]):
         return BlockingJournal(self.original[key], self.loop)
 
     @contextmanager
-    def transaction(self, transactional_id: str | None = None) -> Iterator[BlockingTransaction]:
+    def transaction(
+        self, transactional_id: str | None = None, *, idempotency_key: str | UUID | None = None
+    ) -> Iterator[BlockingTransaction]:
         """See `Journals.transaction`."""
         with (
-            self.loop.within(self.original.transaction(transactional_id)) as transaction,
+            self.loop.within(
+                self.original.transaction(transactional_id, idempotency_key=idempotency_key)
+            ) as transaction,
             transaction_block(self.original.parts),
         ):
             yield BlockingTransaction(transaction)

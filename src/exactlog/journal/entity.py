@@ -15,6 +15,7 @@ from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey, SeqNr, SeqRange
 from exactlog.core.journal.new_actions import NewEvent
 from exactlog.journal.append.appender import AppendOptions
 from exactlog.journal.append.event_ids import Original
+from exactlog.journal.commit.transaction_key import Step
 from exactlog.journal.encoding.typed_events import EventCodec
 from exactlog.journal.entities.loading import replay
 from exactlog.journal.event_record import readable_records
@@ -94,12 +95,14 @@ async def load_entity(
     fold: Fold,
     encode: Callable[[object, object], NewEvent],
     command: CommandId | None = None,
+    *,
+    step: Step | None = None,
 ) -> tuple[Entity[Any], Expectation]:
     """Return the current entity, and the expectation that an append decided from it must carry.
 
     `encode` is called with the entity's state and an event. If the journal has the append of `command`, the entity is
     that command's result instead, and has `appended`. The command is looked up in the view that gives the expectation,
-    so of two concurrent attempts one gets a conflict.
+    so of two concurrent attempts one gets a conflict. The same holds for `step`, a step of a transaction with a key.
 
     Raises:
         SnapshotMissing: early events are deleted, and no usable snapshot covers them.
@@ -108,15 +111,19 @@ async def load_entity(
         view = await parts.views.load(key)
         found = view.state
         parts.remember_fold(key, fold)
+        if step is not None:
+            await step.look_up(parts, view)
         if found is None:
             initial = fold.initial()
             return Entity(initial, None, partial(encode, initial)), NO_STREAM
         expect = Expectation(seq_nr=SeqNr(found.seq_nr), record_id=found.record_id)
         original = None if command is None else await parts.appender.find_command(key, command, view)
         try:
+            if step is not None and step.is_replayed:
+                return await _replayed(parts, fold, view, step, encode), expect
             if original is not None:
                 return await _first_result(key, parts, fold, view, original), expect
-            state = await _state_at(key, parts, fold, view, SEQ_NR_MAX)
+            state = await state_at(key, parts, fold, view, SEQ_NR_MAX)
         except SnapshotMissing:
             if not await _may_have_lost_snapshot(key, parts, view):
                 raise
@@ -125,23 +132,40 @@ async def load_entity(
                 return Entity(state, found.seq_nr, partial(encode, state)), expect
 
 
-async def _state_at(key: JournalKey, parts: Parts, fold: Fold, view: JournalView, seq_nr: int) -> object:
+async def state_at(key: JournalKey, parts: Parts, fold: Fold, view: JournalView, seq_nr: int) -> object:
+    """Return the state after an event of an existing journal."""
     state = None
     async for _, folded in replay(key, parts, fold, view, to_seq_nr=seq_nr):
         state = folded
     return state
 
 
+async def _earlier_state(
+    key: JournalKey, parts: Parts, fold: Fold, view: JournalView, seq_nr: int
+) -> tuple[object, int]:
+    """Return the state after an event, and that number. If deleted events prevent that, return the current ones."""
+    assert view.state is not None
+    try:
+        return await state_at(key, parts, fold._replace(allow_deleted=False), view, seq_nr), seq_nr
+    except SnapshotMissing:
+        return await state_at(key, parts, fold, view, SEQ_NR_MAX), view.state.seq_nr
+
+
+async def _replayed(
+    parts: Parts, fold: Fold, view: JournalView, step: Step, encode: Callable[[object, object], NewEvent]
+) -> Entity[Any]:
+    """Return an update's first result, or else the entity as the step first loaded it, so that its checks pass."""
+    if step.is_update and step.original is not None:
+        return await _first_result(step.journal, parts, fold, view, step.original)
+    state, seq_nr = await _earlier_state(step.journal, parts, fold, view, step.seq_nr_before)
+    return Entity(state, seq_nr or None, partial(encode, state))
+
+
 async def _first_result(
     key: JournalKey, parts: Parts, fold: Fold, view: JournalView, original: Original
 ) -> Entity[Any]:
-    """Return the entity as a command left it. If deleted events prevent that, it has the current state."""
-    assert view.state is not None
-    try:
-        state = await _state_at(key, parts, fold._replace(allow_deleted=False), view, original.last)
-        entity = Entity(state, original.last)
-    except SnapshotMissing:
-        entity = Entity(await _state_at(key, parts, fold, view, SEQ_NR_MAX), view.state.seq_nr)
+    """Return the entity as a command left it."""
+    entity = Entity(*await _earlier_state(key, parts, fold, view, original.last))
     numbers = SeqRange(SeqNr(original.first), SeqNr(original.last))
     rows = [row async for row in parts.reader.read_view(key, view, numbers)]
     entity._events = [record.event for record in readable_records(key, rows, parts.codec)]  # noqa: SLF001  it is built here

@@ -39,13 +39,15 @@ from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.append.appender import Draft, outcome_unknown
 from exactlog.journal.commit.open_blocks import warn_if_in_transaction
+from exactlog.journal.commit.transaction_key import Step
 from exactlog.journal.encoding.round_trip import event_payload, metadata_text, state_payload
 from exactlog.journal.encoding.state_shape import shape_of
 from exactlog.journal.encoding.typed_events import TypedEvents
+from exactlog.journal.entities.fold_traits import traits_of
 from exactlog.journal.entities.loading import current_snapshots, decode_snapshot
 from exactlog.journal.entities.snapshot_checks import SeenStates, check_not_erased, remove_if_overtaken
 from exactlog.journal.entities.snapshot_pruning import remove_replaced
-from exactlog.journal.entity import Entity, advance, load_entity
+from exactlog.journal.entity import Entity, advance, load_entity, state_at
 from exactlog.journal.event_record import (
     Envelope,
     EventRecord,
@@ -238,9 +240,10 @@ class Journal:
         update = self.new_update(initial, evolve, decide, options)
         async with update.turn():
             while (entity := await update.load()).appended is None:
-                events = decide(entity.state)
-                if isinstance(events, Awaitable):
-                    events = await events
+                with update.deciding():
+                    events = decide(entity.state)
+                    if isinstance(events, Awaitable):
+                        events = await events
                 if await update.commit(events):
                     break
             return entity
@@ -258,14 +261,14 @@ class Journal:
         return Update(self, self._parts, initial, evolve, **options)
 
     async def load_entity(
-        self, fold: Fold, queued: Sequence[NewEvent] = (), command: CommandId | None = None
+        self, fold: Fold, queued: Sequence[NewEvent] = (), command: CommandId | None = None, step: Step | None = None
     ) -> tuple[Entity[Any], Expectation]:
         """Return the entity after `queued` events, and its next append's expectation. This is internal too."""
         check_function(fold.initial, what="initial", hint="pass the state's class, or lambda: value")
         check_function(fold.evolve, what="evolve", hint="pass a plain function of a state and an event")
         fold = fold._replace(revision=_check_revision(fold.revision))
-        entity, expect = await load_entity(self.key, self._parts, fold, self._encoded_for_entity, command)
-        if entity.appended is not None:
+        entity, expect = await load_entity(self.key, self._parts, fold, self._encoded_for_entity, command, step=step)
+        if entity.appended is not None or (step is not None and step.is_replayed):
             return entity, expect
         self._seen.note_load(entity.state, expect)
         if queued:
@@ -456,8 +459,15 @@ class Journal:
 
     async def replace_snapshot(self, entity: Entity[Any], fold: Fold) -> None:
         """Save a snapshot for `snapshot_every`, and remove its predecessors. This is internal to the library."""
+        traits = traits_of(fold)
+        # `decide` or the caller may have changed the entity's state, so the snapshot gets one that they never saw.
+        view = await self._parts.views.load(self.key)
+        if view.state is None or entity.seq_nr is None or view.state.seq_nr < entity.seq_nr:  # it was purged
+            return
+        state = await state_at(self.key, self._parts, fold, view, entity.seq_nr)
         self._parts.remember_fold(self.key, fold)
-        row = await self._save_snapshot(entity.state, seq_nr=entity.seq_nr, automatic=fold.names())
+        traits &= traits_of(fold)
+        row = await self._save_snapshot(state, seq_nr=entity.seq_nr, automatic=fold.names(), traits=traits)
         await remove_replaced(self._parts.store, self.key, row)
 
     async def _save_snapshot(
@@ -468,6 +478,7 @@ class Journal:
         metadata: object = None,
         revision: int | None = None,
         automatic: tuple[str, str] | None = None,
+        traits: Iterable[str] = (),
     ) -> SnapshotRow:
         parts = self._parts
         if isinstance(state, Snapshot | Entity):
@@ -483,6 +494,7 @@ class Journal:
             data=metadata_text(metadata),
             unlisted=tuple(sorted(parts.unlisted.get(self.key, ()))),
             automatic=automatic,
+            traits=tuple(sorted(traits)),
         )
         now_ms = parts.clock.now_ms()  # before the load, so that an erasure that the view misses deletes this snapshot
         view = await parts.views.load(self.key)

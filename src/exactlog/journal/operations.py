@@ -11,6 +11,7 @@ from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.validation import check_integer, check_key, check_text, check_topic, names_of
 from exactlog.core.model.flags import check_flags
 from exactlog.journal.commit.open_blocks import transaction_block, warn_if_in_transaction
+from exactlog.journal.commit.transaction_key import TransactionKey
 from exactlog.journal.commit.transactor import Transaction, Transactor
 from exactlog.journal.journal import Journal
 from exactlog.journal.log.store_binding import LostOffsets
@@ -55,7 +56,9 @@ class OpenJournals:
         return Journal(check_key(key), self.parts)
 
     @asynccontextmanager
-    async def transaction(self, transactional_id: str | None = None) -> AsyncIterator[JournalTransaction]:
+    async def transaction(
+        self, transactional_id: str | None = None, *, idempotency_key: str | UUID | None = None
+    ) -> AsyncIterator[JournalTransaction]:
         """Collect appends and consumer offsets, and commit them atomically when the block ends.
 
         If the block raises, nothing is written. A write in the block that bypasses the transaction commits on its own,
@@ -64,9 +67,12 @@ class OpenJournals:
         Args:
             transactional_id: a Kafka transactional id, which fences its previous user. By default each `Journals` has a
                 random one.
+            idempotency_key: identifies the request. If a journal of the block has this key, no event is written, and
+                each write gets its first result.
 
         Raises:
             Conflict: an expectation failed. Nothing was committed.
+            EventIdReused: an earlier transaction has used the key for other writes. Nothing was committed.
             Fenced: another producer took the transactional id. Nothing was committed.
             Retriable: other writers were first in every attempt, or an earlier transaction is still open. Nothing was
                 committed.
@@ -74,12 +80,16 @@ class OpenJournals:
         """
         _check_transactional_id(transactional_id)
         transaction = JournalTransaction(self.parts)
+        if idempotency_key is not None:
+            transaction.key = TransactionKey(self.parts, idempotency_key)
         try:
             with transaction_block(self.parts):
                 yield transaction
         finally:
             transaction.close()
         transaction.check_updates_ended()
+        if transaction.key is not None:
+            transaction.key.seal()
         if transaction.appends:
             can_double = not all(pending.draft.is_idempotent for pending in transaction.appends)
             warn_if_in_transaction(self.parts, can_double=can_double)

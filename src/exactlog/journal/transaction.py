@@ -1,18 +1,24 @@
 """The transaction that an application fills with appends and consumer offsets."""
 
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
+import warnings
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from typing import Any, TypeVar, Unpack, cast
+from uuid import UUID
 
-from exactlog.core.journal.append_outcome import in_topic
-from exactlog.core.journal.errors import JournalInputError
+from msgspec.structs import replace
+
+from exactlog.core.journal.append_outcome import Appended, in_topic
+from exactlog.core.journal.commands import IDEMPOTENCY_HEADER, command_id
+from exactlog.core.journal.errors import EventIdReused, JournalInputError
 from exactlog.core.journal.expectation import ANY, Expectation
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import NewEvent
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import TopicPartition
-from exactlog.journal.append.appender import AppendOptions
+from exactlog.journal.append.appender import AppendOptions, Draft
+from exactlog.journal.commit.transaction_key import Step
 from exactlog.journal.commit.transactor import PendingAppend, Transaction
 from exactlog.journal.entity import Entity
 from exactlog.journal.journal import Journal
@@ -34,6 +40,7 @@ class JournalTransaction(Transaction):
         self._entities: list[tuple[Entity[Any], PendingAppend]] = []
         self._due_snapshots: dict[JournalKey, Update] = {}
         self._updates: list[Coroutine[Any, Any, object]] = []
+        self._dropped: dict[str, JournalKey] = {}  # the journals of the writes that were left out, by their own keys
 
     @property
     def has_block(self) -> bool:
@@ -54,19 +61,32 @@ class JournalTransaction(Transaction):
         journal: Journal,
         events: Iterable[object],
         expect: Expectation | int = ANY,
+        *,
+        idempotency_key: str | UUID | None = None,
         **options: Unpack[AppendOptions],
     ) -> PendingAppend:
         """Queue an append. Its result is in `appended` of the returned object after the commit.
 
-        Takes the arguments of `Journal.append`. An append that repeats earlier `event_ids` is left out and gets its
-        original result, while the rest of the transaction is written. If that rest has an append without ids, the
-        commit raises `EventIdReused`, because that append could be a duplicate.
+        Takes the arguments of `Journal.append`, and the `idempotency_key` of `Journal.update`. An append that repeats
+        an earlier key or `event_ids` is left out and gets its original result, while the rest of the transaction is
+        written. If that rest has an append with neither, the commit raises `EventIdReused`, because that append could
+        be a duplicate. To repeat a whole block, pass the key to `Journals.transaction` instead.
 
         Raises:
             JournalInputError: an argument is invalid, or the transaction's block has ended.
         """
         self._check_journal(journal)
-        return self.add(journal.key, journal.draft(events, expect, **options))
+        draft = journal.draft(events, expect, **options)
+        command = command_id(idempotency_key, ())
+        if command is not None and command.key is not None:
+            draft = replace(draft, headers={**draft.headers, IDEMPOTENCY_HEADER: command.key})
+            for earlier in self._queued(journal):
+                if command.matches(earlier.draft.events, earlier.draft.headers):
+                    self._dropped[command.key] = journal.key
+                    return earlier
+        pending = self._add_step(journal, draft, self._new_step(journal))
+        pending.command = command
+        return pending
 
     @asynccontextmanager
     async def for_writing(
@@ -104,7 +124,7 @@ class JournalTransaction(Transaction):
 
         Returns:
             The entity with the command's events. It gets `appended` at the commit, or immediately if an earlier append
-            has the `idempotency_key`. A block's other writes then need keys or event ids too.
+            has its `idempotency_key` or the transaction's.
         """
         update = self._update(journal, initial, evolve, decide, options)
         self._updates.append(update)
@@ -137,8 +157,9 @@ class JournalTransaction(Transaction):
         """Load an entity, and return the block of `for_writing`. This is internal to the library."""
         check_flags(allow_deleted=fold.allow_deleted)
         self._check_journal(journal)
-        queued = self._queued(journal)
-        entity, expect = await journal.load_entity(fold, _events_of(queued))
+        step = self._new_step(journal)
+        queued = await self._queued_new(journal)
+        entity, expect = await journal.load_entity(fold, _events_of(queued), step=step)
 
         @contextmanager
         def block() -> Iterator[Entity[Any]]:
@@ -148,7 +169,8 @@ class JournalTransaction(Transaction):
                 events = entity.close()
             if events:
                 self._check_unchanged(journal, queued)
-                self._entities.append((entity, self.append(journal, events, expect, **entity.append_options())))
+                draft = journal.draft(events, expect, **entity.append_options())
+                self._entities.append((entity, self._add_step(journal, draft, step)))
 
         return block()
 
@@ -163,23 +185,31 @@ class JournalTransaction(Transaction):
         """Return the entity, and a function that queues the decision, or None for a repetition. This is internal."""
         self._check_journal(journal)
         update = journal.new_update(initial, evolve, decide, options)
-        queued = self._queued(journal)
+        own_key = None if update.command is None else update.command.key
+        step = self._new_step(journal, is_update=True)
+        queued = await self._queued_new(journal)
         for count, earlier in enumerate(queued, start=1):
             if update.command is not None and update.command.matches(earlier.draft.events, earlier.draft.headers):
                 entity = await update.load(_events_of(queued[:count]))
                 entity.close()
                 self._entities.append((entity, earlier))
+                if own_key is not None:
+                    self._dropped[own_key] = journal.key
                 return entity, None
-        entity = await update.load(_events_of(queued))
+        entity = await update.load(_events_of(queued), step)
         if entity.appended is not None:
-            self._note_repeat(journal.key)
+            self.note_repeat(journal.key, own_key)
+            return entity, None
+        if step is not None and self.key is not None and self.key.is_repeat:  # the first attempt wrote nothing here
+            step.is_skipped = True
+            entity.close()
             return entity, None
 
         def queue(decision: Decision) -> None:
             events, expect = update.apply(decision)
             if events:
                 self._check_unchanged(journal, queued)
-                pending = self.append(journal, events, expect, **update.options)
+                pending = self._add_step(journal, journal.draft(events, expect, **update.options), step)
                 pending.is_update = True
                 self._entities.append((entity, pending))
                 if update.is_snapshot_due:
@@ -196,12 +226,57 @@ class JournalTransaction(Transaction):
             entity.appended = pending.appended
 
     async def after_commit(self) -> None:
-        """Take the due snapshots. They load their entities again, because the caller may have changed the states."""
+        """Take the due snapshots."""
         for update in self._due_snapshots.values():
             await update.take_snapshot()
 
-    def _note_repeat(self, key: JournalKey) -> None:
-        self.repeats.append(key)
+    def note_repeat(self, key: JournalKey, idempotency_key: str | None) -> None:
+        """See `Transaction`. This is internal to the library."""
+        super().note_repeat(key, idempotency_key)
+        if idempotency_key is not None:
+            self._dropped[idempotency_key] = key
+
+    def before_commit(self, written: Sequence[PendingAppend]) -> None:
+        """Reject or report a block that commits only some of its writes. This is internal to the library."""
+        if written and self.key is not None and (left_out := [*self.repeats, *self._dropped.values()]):
+            raise EventIdReused(
+                f"the transaction was not committed: its write to journal {left_out[0]} repeats a key or event ids of "
+                "its own, so only a part of the block would be written",
+                hint="remove the keys of the single writes, because the transaction's key covers them",
+            )
+        for pending in written:
+            key = pending.draft.headers.get(IDEMPOTENCY_HEADER)
+            if key is not None and key in self._dropped:
+                warnings.warn(
+                    f"this transaction leaves out a write to journal {self._dropped.pop(key)}, which already has its "
+                    f"idempotency key, but commits one with the same key to journal {pending.key}; to commit or repeat "
+                    "the whole block, pass the key as journals.transaction(idempotency_key=...) instead",
+                    RuntimeWarning,
+                    stacklevel=1,
+                )
+
+    def _new_step(self, journal: Journal, *, is_update: bool = False) -> Step | None:
+        return None if self.key is None else self.key.new_step(journal.key, is_update=is_update)
+
+    def _add_step(self, journal: Journal, draft: Draft, step: Step | None) -> PendingAppend:
+        self._check_open()
+        pending = self.add(journal.key, draft)
+        if step is not None:
+            step.pending = pending
+        return pending
+
+    async def _queued_new(self, journal: Journal) -> list[PendingAppend]:
+        """Return a journal's queued appends for a load. Drop those whose key is stored, which would count twice."""
+        keyed = [(each, each.command) for each in self._queued(journal) if each.command is not None]
+        if keyed and self._parts is not None and self.key is None:
+            view = await self._parts.views.load(journal.key)
+            for pending, command in keyed:
+                first = await self._parts.appender.find_command(journal.key, command, view)
+                if first is not None and pending.appended is None:
+                    pending.appended = in_topic(Appended(first.last, *first.position), journal.key.topic)
+                    self.appends.remove(pending)
+                    self.note_repeat(journal.key, command.key)
+        return self._queued(journal)
 
     def _queued(self, journal: Journal) -> list[PendingAppend]:
         return [pending for pending in self.appends if pending.key == journal.key]

@@ -4,7 +4,8 @@ import asyncio
 import logging
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
+from contextvars import ContextVar
 from typing import Any, Final, Protocol, TypeAlias, Unpack
 from uuid import UUID
 
@@ -17,9 +18,9 @@ from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import NewEvent
 from exactlog.core.journal.validation import check_headers, check_integer, check_ordered_items
 from exactlog.core.model.backoff import Backoff
-from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.flags import check_flags
 from exactlog.journal.append.appender import AppendOptions
+from exactlog.journal.commit.transaction_key import Step
 from exactlog.journal.encoding.typed_events import TypedEvents
 from exactlog.journal.entity import Entity, advance
 from exactlog.journal.parts import Fold, Parts
@@ -29,6 +30,9 @@ _log = logging.getLogger(__name__)
 _BACKOFF_S: Final = Backoff(first=0.01, longest=1.28)
 
 Decision: TypeAlias = Iterable[object] | None
+
+_deciding: Final[ContextVar[tuple[list[asyncio.Lock], ...]]] = ContextVar("exactlog_deciding", default=())
+"""The turns of the enclosing calls of `decide`. Each list is emptied afterwards, because a task may inherit it."""
 
 
 class UpdateOptions(AppendOptions, total=False):
@@ -44,7 +48,7 @@ class _Journal(Protocol):
     key: JournalKey
 
     async def load_entity(
-        self, fold: Fold, queued: Sequence[NewEvent] = (), command: CommandId | None = None
+        self, fold: Fold, queued: Sequence[NewEvent] = (), command: CommandId | None = None, step: Step | None = None
     ) -> tuple[Entity[Any], Expectation]: ...
 
     @property
@@ -99,12 +103,41 @@ class Update:
     @asynccontextmanager
     async def turn(self) -> AsyncIterator[None]:
         """Wait for this process's earlier updates of the entity, with which this one could only conflict."""
-        async with self._parts.update_locks.setdefault(self._journal.key, asyncio.Lock()):
+        key = self._journal.key
+        lock = self._parts.update_locks.setdefault(key, asyncio.Lock())
+        held = [each for turn in _deciding.get() for each in turn]
+        if lock in held:
+            raise JournalInputError(
+                f"cannot update journal {key} inside the decide function of its own update",
+                hint="return all events from the outer decide, or run this update after it",
+            )
+        try:  # two nested updates can wait for each other
+            async with asyncio.timeout(self._parts.settings.no_progress_ms / 1000 if held else None):
+                await lock.acquire()
+        except TimeoutError:
+            raise Retriable(
+                f"cannot update journal {key} inside a decide function, because another update of it does not end",
+                hint="update both entities in one transaction",
+            ) from None
+        try:
             yield
+        finally:
+            lock.release()
 
-    async def load(self, queued: Sequence[NewEvent] = ()) -> Entity[Any]:
+    @contextmanager
+    def deciding(self) -> Iterator[None]:
+        """Surround a call of `decide` during the turn."""
+        turn = [self._parts.update_locks[self._journal.key]]
+        token = _deciding.set((*filter(None, _deciding.get()), turn))
+        try:
+            yield
+        finally:
+            turn.clear()
+            _deciding.reset(token)
+
+    async def load(self, queued: Sequence[NewEvent] = (), step: Step | None = None) -> Entity[Any]:
         """Return the entity to decide from. If it has `appended`, it is the result of an earlier attempt instead."""
-        self._loaded = await self._journal.load_entity(self._fold, queued, self.command)
+        self._loaded = await self._journal.load_entity(self._fold, queued, self.command, step)
         return self._loaded[0]
 
     def apply(self, events: Decision) -> tuple[list[NewEvent], Expectation]:
@@ -139,7 +172,7 @@ class Update:
             entity.state = current.state
             entity.seq_nr = current.seq_nr
         elif self.is_snapshot_due:
-            await self.take_snapshot(entity)
+            await self.take_snapshot()
         return True
 
     @property
@@ -150,13 +183,12 @@ class Update:
         every = self._snapshot_every
         return every is not None and (entity.seq_nr or 0) // every != (expect.seq_nr or 0) // every
 
-    async def take_snapshot(self, entity: Entity[Any] | None = None) -> None:
-        """Save this entity, or else the current one."""
+    async def take_snapshot(self) -> None:
+        """Save the state after the command's events."""
+        assert self._loaded is not None, "the entity is loaded"
         try:
-            if entity is None:
-                entity, _ = await self._journal.load_entity(self._fold)
-            await self._journal.replace_snapshot(entity, self._fold)
-        except ExactlogError as error:  # raising it would make the caller repeat a command that has succeeded
+            await self._journal.replace_snapshot(self._loaded[0], self._fold)
+        except Exception as error:  # noqa: BLE001  raising it would make the caller repeat a command that has succeeded
             _log.warning("journal %s: the command is written, but its snapshot failed: %s", self._journal.key, error)
 
     def _check_state_is_listed(self, kind: type) -> None:

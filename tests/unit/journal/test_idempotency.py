@@ -110,7 +110,9 @@ def test_repeated_blocking_transaction_writes_once_and_rejects_a_write_without_a
 
     with Journals.open_sync(log_url) as journals:
         payer, payee = journals[topic, "a"], journals[topic, "b"]
-        assert transfer("k") == transfer("k") == result(payer.update(int, add, never, idempotency_key="k"))
+        with pytest.warns(RuntimeWarning, match=r"transaction\(idempotency_key"):
+            first = transfer("k")
+        assert first == transfer("k") == result(payer.update(int, add, never, idempotency_key="k"))
         with pytest.raises(EventIdReused):
             transfer(None)
         assert (payer.pointer(), payee.pointer(), payer.latest_snapshot().state) == (1, 1, -5)

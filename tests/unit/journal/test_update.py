@@ -12,7 +12,7 @@ import msgspec
 import pydantic
 import pytest
 
-from exactlog.journal import Conflict, JournalInputError, Journals, UnreadableEventError
+from exactlog.journal import Conflict, JournalInputError, Journals, JournalSettings, Retriable, UnreadableEventError
 
 
 @dataclass
@@ -148,3 +148,28 @@ async def test_old_event_gets_only_a_constant_default(log_url, journal, class_wi
         async with Journals.open(log_url, events=[class_with(factory)]) as journals:
             with pytest.raises(UnreadableEventError, match="default_factory"):
                 await events_of(journals[journal.key])
+
+
+async def test_update_inside_its_own_decide_is_rejected(journal):
+    with pytest.raises(JournalInputError):
+        await journal.update(int, add, lambda _: asyncio.gather(journal.update(int, add, lambda _: [1])))
+    assert (await journal.update(int, add, lambda _: [2])).state == 2
+
+
+def test_blocking_update_inside_its_own_decide_is_rejected(log_url, topic):
+    with Journals.open_sync(log_url) as journals, pytest.raises(JournalInputError):
+        journals[topic, "a"].update(int, add, lambda _: journals[topic, "a"].update(int, add, lambda _: [1]).events)
+
+
+@pytest.mark.slow
+async def test_nested_updates_that_wait_for_each_other_end(log_url, topic):
+    async def update(outer, inner):
+        async def decide(_):
+            await both_decide.wait()
+            await journals[topic, inner].update(int, add, lambda _: None)
+
+        await journals[topic, outer].update(int, add, decide)
+
+    both_decide = asyncio.Barrier(2)
+    async with Journals.open(log_url, settings=JournalSettings(no_progress_ms=1_000)) as journals:
+        assert Retriable in map(type, await asyncio.gather(update("a", "b"), update("b", "a"), return_exceptions=True))

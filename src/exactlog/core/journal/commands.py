@@ -6,9 +6,11 @@ from uuid import UUID
 
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.new_actions import NewEvent
+from exactlog.core.journal.transaction_key_format import TRANSACTION_KEY_HEADER
 from exactlog.core.journal.validation import NAME_BYTES_MAX, check_event_id_list, check_text
 
 IDEMPOTENCY_HEADER: Final = "exactlog.idempotency-key"
+_KEY_HEADERS: Final = frozenset({IDEMPOTENCY_HEADER, TRANSACTION_KEY_HEADER})
 
 
 class CommandId(NamedTuple):
@@ -29,16 +31,21 @@ def command_id(key: object, event_ids: object) -> CommandId | None:
     ids = check_event_id_list(event_ids)
     if key is None:
         return CommandId(None, ids) if ids else None
+    return CommandId(check_idempotency_key(key), ids)
+
+
+def check_idempotency_key(key: object) -> str:
+    """Return the text of a key."""
     text = check_text("idempotency_key", str(key) if isinstance(key, UUID) else key, bytes_max=NAME_BYTES_MAX)
     if not text:
         raise JournalInputError(
             "idempotency_key is empty, so unrelated commands would share it", hint="pass None if there is no key"
         )
-    return CommandId(text, ids)
+    return text
 
 
 def own_headers(headers: Mapping[str, str]) -> Mapping[str, str]:
-    """Return headers without the key, so that a handler which forwards them does not use it up in another journal."""
-    if IDEMPOTENCY_HEADER not in headers:
+    """Return headers without the keys, so that a handler which forwards them uses none up in another journal."""
+    if _KEY_HEADERS.isdisjoint(headers):
         return headers
-    return {name: value for name, value in headers.items() if name != IDEMPOTENCY_HEADER}
+    return {name: value for name, value in headers.items() if name not in _KEY_HEADERS}

@@ -27,6 +27,7 @@ class SnapshotMetadata(Struct, frozen=True, kw_only=True):
         fold: the names of the initial state's class and of `evolve`, if they led to a state of another class.
         unlisted: the stored names of the event classes that the writer lacked, so that `evolve` got dicts.
         automatic: the names as in `fold`, if `snapshot_every` took the snapshot and may therefore remove it.
+        traits: hashes that distinguish the fold of an automatic snapshot from others with the same names.
     """
 
     is_checked: bool = True
@@ -36,6 +37,7 @@ class SnapshotMetadata(Struct, frozen=True, kw_only=True):
     fold: tuple[str, str] | None = None
     unlisted: tuple[str, ...] = ()
     automatic: tuple[str, str] | None = None
+    traits: tuple[str, ...] = ()
 
 
 class _Stored(Struct, omit_defaults=True):
@@ -46,6 +48,7 @@ class _Stored(Struct, omit_defaults=True):
     fold: tuple[str, str] | None = None
     unlisted: tuple[str, ...] = ()
     automatic: tuple[str, str] | None = None
+    traits: tuple[str, ...] = ()
 
 
 def encode_snapshot_metadata(metadata: SnapshotMetadata) -> str:
@@ -58,6 +61,7 @@ def encode_snapshot_metadata(metadata: SnapshotMetadata) -> str:
         metadata.fold,
         metadata.unlisted,
         metadata.automatic,
+        metadata.traits,
     )
     return msgspec.json.encode(stored).decode()
 
@@ -82,4 +86,5 @@ def decode_snapshot_metadata(text: str | None) -> SnapshotMetadata:
         fold=stored.fold,
         unlisted=stored.unlisted,
         automatic=stored.automatic,
+        traits=stored.traits,
     )

@@ -34,6 +34,7 @@ from exactlog.core.journal.expiry import ExpireAfter
 from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqNr, SeqRange
 from exactlog.core.journal.new_actions import NewEvent, Writer, new_append
 from exactlog.core.journal.state import JournalState
+from exactlog.core.journal.transaction_key_format import TRANSACTION_KEY_HEADER
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.append.event_ids import EventIds, Original, check_same_events
@@ -84,7 +85,7 @@ class Draft(Struct, frozen=True, kw_only=True):
     @property
     def is_idempotent(self) -> bool:
         """Whether a repetition is recognized, by event ids or an idempotency key."""
-        return self.has_ids or IDEMPOTENCY_HEADER in self.headers
+        return self.has_ids or IDEMPOTENCY_HEADER in self.headers or TRANSACTION_KEY_HEADER in self.headers
 
 
 class _CacheEntry(Struct, frozen=True):
@@ -151,9 +152,9 @@ class Appender:
         self._metrics = metrics
         self._writer = writer
         self._codec = codec
-        self._event_ids = EventIds(reader, codec)
+        self.event_ids = EventIds(reader, codec)
         self.states = StateCache(settings.journals_remembered_max)
-        views.topics.trims.listeners += [self.states.forget, lambda _: self._event_ids.clear()]
+        views.topics.trims.listeners += [self.states.forget, lambda _: self.event_ids.clear()]
 
     async def append(self, key: JournalKey, draft: Draft) -> Appended:
         """Append events atomically. See `Journal.append` for the errors."""
@@ -179,7 +180,7 @@ class Appender:
                 result = await self._result(key, draft, record, before)
                 if result is not None:
                     if draft.is_idempotent and result.offset == record.offset and known.state is not None:
-                        self._event_ids.add_own(key, rows_of(record), before=before, after=known.state)
+                        self.event_ids.add_own(key, rows_of(record), before=before, after=known.state)
                     return result
                 self._metrics.renumbered.inc()
         raise Retriable(
@@ -191,12 +192,12 @@ class Appender:
 
     async def find_original(self, key: JournalKey, draft: Draft, view: JournalView) -> Appended | None:
         """Return the result of the earlier append that a draft repeats, if any. Raises `EventIdReused`."""
-        return await self._event_ids.find(key, draft.events, draft.expect, view) if draft.has_ids else None
+        return await self.event_ids.find(key, draft.events, draft.expect, view) if draft.has_ids else None
 
     async def find_command(self, key: JournalKey, command: CommandId, view: JournalView) -> Original | None:
         """Return the append of a command that a view includes, if any."""
         async with self.states.lock(key):
-            return await self._event_ids.find_command(key, command, view)
+            return await self.event_ids.find_command(key, command, view)
 
     async def reject_if_stale(self, key: JournalKey, draft: Draft, state: JournalState | None) -> None:
         """Raise `Conflict` without a write if an entity's incarnation has had events since the entity was loaded."""
@@ -209,7 +210,7 @@ class Appender:
     def _has_new_ids(self, key: JournalKey, draft: Draft, known: StateAtOffset) -> bool:
         """Return True if the ids are new in the one state in which the append can take effect."""
         is_pinned = draft.expect.holds(known.state) and (_is_exact(draft.expect) or not draft.is_numbered)
-        return is_pinned and self._event_ids.are_new(key, draft.events, known.state)
+        return is_pinned and self.event_ids.are_new(key, draft.events, known.state)
 
     async def _known_before(self, key: JournalKey, draft: Draft) -> StateAtOffset:
         """Return a state from which the append can be numbered and validated.

@@ -17,12 +17,15 @@ from exactlog.core.journal.expectation import Expectation
 from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey, LogPosition, SeqNr, SeqRange
 from exactlog.core.journal.new_actions import NewEvent
 from exactlog.core.journal.state import JournalState
+from exactlog.core.journal.transaction_key_format import TRANSACTION_KEY_HEADER, KeyStamp, decode_stamp
 from exactlog.journal.encoding.typed_events import EventCodec, TypedEvents
 from exactlog.journal.read.reading import EventReader
 from exactlog.journal.read.view import JournalView
 
 _IDS_MAX: Final = 200_000
 """Ids and keys kept across all journals, about 60 MB. An evicted journal is read again when it is next needed."""
+_STEPS_WEIGHT: Final = 3
+"""A transaction's key takes about as much memory as this many ids."""
 
 
 class _Indexed(NamedTuple):
@@ -39,6 +42,13 @@ class Original(NamedTuple):
     position: LogPosition
 
 
+class StoredStep(NamedTuple):
+    """An append of a transaction with an idempotency key."""
+
+    stamp: KeyStamp
+    original: Original
+
+
 class _Index:
     """The ids and keys of one incarnation of a journal, complete up to event `seq_nr`."""
 
@@ -47,10 +57,11 @@ class _Index:
         self.seq_nr = 0
         self.ids: dict[str, _Indexed] = {}
         self.keys: dict[str, Original] = {}
+        self.steps: dict[str, dict[int, StoredStep]] = {}  # by the hash of a transaction's key, and by number
 
     @property
     def size(self) -> int:
-        return len(self.ids) + len(self.keys) + 1
+        return len(self.ids) + len(self.keys) + _STEPS_WEIGHT * len(self.steps) + 1
 
     def add(self, row: EventRow, codec: EventCodec) -> None:
         if row.event_id is not None:
@@ -59,6 +70,11 @@ class _Index:
             known = self.keys.get(key)
             first = known.first if known is not None and known.position == row.place else row.seq_nr
             self.keys[key] = Original(first, row.seq_nr, row.place)
+        if (text := row.headers.get(TRANSACTION_KEY_HEADER)) is not None and (stamp := decode_stamp(text)) is not None:
+            steps = self.steps.setdefault(stamp.key, {})
+            begun = steps.get(stamp.step)
+            first = begun.original.first if begun is not None and begun.stamp == stamp else row.seq_nr
+            steps[stamp.step] = StoredStep(stamp, Original(first, row.seq_nr, row.place))
 
     def original_of(self, command: CommandId) -> Original | None:
         if command.key in self.keys:
@@ -123,6 +139,16 @@ class EventIds:
             return None
         original = (await self._index_of(key, view, view.state)).original_of(command)
         return original if original is not None and original.last <= view.state.seq_nr else None
+
+    async def find_steps(self, key: JournalKey, key_hash: str, view: JournalView) -> list[StoredStep]:
+        """Return the appends in a view that have a transaction's key, oldest first."""
+        if view.state is None:
+            return []
+        steps = (await self._index_of(key, view, view.state)).steps.get(key_hash, {})
+        return sorted(
+            (step for step in steps.values() if step.original.last <= view.state.seq_nr),
+            key=lambda step: step.original.first,
+        )
 
     async def _index_of(self, key: JournalKey, view: JournalView, state: JournalState) -> _Index:
         indexes, index = self._indexes, self._take(key, state.record_id)

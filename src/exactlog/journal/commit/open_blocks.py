@@ -47,8 +47,8 @@ def warn_if_in_transaction(parts: Parts, *, can_double: bool = False) -> None:
     elif blocks and can_double:
         warnings.warn(
             "this write is in a projection's handler but is not part of its transaction, so it is written again if the "
-            "batch is repeated; use transaction.update, transaction.for_writing or transaction.append, or give the "
-            "write an idempotency_key or event_ids",
+            "batch is repeated; use transaction.update, transaction.for_writing or transaction.append, or give an "
+            "update an idempotency_key and an append event_ids",
             RuntimeWarning,
             stacklevel=3,
         )

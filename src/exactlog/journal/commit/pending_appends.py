@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from exactlog.core.journal.actions import ActionRecord, Append
 from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, Overtaken, append_outcomes
+from exactlog.core.journal.commands import CommandId
 from exactlog.core.journal.errors import ForkedJournalError
 from exactlog.core.journal.keys import JournalKey, LogPosition
 from exactlog.core.journal.state import JournalState, next_free_seq_nr
@@ -21,6 +22,7 @@ class PendingAppend:
         self.key = key
         self.draft = draft
         self.is_update = False
+        self.command: CommandId | None = None  # the key of a plain append, which the commit looks up
         self.appended: Appended | None = None
 
 

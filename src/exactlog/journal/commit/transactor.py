@@ -43,8 +43,9 @@ from exactlog.journal.commit.pending_appends import (
     validate,
 )
 from exactlog.journal.commit.pending_appends import PendingAppend as PendingAppend  # noqa: PLC0414  part of this API
+from exactlog.journal.commit.transaction_key import TransactionKey
 from exactlog.journal.parts import Parts
-from exactlog.journal.read.view import StateAtOffset
+from exactlog.journal.read.view import JournalView, StateAtOffset
 from exactlog.journal.settings import ReadBarrier
 
 _log = logging.getLogger(__name__)
@@ -63,11 +64,19 @@ class Transaction:
         self.offsets: dict[str, dict[TopicPartition, Offset]] = {}
         self.records: dict[tuple[str, int | None], list[NewRecord]] = {}  # plain records, by topic and partition
         self.repeats: list[JournalKey] = []  # the journals whose update was left out, because it is already stored
+        self.key: TransactionKey | None = None
 
     @property
     def has_only_appends(self) -> bool:
         """Whether it has neither consumer offsets nor plain records."""
         return not self.offsets and not self.records
+
+    def note_repeat(self, key: JournalKey, idempotency_key: str | None) -> None:  # noqa: ARG002
+        """Record a write that is left out, because it is already stored. This is internal to the library."""
+        self.repeats.append(key)
+
+    def before_commit(self, written: Sequence[PendingAppend]) -> None:
+        """Let a subclass check the appends that are not left out. This is internal to the library."""
 
     def on_committed(self) -> None:
         """Let a subclass pass on the results of the appends."""
@@ -186,9 +195,13 @@ class Transactor:
         self, transaction: Transaction, grouped: Mapping[JournalKey, Sequence[PendingAppend]], name: str
     ) -> bool:
         """Commit a transaction as one direct append. Return False, with nothing written, if it is unsuitable."""
-        has_ids = any(one.draft.has_ids for one in transaction.appends)
-        if self._direct is None or has_ids or not transaction.has_only_appends:
+        if self._direct is None or transaction.repeats or not transaction.has_only_appends:
             return False
+        if any(one.draft.has_ids or one.command is not None for one in transaction.appends):
+            return False
+        if transaction.key is not None and not transaction.key.is_known_to_be_new:
+            return False
+        transaction.before_commit(transaction.appends)
         identity = (await self._producer(name)).identity
         assert identity is not None, "the producer is initialized"
         committed = await self._direct.commit(grouped, name, identity)
@@ -199,28 +212,45 @@ class Transactor:
     # --- one attempt --------------------------------------------------------------------------------------------------
 
     async def _attempt(self, transaction: Transaction, name: str, *, is_retry: bool) -> None:
+        views = {key: await self._views.load(key) for key in by_key(transaction.appends)}
         numbered: list[Numbered] = []
-        repeated: list[tuple[PendingAppend, Appended]] = []
-        for key, pending in by_key(transaction.appends).items():
-            check_event_ids([event for one in pending if one.draft.has_ids for event in one.draft.events])
-            view, new = await self._views.load(key), []
-            if pending[0].is_update and not pending[0].draft.expect.holds(view.state):
-                # The other writer may have executed the same command, which the caller's next attempt finds.
-                raise await self._appender.conflict(key, pending[0].draft, view.state)
-            for one in pending:
-                if (original := await self._appender.find_original(key, one.draft, view)) is None:
-                    new.append(one)
-                else:
-                    repeated.append((one, original))
-            if new:
-                await self._appender.reject_if_stale(key, new[0].draft, view.state)
-                numbered.append(number(self._appender, key, new, self._appender.remember(key, view)))
-        if repeated:
-            _check_all_idempotent(transaction, repeated[0][0].key)
+        repeated = [] if transaction.key is None else await transaction.key.first_results(views)
+        if not repeated:
+            numbered, repeated = await self._number_new(transaction, views)
         if numbered or not transaction.has_only_appends:
             await self._commit(transaction, numbered, name, is_retry=is_retry)
         for one, original in repeated:
             one.appended = original
+
+    async def _number_new(
+        self, transaction: Transaction, views: Mapping[JournalKey, JournalView]
+    ) -> tuple[list[Numbered], list[tuple[PendingAppend, Appended]]]:
+        """Return the appends to write, and those whose own ids or key are already stored, with their first results."""
+        numbered: list[Numbered] = []
+        repeated: list[tuple[PendingAppend, Appended]] = []
+        for key, pending in by_key(transaction.appends).items():
+            check_event_ids([event for one in pending if one.draft.has_ids for event in one.draft.events])
+            view, new = views[key], []
+            if pending[0].is_update and not pending[0].draft.expect.holds(view.state):
+                # The other writer may have executed the same command, which the caller's next attempt finds.
+                raise await self._appender.conflict(key, pending[0].draft, view.state)
+            for one in pending:
+                if one.command is not None and (
+                    first := await self._appender.event_ids.find_command(key, one.command, view)
+                ):
+                    transaction.note_repeat(key, one.command.key)
+                    repeated.append((one, Appended(first.last, *first.position)))
+                elif (original := await self._appender.find_original(key, one.draft, view)) is not None:
+                    transaction.repeats.append(key)
+                    repeated.append((one, original))
+                else:
+                    new.append(one)
+            if new:
+                await self._appender.reject_if_stale(key, new[0].draft, view.state)
+                numbered.append(number(self._appender, key, new, self._appender.remember(key, view)))
+        if transaction.repeats:
+            _check_all_idempotent(transaction, transaction.repeats[0])
+        return numbered, repeated
 
     async def _commit(
         self, transaction: Transaction, numbered: Sequence[Numbered], name: str, *, is_retry: bool
@@ -234,6 +264,7 @@ class Transactor:
         await producer.begin()
         try:
             validated = await self._write_and_validate(producer, numbered, is_retry=is_retry)
+            transaction.before_commit([pending for one in numbered for pending in one.pending])
             for (topic, partition), records in transaction.records.items():
                 await producer.produce(topic, records, partition=partition)
             for group, offsets in transaction.offsets.items():
@@ -389,8 +420,8 @@ class Transactor:
 
     async def _state_before(self, one: Numbered, offset: int) -> JournalState | None:
         before = await self._views.state_at(one.key, one.known, end=offset)
-        if before != one.known.state and any(pending.draft.has_ids for pending in one.pending):
-            raise OvertakenError  # the other writer may have used the same ids, which the next attempt checks
+        if before != one.known.state and any(pending.draft.is_idempotent for pending in one.pending):
+            raise OvertakenError  # the other writer may have used the same ids or key, which the next attempt checks
         return before
 
 
@@ -401,8 +432,7 @@ def _check_all_idempotent(transaction: Transaction, repeated: JournalKey) -> Non
             raise EventIdReused(
                 f"the transaction was not committed: its append to journal {repeated} repeats earlier event ids or an "
                 f"idempotency key, so its append without ids to journal {one.key} may already be written too",
-                hint="give every write of a transaction an idempotency_key or event_ids, so that a retry writes each "
-                "of them once",
+                hint="pass one key for the whole block, as journals.transaction(idempotency_key=...)",
             )
 
 

@@ -3,6 +3,9 @@
 A snapshot is *outdated* if it has another revision than the caller's, if the class of its state has changed shape
 since, or if its writer lacked the class of one of its events and the caller has it. Loading from it could give another
 state than the events do, so it is skipped.
+
+An automatic snapshot of another fold is skipped too, unless it replaces deleted events. Its fold may then be this one
+under an earlier name, and the entity could not be loaded without it.
 """
 
 import logging
@@ -23,6 +26,7 @@ from exactlog.core.journal.state import JournalState
 from exactlog.core.model.errors import DecodeError
 from exactlog.journal.encoding.state_shape import shape_of
 from exactlog.journal.encoding.typed_events import EventCodec, TypedEvents
+from exactlog.journal.entities.fold_traits import traits_of
 from exactlog.journal.event_record import Snapshot, event_of
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Fold, Parts
@@ -88,7 +92,7 @@ async def replay(
     found = view.state
     assert found is not None
     last = min(found.seq_nr, to_seq_nr)
-    seq_nr, state, unlisted = await _starting_point(key, parts, found, fold, last)
+    seq_nr, state, unlisted = await _starting_point(key, parts, view, fold, last)
     for inherited in unlisted:
         parts.remember_unlisted(key, inherited)
     if seq_nr < found.delete_to and not fold.allow_deleted and not await _has_first_event(key, parts, view, found):
@@ -142,27 +146,45 @@ async def _has_first_event(key: JournalKey, parts: Parts, view: JournalView, fou
 
 
 async def _starting_point(
-    key: JournalKey, parts: Parts, found: JournalState, fold: Fold, to_seq_nr: int
+    key: JournalKey, parts: Parts, view: JournalView, fold: Fold, to_seq_nr: int
 ) -> tuple[int, object, tuple[str, ...]]:
     """Return the number, state and unlisted classes of the snapshot to load from, or 0 and the initial state."""
+    found = view.state
+    assert found is not None
     initial = fold.initial()
+    start: tuple[int, object, tuple[str, ...]] = (0, initial, ())
+    foreign: list[StoredSnapshot] = []
     snapshots = current_snapshots(parts, key, found, revision=fold.revision, to_seq_nr=to_seq_nr)
     async with closing(snapshots):
         async for snapshot, recorded in snapshots:
             state = snapshot.state
             if recorded.shape is not None and isinstance(state, dict):  # its class is not listed
                 continue
-            if not isinstance(state, type(initial)):
-                if _is_of_fold(recorded, fold, found):
-                    return snapshot.seq_nr, state, recorded.unlisted
+            has_initial_class = isinstance(state, type(initial))
+            if not has_initial_class and not _is_of_fold(recorded, fold, found):
+                continue
+            if _is_foreign(recorded, fold):
+                _log.info("journal %s: snapshot %d was taken with another initial or evolve", key, snapshot.seq_nr)
+                foreign.append(StoredSnapshot(snapshot, recorded))
                 continue
             # An unchecked state may have changed when it was stored, and a dict may predate a key. The events are
             # always right, so such a snapshot is used only if some of them are deleted.
-            is_doubtful = not recorded.is_checked or (isinstance(state, dict) and not state.keys() >= initial.keys())
-            if is_doubtful and not found.delete_to:
-                break
-            return snapshot.seq_nr, state, recorded.unlisted
-    return 0, initial, ()
+            lacks_key = has_initial_class and isinstance(state, dict) and not state.keys() >= initial.keys()
+            if found.delete_to or (recorded.is_checked and not lacks_key):
+                start = (snapshot.seq_nr, state, recorded.unlisted)
+            break
+    if foreign and start[0] < found.delete_to and not await _has_first_event(key, parts, view, found):
+        covering = [each for each in foreign if each.snapshot.seq_nr >= found.delete_to] or foreign
+        snapshot, recorded = next((each for each in covering if each.recorded.automatic == fold.names()), covering[0])
+        return snapshot.seq_nr, snapshot.state, recorded.unlisted
+    return start
+
+
+def _is_foreign(recorded: SnapshotMetadata, fold: Fold) -> bool:
+    """Return whether `snapshot_every` took a snapshot for another fold."""
+    if recorded.automatic is None:
+        return False
+    return recorded.automatic != fold.names() or not traits_of(fold).issuperset(recorded.traits)
 
 
 def _is_of_fold(recorded: SnapshotMetadata, fold: Fold, journal: JournalState) -> bool:

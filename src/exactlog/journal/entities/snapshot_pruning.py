@@ -1,10 +1,15 @@
 """Removes the snapshots that a newer one from `snapshot_every` replaces."""
 
+from typing import Final
+
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.rows import SnapshotRow
 from exactlog.core.journal.snapshot_metadata_format import SnapshotMetadata, decode_snapshot_metadata
 from exactlog.core.model.errors import DecodeError
 from exactlog.journal.store_ports import JournalStore
+
+_NAMESAKES_MAX: Final = 8
+"""The snapshots kept for other folds with the same names. A fold whose traits change would otherwise keep them all."""
 
 
 async def remove_replaced(store: JournalStore, key: JournalKey, saved: SnapshotRow) -> None:
@@ -15,6 +20,7 @@ async def remove_replaced(store: JournalStore, key: JournalKey, saved: SnapshotR
     """
     new = decode_snapshot_metadata(saved.metadata)
     has_removed = False
+    namesakes = 0
     seq_nr = saved.seq_nr
     while (row := await store.latest_snapshot(key, record_id=saved.record_id, to_seq_nr=seq_nr - 1)) is not None:
         seq_nr = row.seq_nr
@@ -23,6 +29,9 @@ async def remove_replaced(store: JournalStore, key: JournalKey, saved: SnapshotR
         except DecodeError:  # a newer release wrote it
             continue
         if _replaces(new, old):
+            if not set(old.traits) <= set(new.traits) and namesakes < _NAMESAKES_MAX:
+                namesakes += 1
+                continue
             # The time protects a snapshot that has been saved under this number since.
             await store.delete_snapshots(key, from_seq_nr=seq_nr, to_seq_nr=seq_nr, to_timestamp_ms=row.timestamp_ms)
             has_removed = True

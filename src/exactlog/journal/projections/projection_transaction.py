@@ -1,8 +1,9 @@
 """The transaction that the handler of a projection without a database writes to."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, TypeVar, Unpack
+from uuid import UUID
 
 from exactlog.client.blocking_loop import BlockingWrapper
 from exactlog.core.journal.errors import JournalInputError
@@ -39,10 +40,12 @@ class ProjectionTransaction(JournalTransaction):
         journal: Journal | BlockingWrapper[Journal],
         events: Iterable[object],
         expect: Expectation | int = ANY,
+        *,
+        idempotency_key: str | UUID | None = None,
         **options: Unpack[AppendOptions],
     ) -> PendingAppend:
         """See `JournalTransaction.append`. The journal may be a blocking one."""
-        return super().append(_unwrapped(journal), events, expect, **options)
+        return super().append(_unwrapped(journal), events, expect, idempotency_key=idempotency_key, **options)
 
     def for_writing(
         self,
@@ -96,8 +99,11 @@ class ProjectionTransaction(JournalTransaction):
         record = NewRecord(_bytes_of(value, what="value"), _bytes_of(key, what="key"), encoded)
         self.records.setdefault((check_topic(topic), None), []).append(record)
 
-    def _note_repeat(self, key: JournalKey) -> None:
-        """Allow other writes without keys, because the position shows that they were never committed."""
+    def note_repeat(self, key: JournalKey, idempotency_key: str | None) -> None:
+        """Allow other writes without keys, because the position shows that they are new. This is internal."""
+
+    def before_commit(self, written: Sequence[PendingAppend]) -> None:
+        """Allow a key to recur, because a batch has the writes of many events. This is internal to the library."""
 
     def _wait(self, work: Coroutine[Any, Any, Result]) -> Result:
         assert self._loop is not None, "a projection creates its transactions on the event loop"

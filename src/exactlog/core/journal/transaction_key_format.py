@@ -1,0 +1,46 @@
+"""The header on each append of a transaction with an idempotency key. See `docs/formats/transaction_key_format.md`."""
+
+import re
+from collections.abc import Iterable
+from hashlib import sha256
+from typing import Final, NamedTuple
+
+TRANSACTION_KEY_HEADER: Final = "exactlog.transaction-key"
+VERSION: Final = 1
+
+_VALUE: Final = re.compile(rf"{VERSION} ([0-9a-f]{{32}}) ([0-9a-f]{{16}}) ([0-9a-f]{{16}}) ([0-9]{{1,18}})")
+
+
+class KeyStamp(NamedTuple):
+    """The fields of the header.
+
+    Attributes:
+        key: the hash of the idempotency key.
+        transaction: a random id, because unrelated transactions on other journals may have the same key.
+        plan: the hash of the journals of all steps, including the steps that wrote nothing.
+        step: the number of the block's earlier steps on this journal.
+    """
+
+    key: str
+    transaction: str
+    plan: str
+    step: int
+
+
+def key_hash(key: str) -> str:
+    return sha256(key.encode()).hexdigest()[:32]
+
+
+def plan_hash(transaction: str, journal_ids: Iterable[str]) -> str:
+    """Hash the journal id of each step. Topics are left out, because a copy of a topic has another name."""
+    return key_hash(" ".join([transaction, *sorted(map(key_hash, journal_ids))]))[:16]
+
+
+def encode_stamp(stamp: KeyStamp) -> str:
+    return " ".join(map(str, (VERSION, *stamp)))
+
+
+def decode_stamp(text: str) -> KeyStamp | None:
+    """Parse the header. Return None for another value, which an application may have written under this name."""
+    found = _VALUE.fullmatch(text)
+    return None if found is None else KeyStamp(found[1], found[2], found[3], int(found[4]))

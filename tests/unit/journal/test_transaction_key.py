@@ -1,0 +1,133 @@
+"""A transaction with an idempotency key commits whole, repeats whole, or raises."""
+
+import asyncio
+from contextlib import AsyncExitStack, suppress
+from operator import add
+from pathlib import Path
+
+import pytest
+
+from exactlog.client import TopicPartition
+from exactlog.journal import Conflict, EventIdReused, JournalInputError, Journals
+from tests.unit.journal.test_idempotency import events_of, never, result
+
+
+async def by_update(transaction, journal, cents):
+    def decide(balance):
+        assert balance + cents >= 0
+        return [cents]
+
+    return await transaction.update(journal, int, add, decide)
+
+
+async def by_block(transaction, journal, cents):
+    async with transaction.for_writing(journal, int, add) as entity:
+        assert entity.state + cents >= 0
+        entity.append(cents)
+    return entity
+
+
+async def by_append(transaction, journal, cents):
+    return transaction.append(journal, [cents])
+
+
+@pytest.fixture(
+    params=[
+        (by_update, by_update),
+        (by_block, by_block),
+        (by_append, by_append),
+        (by_update, by_append),
+        (by_append, by_update),
+    ],
+    ids=lambda ways: "-".join(way.__name__ for way in ways),
+)
+async def transfer(request, journals, topic):
+    async def run(payer, payee, journals=journals):
+        withdraw, deposit = request.param
+        while True:
+            with suppress(Conflict):
+                async with journals.transaction(idempotency_key="k") as transaction:
+                    source = await withdraw(transaction, journals[topic, payer], -100)
+                    target = await deposit(transaction, journals[topic, payee], 100)
+                return source.appended, target.appended
+
+    for name in "ac":
+        await journals[topic, name].append([100])
+    return run
+
+
+async def test_transfer_repeats_whole_and_other_writes_with_its_key_raise(transfer, journals, topic):
+    first = await transfer("a", "b")
+    assert [each.seq_nr for each in first] == [2, 1]
+    assert await transfer("a", "b") == first
+    for payer, payee in ("ad", "cb", "aa"):
+        with pytest.raises(EventIdReused):
+            await transfer(payer, payee)
+    assert await transfer("c", "c") == await transfer("c", "c")
+    with pytest.raises(EventIdReused):  # each has the key from another transaction
+        await transfer("a", "c")
+    assert [await events_of(journals[topic, name]) for name in "abcd"] == [[100, -100], [100], [100, -100, 100], []]
+    assert [record.headers async for record in journals[topic, "b"].read()] == [{}]
+
+
+async def test_concurrent_attempts_commit_once(transfer, journals, topic, log_url):
+    async with AsyncExitStack() as stack:
+        others = [await stack.enter_async_context(Journals.open(log_url)) for _ in range(3)]
+        results = await asyncio.gather(*(transfer("a", "b", each) for each in others * 2))
+    assert results == results[:1] * 6
+    assert [await events_of(journals[topic, name]) for name in "ab"] == [[100, -100], [100]]
+
+
+async def test_repetition_decides_no_update_that_was_empty_and_commits_its_offsets(journals, topic):
+    stamp = (Path(__file__).parents[2] / "compatibility" / "transaction_key_1.txt").read_text().strip()
+    first = await journals[topic, "ann"].append([1, 2], headers={"exactlog.transaction-key": stamp})
+    offsets = {TopicPartition(topic, 0): 1}
+    async with journals.transaction(idempotency_key="request-18") as transaction:
+        ann = await transaction.update(journals[topic, "ann"], int, add, never)
+        ben = await transaction.update(journals[topic, "ben"], int, add, never)
+        transaction.commit_offsets(topic, offsets)
+    assert [result(ann), result(ben)] == [(3, 2, (1, 2), first), (0, None, (), None)]
+    assert (await journals.parts.client.list_committed_offsets(topic)).keys() == offsets.keys()
+
+
+@pytest.mark.parametrize("identity", [{"idempotency_key": "own"}, {"event_ids": ["own"]}])
+async def test_block_that_would_leave_out_one_write_raises(journals, topic, identity):
+    async def write(key, *others):
+        async with journals.transaction(idempotency_key=key) as transaction:
+            transaction.append(journals[topic, "a"], [1], **identity)
+            for name in others:
+                transaction.append(journals[topic, name], [1])
+
+    await write(None)
+    await write("k")
+    with pytest.raises(EventIdReused):
+        await write("k", "b")
+    assert [await journals[topic, name].pointer() for name in "ab"] == [1, None]
+
+
+def test_keys_of_single_writes_warn_only_if_a_part_commits(log_url, topic):
+    def write(payee):
+        with journals.transaction() as transaction:
+            transaction.update(journals[topic, "a"], int, add, lambda _: [-1], idempotency_key="k")
+            pending = transaction.append(journals[topic, payee], [1], idempotency_key="k")
+        return pending.appended
+
+    with Journals.open_sync(log_url) as journals:
+        assert write("b") == write("b")
+        with pytest.warns(RuntimeWarning, match=r"journals.transaction\(idempotency_key="):
+            write("c")
+        assert [journals[topic, name].pointer() for name in "abc"] == [1, 1, 1]
+        with pytest.raises(JournalInputError), journals.transaction(idempotency_key=""):
+            pass
+
+
+async def test_saga_writes_an_append_with_a_key_once(journals, journal, topic):
+    def handle(_, transaction):
+        transaction.append(output, [10], idempotency_key="welcome")
+        transaction.update(output, int, add, lambda total: [total])
+
+    output = journals[f"out-{topic}", "a"]
+    for events in ([1, 2], [3]):
+        await journal.append(events)
+        await journals.projection(topic, topic, handle).run(follow=False)
+    assert await events_of(output) == [10, 10, 20, 40]
