@@ -15,16 +15,19 @@ _log = logging.getLogger(__name__)
 
 
 class MissingForget:
-    """The default `forget` handler. It warns only once, because an application may purge journals all day."""
+    """The default `forget` handler. It warns only once, because an application may purge journals all day.
 
-    def __init__(self, name: str) -> None:
+    A saga or an outbox gets no warning, because it has no view that could keep a journal's data.
+    """
+
+    def __init__(self, name: str, *, has_view: bool) -> None:
         self._name = name
-        self._has_warned = False
+        self._must_warn = has_view
 
     def __call__(self, event: SubscribedEvent, _target: object) -> None:
         """See `Handler`."""
-        if not self._has_warned:
-            self._has_warned = True
+        if self._must_warn:
+            self._must_warn = False
             _log.warning(
                 "projection %s has no `forget` handler, so it keeps what it has derived from the removed events of "
                 "journal %r and of later ones; if that is intended, pass a handler that does nothing",

@@ -23,6 +23,7 @@ from exactlog.core.model.metrics import Registry
 from exactlog.journal.commit.open_blocks import transaction_block
 from exactlog.journal.parts import Parts
 from exactlog.journal.projections.definition import Definition, MissingForget
+from exactlog.journal.projections.handler_names import forget_handlers
 from exactlog.journal.projections.position_watch import PositionWatch
 from exactlog.journal.projections.set_aside import SetAsideRetry
 from exactlog.journal.projections.sql_target import SqlTarget
@@ -125,7 +126,7 @@ class Projection:
             topic=check_topic(topic),
             selection=EventFeed(parts.codec, types, tags, is_strict=True),
             handle=handle,
-            forget=MissingForget(name) if forget is None else forget,
+            forget=MissingForget(name, has_view=database is not None) if forget is None else forget,
             handler_block=partial(transaction_block, parts, is_handler=True),
             attempts=check_integer("attempts", attempts, lowest=1),
             sets_aside=on_error == "set_aside",
@@ -191,6 +192,7 @@ class Projection:
                     )
         async with self._target() as target:
             await target.rebuild(self._definition.new_header())
+        forget_handlers(name)
 
     async def retry_set_aside(self) -> list[FailedEvent]:
         """Try each set-aside event again with this object's handler, and return those that stay set aside.
@@ -201,6 +203,7 @@ class Projection:
         Raises:
             Fenced: a concurrent retry or rebuild has taken over. This happens only without a database.
         """
+        forget_handlers(self._definition.name)
         async with self._target() as target:
             return await SetAsideRetry(self._parts, self._definition, target).run()
 
@@ -224,6 +227,7 @@ class Projection:
                 if not isinstance(error, NotFoundError):
                     raise
             await target.delete(self._definition.topic)
+        forget_handlers(self._definition.name)
 
     async def wait_for(self, written: Appended | LogPosition | None, *, timeout_s: float = 10) -> None:
         """Wait until a worker, in any process, has applied a write to this projection's topic.

@@ -29,6 +29,7 @@ from exactlog.core.journal.projection_format import (
     set_aside_key,
 )
 from exactlog.journal.projections.log_changes import table_lost
+from exactlog.journal.projections.stale_markers import stale_markers
 from exactlog.journal.projections.target import Call, Handler, Reset, checked_header
 from exactlog.journal.scans.event_feed import SubscribedEvent
 from exactlog.journal.stores.errors import StoreAccessError
@@ -60,6 +61,10 @@ class SqlTarget:
 
     async def open(self, new: Header, update: Callable[[Header], Header]) -> None:
         """See `Target`."""
+        try:
+            await self._run(self._drop_stale_markers)
+        except StoreAccessError as error:
+            _log.info("projection %s cannot drop the markers of dropped tables: %s", self._name, error)
         await self.check_positions()
         await self._run(partial(self._open, new, update))
         try:
@@ -80,8 +85,7 @@ class SqlTarget:
 
     async def has_lost_positions(self) -> bool:
         """Return whether the projection has run, lacks its positions, and has no `reset` to start afresh."""
-        # The marker is read first, because it is created after the header.
-        return self._reset is None and await self._run(lambda: self._has_marker() and self._header() is None)
+        return self._reset is None and await self._run(self._has_only_marker)
 
     async def group(self) -> str | None:
         """See `Target`. Two databases never share a group, because each would get only some of the partitions."""
@@ -150,6 +154,17 @@ class SqlTarget:
 
     def _has_marker(self) -> bool:
         return self._database.has_table(self._marker)
+
+    def _has_only_marker(self) -> bool:
+        # The marker is read first, because it is created after the header.
+        return self._has_marker() and self._header() is None and self._marker not in stale_markers(self._database)
+
+    def _drop_stale_markers(self) -> None:
+        """Drop those of the other projections too, because this one is about to fill its tables."""
+        if self._header() is None:
+            with self._database.transaction("", is_exclusive=True):
+                for marker in stale_markers(self._database):
+                    self._database.execute(f"DROP VIEW IF EXISTS {marker}")
 
     def _create_marker(self) -> None:
         if self._has_marker():

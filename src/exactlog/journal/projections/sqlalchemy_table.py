@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING
 
 from exactlog.journal.projections.sql_target import TABLE
+from exactlog.journal.stores.alembic_filter import keep_store_tables
 from exactlog.sql.sqlalchemy_table import declare_table
 
 if TYPE_CHECKING:
@@ -12,6 +13,8 @@ if TYPE_CHECKING:
 def positions_table(metadata: "MetaData") -> "Table":
     """Add the table of projections' positions to a `MetaData`, and return it. A second call returns the same table.
 
-    Alembic's autogenerate then keeps the table, and `metadata.drop_all` gives every projection a fresh start.
+    Alembic's autogenerate then keeps the table, and those of an event journal store in the same database.
+    `metadata.drop_all` gives every projection a fresh start.
     """
+    keep_store_tables()
     return declare_table(metadata, TABLE)

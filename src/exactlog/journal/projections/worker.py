@@ -31,6 +31,7 @@ from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.metrics import Gauge, Registry
 from exactlog.journal.parts import Parts
 from exactlog.journal.projections.definition import Definition
+from exactlog.journal.projections.handler_names import forget_handlers, note_handler
 from exactlog.journal.projections.log_changes import check_store, deleted, other_log, replay_impossible
 from exactlog.journal.projections.partition_feed import PartitionFeed
 from exactlog.journal.projections.partition_worker import PartitionWorker
@@ -91,6 +92,7 @@ class Worker:
         self._check_at = 0.0
         self._has_waited_for_topic = False
         self._was_out_of_range = False
+        self._has_noted_handler = False
         self._turns = 0
         self._lags: dict[TopicPartition, Gauge] = {}
         self._failing = registry.gauge(
@@ -108,6 +110,7 @@ class Worker:
         try:
             await self._run()
         except Exception:
+            forget_handlers(self._definition.name)
             self._failing.set(1)
             raise
         finally:
@@ -188,6 +191,7 @@ class Worker:
             return False
         await self._assign()
         try:
+            await self._note_handler()
             ends = await self._extend()
             results = [await worker.advance() for worker in self._workers.values() if not self._must_rejoin()]
         except OffsetOutOfRangeError as error:
@@ -220,6 +224,15 @@ class Worker:
         if group is None:
             raise deleted(definition.name)
         return group
+
+    async def _note_handler(self) -> None:
+        if not self._has_noted_handler:
+            first = TopicPartition(self._definition.topic, 0)
+            topic_id = (await self._client.describe_histories([first]))[
+                first
+            ].topic_id  # a process may use several logs
+            note_handler(self._definition.name, (self._group, topic_id), self._definition.handle)
+            self._has_noted_handler = True
 
     async def _warn_if_new_on_a_copy(self) -> None:
         """Warn instead of failing, because a projection that never ran on the source needs the copied events."""

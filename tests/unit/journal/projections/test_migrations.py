@@ -10,6 +10,7 @@ from alembic.operations import Operations
 from sqlalchemy import Column, Integer, MetaData, Table, Text, create_engine, inspect
 
 from exactlog.journal import CursorMismatch, positions_table
+from exactlog.journal.stores.store_url import journal_store
 
 
 @pytest.fixture
@@ -145,3 +146,40 @@ async def test_role_that_cannot_create_the_marker_runs_with_a_warning(
     await projection.delete()
     assert await sql_view.events() == ["a"]
     assert [record.levelname for record in caplog.records if record.name.endswith("sql_target")] == ["WARNING"]
+
+
+async def test_projections_start_afresh_after_all_tables_were_dropped(
+    *, projection, journals, topic, engine, metadata, sql_view
+):
+    other = journals.projection("other", topic, sql_view.handle, database=sql_view.url)
+    await other.run(follow=False)
+    reflected = MetaData()
+    reflected.reflect(engine)
+    reflected.drop_all(engine)
+    metadata.create_all(engine)
+    assert not (await projection.status())[0].problem
+    for each in (projection, other):
+        await each.run(follow=False)
+    assert await sql_view.events() == ["a", "a"]
+
+
+async def test_drained_table_does_not_hide_lost_positions(projection, engine):
+    with engine.begin() as db:
+        db.exec_driver_sql("DELETE FROM seen")
+        db.exec_driver_sql("DROP TABLE exactlog_projections")
+    with pytest.raises(CursorMismatch):
+        await projection.run(follow=False)
+
+
+async def test_autogenerate_keeps_a_store_but_drops_other_tables(engine, metadata, sql_view):
+    def dropped(name):
+        with engine.begin() as db:
+            db.exec_driver_sql(f"CREATE TABLE {name} (id int)")
+            changes = compare_metadata(MigrationContext.configure(db, opts={"include_schemas": True}), metadata)
+            db.exec_driver_sql(f"DROP TABLE {name}")
+        return [table.name for _, table in changes]
+
+    positions_table(metadata).create(engine)
+    assert dropped("setting") == ["setting"]
+    async with journal_store(sql_view.url):
+        assert dropped("unused") == ["unused"]
