@@ -66,6 +66,7 @@ if TYPE_CHECKING:
         VersionUnknownError,
     )
     from exactlog.core.wal.errors import (
+        ApplyFailedError,
         EmptyBatchError,
         EntryTooLargeError,
         InvalidBoundsError,
@@ -136,6 +137,7 @@ if TYPE_CHECKING:
 __all__ = [
     "AbortableError",
     "AmbiguousTimeError",
+    "ApplyFailedError",
     "AuthenticationError",
     "BackupConflictError",
     "BackupUnavailableError",
@@ -300,6 +302,7 @@ _NAMES_BY_MODULE = {
         "VersionUnknownError",
     ],
     "exactlog.core.wal.errors": [
+        "ApplyFailedError",
         "EmptyBatchError",
         "EntryTooLargeError",
         "InvalidBoundsError",
