@@ -1,10 +1,11 @@
-"""Advice for a feature whose optional packages are not installed."""
+"""Advice for a feature whose optional packages are missing, or have an unsupported version."""
 
 import re
 import shlex
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final
+from importlib import import_module
+from typing import Final, NamedTuple
 
 _EXTRA_BY_PACKAGE: Final = {
     "confluent_kafka": "kafka",
@@ -18,6 +19,49 @@ _EXTRA_BY_PACKAGE: Final = {
     "pyspark": "spark",
 }
 """The optional packages that a public name may import without checking for them first."""
+
+
+class Bounds(NamedTuple):
+    """The versions of a package that an extra allows."""
+
+    extra: str
+    lowest: str
+    below: str
+
+
+BOUNDS_BY_PACKAGE: Final = {
+    "aiokafka": Bounds("aiokafka", "0.11", "0.16"),
+    "eventsourcing": Bounds("eventsourcing", "9.5.1", "9.6"),
+    "pyiceberg": Bounds("iceberg", "0.12", "0.13"),
+    "pyspark": Bounds("spark", "4.0", "5"),
+    "uvicorn": Bounds("http", "0.54", "0.59"),
+}
+"""The packages whose private names exactlog uses. A test compares these bounds with pyproject.toml."""
+
+
+def require_supported(package: str, error: Callable[..., Exception], *, version: str | None = None) -> None:
+    """Raise `error` unless a package's version, by default the installed one, is within its bounds.
+
+    pip does not enforce an extra's bounds when the package is installed or upgraded by itself. Checking the private
+    names is not enough, because another version may keep a method that exactlog overrides, and no longer call it.
+    """
+    extra, lowest, below = BOUNDS_BY_PACKAGE[package]
+    version = version or _installed_version(package)
+    if not _numbers(lowest) <= _numbers(version) < _numbers(below):
+        message = f"exactlog needs {package}>={lowest},<{below}, because it uses its private names, but found {version}"
+        raise error(message, hint=install_hint(extra))
+
+
+def _installed_version(package: str) -> str:
+    if version := getattr(import_module(package), "__version__", None):
+        return str(version)
+    from importlib import metadata  # noqa: PLC0415  slow to import
+
+    return metadata.version(package)
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(digits) for digits in re.findall(r"\d+", version)]
 
 
 def install_hint(*extras: str) -> str:

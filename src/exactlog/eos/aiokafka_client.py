@@ -22,6 +22,7 @@ from exactlog.eos.aiokafka_offsets import require_stable_offsets
 from exactlog.eos.client import Message, PlainCommit
 from exactlog.eos.consumer_state import ConsumerState, Membership, PartitionKey
 from exactlog.eos.errors import RebalancedError, TransactionError, code_of, error_of
+from exactlog.extras import require_supported
 
 Result = TypeVar("Result")
 
@@ -35,7 +36,7 @@ class AiokafkaClient:
     """Wraps a started `aiokafka.AIOKafkaProducer` and an optional started `AIOKafkaConsumer`.
 
     Raises:
-        ConfigError: the consumer has no group, or has auto-commit enabled.
+        ConfigError: the consumer has no group, has auto-commit enabled, or is of an unsupported aiokafka.
     """
 
     def __init__(self, producer: Any, consumer: Any) -> None:  # noqa: ANN401  the user's own objects
@@ -50,6 +51,7 @@ class AiokafkaClient:
             self._check_consumer()
 
     def _check_consumer(self) -> None:
+        require_supported("aiokafka", ConfigError)
         if self._consumer._group_id is None:  # noqa: SLF001  aiokafka has no public accessor
             raise ConfigError("the consumer has no group, so there are no offsets to commit", hint="give it a group_id")
         if self._consumer._enable_auto_commit:  # noqa: SLF001

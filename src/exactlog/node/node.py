@@ -49,7 +49,7 @@ from exactlog.core.model.cluster_formats import ClusterFormat
 from exactlog.core.model.errors import ConfigError, InvariantError, UnsafeDiskError
 from exactlog.core.model.limits import HTTP_CONNECTIONS_MAX, UNCOMMITTED_BYTES_PER_BROKER_MAX
 from exactlog.core.model.metrics import Registry
-from exactlog.extras import install_hint
+from exactlog.extras import install_hint, require_supported
 from exactlog.network.connection import FrameHandler
 from exactlog.network.limits import NetworkLimits
 from exactlog.network.server import TcpServer
@@ -752,6 +752,7 @@ def _local_address(host: str, port: int) -> str:
 def _load_http_server() -> "type[HttpServer]":
     """Import the HTTP server. A broker without HTTP never loads it or its dependencies."""
     try:
+        require_supported("uvicorn", ConfigError)
         from exactlog.http.server import HttpServer  # noqa: PLC0415
     except ModuleNotFoundError as error:
         raise ConfigError(

@@ -283,9 +283,11 @@ async def test_aiokafka_block_does_not_commit_a_position_again(shop, clients, ex
 
 
 @only_aiokafka
-async def test_untested_aiokafka_version_is_reported(shop, clients, monkeypatch, caplog):
+async def test_unsupported_aiokafka_version_is_rejected_before_anything_is_sent(shop, clients, monkeypatch):
+    records = await read(clients[1])
     monkeypatch.setattr(aiokafka, "__version__", "9.0.0")
 
-    await bill(shop, *clients, [])
+    with pytest.raises(ConfigError, match=r"9\.0\.0"):
+        await bill(shop, *clients, records)
 
-    assert "aiokafka 9.0.0" in caplog.text
+    assert shop.sent() == []

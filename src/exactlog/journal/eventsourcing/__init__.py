@@ -8,9 +8,11 @@ It needs the `eventsourcing` extra. The library finds the factory class by inspe
 exactly one.
 """
 
-from exactlog.extras import naming_missing_extra
+from exactlog.core.model.errors import ConfigError
+from exactlog.extras import naming_missing_extra, require_supported
 
 with naming_missing_extra():
+    require_supported("eventsourcing", ConfigError)
     from exactlog.journal.eventsourcing.factory import JournalFactory as Factory
     from exactlog.journal.eventsourcing.recorded_topic import RecordedTopic
     from exactlog.journal.eventsourcing.recorders import (

@@ -11,15 +11,10 @@ from pathlib import Path
 from typing import Final
 
 from exactlog.core.model.errors import ExactlogError, UnavailableError
-from exactlog.extras import install_hint
+from exactlog.extras import BOUNDS_BY_PACKAGE, install_hint, require_supported
 
 JAVA_MIN: Final = 17
 """The oldest Java that Apache Spark 4 supports."""
-
-SPARK_MIN: Final = (4, 0)
-"""The first Spark with Python data sources (SPARK-44076)."""
-
-SPARK_BELOW: Final = (5, 0)
 
 CLUSTER_PORT_DEFAULT: Final = 7077
 CONNECT_TIMEOUT_S: Final = 5.0
@@ -45,7 +40,7 @@ class JarMissingError(ExactlogError):
 
 def require_spark() -> None:
     """Raise `SparkMissingError` unless a supported PySpark and Arrow are installed."""
-    wanted = f"{SPARK_MIN[0]}.{SPARK_MIN[1]}"
+    wanted = BOUNDS_BY_PACKAGE["pyspark"].lowest
     try:
         import pyspark  # noqa: PLC0415  optional dependency
     except ImportError as error:
@@ -77,11 +72,7 @@ def require_arrow(extra: str = "arrow") -> None:
 
 def require_version(version: str) -> None:
     """Raise `SparkMissingError` unless this version of Spark is supported."""
-    if not _is_supported(version):
-        raise SparkMissingError(
-            f"exactlog needs Spark {SPARK_MIN[0]}.{SPARK_MIN[1]} or a later {SPARK_MIN[0]}.x, not Spark {version}",
-            hint=install_hint("spark"),
-        )
+    require_supported("pyspark", SparkMissingError, version=version)
 
 
 def require_lakehouse() -> None:
@@ -96,12 +87,13 @@ def require_lakehouse() -> None:
 
 
 def require_iceberg() -> None:
-    """Raise `SparkMissingError` unless the Iceberg library is installed."""
+    """Raise `SparkMissingError` unless a supported Iceberg library is installed."""
     if find_spec("pyiceberg") is None or find_spec("sqlalchemy") is None:
         raise SparkMissingError(
             "the Iceberg library is not installed: pyiceberg and SQLAlchemy are needed",
             hint=install_hint("spark", "iceberg"),
         )
+    require_supported("pyiceberg", SparkMissingError)
 
 
 def require_java() -> None:
@@ -175,11 +167,6 @@ def require_cluster(master: str) -> None:
 def _address(text: str) -> tuple[str, int]:
     host, _, port = text.rpartition(":")
     return (host, int(port)) if host and port.isdecimal() else (text, CLUSTER_PORT_DEFAULT)
-
-
-def _is_supported(version: str) -> bool:
-    numbers = [int(digits) for digits in re.findall(r"\d+", version)[:2]]
-    return SPARK_MIN <= tuple(numbers) < SPARK_BELOW
 
 
 def _version_at(home: Path) -> str | None:

@@ -94,7 +94,7 @@ def test_missing_pyspark_error_names_the_extra(monkeypatch):
 def test_unsupported_spark_version_is_rejected(monkeypatch, version):
     monkeypatch.setattr(pyspark, "__version__", version)
 
-    with pytest.raises(SparkMissingError, match=f"Spark {version}"):
+    with pytest.raises(SparkMissingError, match=f"pyspark.* {version}"):
         require_spark()
 
 
