@@ -1,12 +1,15 @@
 """The demos' output: numbered steps, progress bars or lines, a summary and the final result line."""
 
 import json
+import os
 import signal
 import sys
 import time
 from collections.abc import Callable
 from types import FrameType
 from typing import Any, NoReturn, TextIO
+
+from demo.environment import isolate
 
 BAR_CELLS = 30
 SECONDS_BETWEEN_LINES = 1.0
@@ -73,6 +76,7 @@ def run_to_end(run: Callable[[Story], dict[str, Any]]) -> int:
     Args:
         run: runs the demo and returns the entries of the `DEMO OK` line.
     """
+    isolate(os.environ)
     story = Story()
     is_interrupted = False
 
