@@ -7,29 +7,29 @@ import argparse
 import json
 import shutil
 import sys
-import tempfile
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from demo import journal_flights, wal_flights
 from demo.backup_stage import backup_options, lose_and_restore
 from demo.exactly_once import ExactlyOnce, sum_up_exactly_once
 from demo.exchange import PARTITIONS, TOPIC, Crash, Sender, create_topic, read_back
-from demo.flight_table import ARCHIVE, PACKAGE, VERSION, Flight, fetch_archive, read_flights
+from demo.flight_table import Flight
 from demo.group_reading import GroupReading, read_as_group
+from demo.preparation import load_flights, temporary_folder
 from demo.served_broker import ServedBroker
 from demo.spark_stage import SparkStage, run_spark, spark_unavailable_reason
 from demo.story import DemoFailedError, Story, run_to_end
 from demo.versions import Version, append_expecting, audit, read_as_of, versions_of
 
-CACHE = Path(__file__).resolve().parents[1] / ".cache" / PACKAGE
 SHOWN_PARTITION = 0
 SEATS = "seats"
 EXIT_CONFLICT = 4
 FLIGHTS_MIN = 1_000
+SHORT_STEP_FLIGHTS = 20_000
 
 
 class Comparison(NamedTuple):
@@ -95,6 +95,8 @@ def run(story: Story, *, folder: Path, flight_count: int | None, with_spark: boo
         travel = travel_in_time(story, folder / "data", partitions[SHOWN_PARTITION])
         conflicts = expect_versions(story, broker)
         verified = verify(story, folder / "data", records=len(flights))
+        replayed = wal_flights.run_briefly(story, broker, flights[:SHORT_STEP_FLIGHTS], folder=folder)
+        aircraft = journal_flights.run_briefly(story, broker, flights[:SHORT_STEP_FLIGHTS], folder=folder)
         spark = read_with_spark(story, broker, flights, folder=folder) if with_spark else None
         cut = restore(story, broker, folder=folder)
     story.summarize(
@@ -111,6 +113,8 @@ def run(story: Story, *, folder: Path, flight_count: int | None, with_spark: boo
     )
     story.summarize("Write conflict", "of two appends that expected the same version, one was rejected")
     story.summarize("Verification", f"{verified:,} batches checked; none corrupt")
+    story.summarize("Write-ahead log", f"{replayed:,} entries replayed after a killed writer; no acknowledged one lost")
+    story.summarize("Event journal", f"{aircraft:,} aircraft stored as events; the log and SQLite gave the same reads")
     story.summarize(
         "Spark",
         "skipped"
@@ -137,21 +141,11 @@ def run(story: Story, *, folder: Path, flight_count: int | None, with_spark: boo
         "as_of_records": travel.records,
         "conflicts": conflicts,
         "batches_verified": verified,
+        "wal_entries_replayed": replayed,
+        "journals": aircraft,
         "restored_cut": cut,
         **({} if spark is None else numbers_of_spark(spark)),
     }
-
-
-def load_flights(story: Story, *, count: int | None = None) -> list[Flight]:
-    """Step 1: load the flights."""
-    story.step(f"Load the flights that left New York City in 2013 (package {PACKAGE} {VERSION})")
-    if not (CACHE / ARCHIVE).exists():
-        story.detail("downloading the package (8.7 MB, first run only)")
-    flights = read_flights(fetch_archive(CACHE), count=count)
-    without_key = sum(flight.key is None for flight in flights)
-    story.detail(f"{len(flights):,} records, keyed by tail number; {without_key:,} have none and get a null key")
-    story.detail(f"first record: {flights[0].value.decode()}")
-    return flights
 
 
 def serve(story: Story, broker: ServedBroker) -> None:
@@ -289,7 +283,7 @@ def verify(story: Story, data: Path, *, records: int) -> int:
 def read_with_spark(
     story: Story, broker: ServedBroker, flights: Sequence[Flight], *, folder: Path
 ) -> SparkStage | None:
-    """Step 10: process the log with Spark. Return None if Spark or Java is not installed.
+    """Step 13: process the log with Spark. Return None if Spark or Java is not installed.
 
     Raises:
         DemoFailedError: a check failed.
@@ -303,7 +297,7 @@ def read_with_spark(
 
 
 def restore(story: Story, broker: ServedBroker, *, folder: Path) -> int:
-    """Step 11: lose the data directory and restore it. Return the number of the restored cut.
+    """Step 14: lose the data directory and restore it. Return the number of the restored cut.
 
     Raises:
         DemoFailedError: the restored sums differ.
@@ -336,16 +330,6 @@ def require_new_path(keep: Path | None) -> None:
     """
     if keep is not None and keep.exists():
         raise DemoFailedError(f"{keep} already exists; pass a new path to --keep")
-
-
-@contextmanager
-def temporary_folder() -> Iterator[Path]:
-    """Yield a temporary folder that is deleted however the demo ends."""
-    folder = Path(tempfile.mkdtemp(prefix="exactlog-demo-"))
-    try:
-        yield folder
-    finally:
-        shutil.rmtree(folder, ignore_errors=True)
 
 
 if __name__ == "__main__":

@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,8 +20,8 @@ import msgspec
 
 from demo.exchange import create_topic
 from demo.flight_table import Flight
-from demo.flights import load_flights, temporary_folder
 from demo.journal_spark import replicate_by_spark
+from demo.preparation import load_flights, temporary_folder
 from demo.served_broker import ServedBroker
 from demo.spark_stage import spark_unavailable_reason
 from demo.story import DemoFailedError, Story, run_to_end
@@ -31,6 +32,7 @@ TOPIC: Final = "aircraft"
 PARTITIONS: Final = 6
 CONCURRENCY: Final = 32
 """How many event journals are written concurrently."""
+SHORT_FLEET: Final = 200
 SAMPLE: Final = 40
 REPLICATION_SECONDS_MAX: Final = 300
 
@@ -73,6 +75,18 @@ def run(story: Story) -> dict[str, Any]:
     with temporary_folder() as folder, ServedBroker(folder / "data", log=folder / "broker.log") as broker:
         create_topic(broker, TOPIC, partitions=PARTITIONS)
         return asyncio.run(Demo(story, broker, folder / "aircraft.sqlite", fleet_of(flights)).run())
+
+
+def run_briefly(story: Story, broker: ServedBroker, flights: Iterable[Flight], *, folder: Path) -> int:
+    """Show only appends, a conflict and reads, for `make demo`. Return the number of aircraft.
+
+    Raises:
+        DemoFailedError: a check failed.
+    """
+    fleet = dict(islice(fleet_of(flights).items(), SHORT_FLEET))
+    create_topic(broker, TOPIC, partitions=PARTITIONS)
+    asyncio.run(Demo(story, broker, folder / "aircraft.sqlite", fleet).run_briefly())
+    return len(fleet)
 
 
 def fleet_of(flights: Iterable[Flight]) -> Fleet:
@@ -137,6 +151,18 @@ class Demo:
             "answers_compared": after,
             "expired": expired,
         }
+
+    async def run_briefly(self) -> None:
+        """Append and read in one step."""
+        self._story.step(f"Event journal: store the flights of {len(self._fleet):,} aircraft as their events")
+        async with self._journals() as journals:
+            await self._append_all(journals)
+            await self._compete(journals)
+            await self._recover(journals)
+        async with self._journals(replicate=True) as journals:
+            await self._wait_for_store(journals)
+            await self._recover(journals)
+        self._story.detail("`make demo-journal` also shows snapshots, deletion and expiry")
 
     @asynccontextmanager
     async def _journals(self, *, replicate: bool = False) -> AsyncIterator[Journals]:

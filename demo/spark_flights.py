@@ -8,7 +8,8 @@ import sys
 from typing import Any
 
 from demo.exchange import Sender
-from demo.flights import load_flights, middle_version, numbers_of_spark, serve, temporary_folder
+from demo.flights import middle_version, numbers_of_spark, serve
+from demo.preparation import load_flights, temporary_folder
 from demo.served_broker import ServedBroker
 from demo.spark_stage import run_spark, spark_unavailable_reason
 from demo.story import DemoFailedError, Story, run_to_end

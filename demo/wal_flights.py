@@ -8,12 +8,15 @@ import asyncio
 import sys
 import time
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any, Final, NamedTuple
+
+import msgspec
 
 from demo.child_program import ChildProgram
 from demo.flight_table import Flight
-from demo.flights import load_flights, temporary_folder
 from demo.group_reading import wait_until
+from demo.preparation import load_flights, temporary_folder
 from demo.served_broker import ServedBroker
 from demo.story import DemoFailedError, Story, run_to_end
 from demo.wal_writer import NAMESPACE, REGIONS, Tables, carriers_of, region_of, tables_of
@@ -32,10 +35,12 @@ class Replay(NamedTuple):
 class RunningWriter(ChildProgram):
     """The writer process and the number of acknowledged entries in each table."""
 
-    def __init__(self, broker: ServedBroker) -> None:
+    def __init__(self, broker: ServedBroker, tables: Tables, *, folder: Path) -> None:
         self.acknowledged: dict[int, int] = {}
         self.is_done = False
-        super().__init__("demo.wal_writer", [broker.address])
+        file = folder / "tables.msgpack"
+        file.write_bytes(msgspec.msgpack.encode(tables))
+        super().__init__("demo.wal_writer", [broker.address, str(file)])
 
     @property
     def count(self) -> int:
@@ -62,10 +67,24 @@ def run(story: Story) -> dict[str, Any]:
     story.title("exactlog: real flights in a write-ahead log that many tables share.")
     flights = load_flights(story)
     with temporary_folder() as folder, ServedBroker(folder / "data", log=folder / "broker.log") as broker:
-        return run_on(story, broker, flights)
+        return run_on(story, broker, flights, folder=folder)
 
 
-def run_on(story: Story, broker: ServedBroker, flights: Sequence[Flight]) -> dict[str, Any]:
+def run_briefly(story: Story, broker: ServedBroker, flights: Sequence[Flight], *, folder: Path) -> int:
+    """Show only the kill and the replay, for `make demo`. Return the number of replayed entries.
+
+    Raises:
+        DemoFailedError: a check failed.
+    """
+    tables = tables_of(flights)
+    story.step(f"Write-ahead log: write {len(flights):,} flights to {len(tables)} tables, and kill the writer")
+    acknowledged = write_until_killed(story, broker, tables, folder=folder)
+    replay = asyncio.run(replay_and_compare(story, broker, tables, acknowledged))
+    story.detail("`make demo-wal` also shows flushes and cleaning")
+    return replay.entries
+
+
+def run_on(story: Story, broker: ServedBroker, flights: Sequence[Flight], *, folder: Path) -> dict[str, Any]:
     """Run the steps on an empty broker and return their results.
 
     Raises:
@@ -74,9 +93,9 @@ def run_on(story: Story, broker: ServedBroker, flights: Sequence[Flight]) -> dic
     tables = tables_of(flights)
     story.step(f"A writer opens {len(REGIONS)} regions and writes each flight to its carrier's table")
     story.detail(f"{len(tables)} carriers are {len(tables)} tables: {', '.join(carriers_of(flights))}")
-    acknowledged = write_until_killed(story, broker, total=len(flights))
+    acknowledged = write_until_killed(story, broker, tables, folder=folder)
     replay = asyncio.run(replay_and_compare(story, broker, tables, acknowledged))
-    write_the_rest(story, broker, total=len(flights))
+    write_the_rest(story, broker, tables, folder=folder)
     cleaned = asyncio.run(flush_and_clean(story, broker, tables, carriers_of(flights)))
     return {
         "entries": len(flights),
@@ -89,9 +108,11 @@ def run_on(story: Story, broker: ServedBroker, flights: Sequence[Flight]) -> dic
     }
 
 
-def write_until_killed(story: Story, broker: ServedBroker, *, total: int) -> dict[int, int]:
+def write_until_killed(story: Story, broker: ServedBroker, tables: Tables, *, folder: Path) -> dict[int, int]:
     """Kill the first writer halfway. Return the number of acknowledged entries in each table."""
-    writer = RunningWriter(broker)
+    total = sum(map(len, tables.values()))
+    # The last entries are withheld, so that even a late kill leaves work for the next writer.
+    writer = RunningWriter(broker, {table: entries[:-1] for table, entries in tables.items()}, folder=folder)
     try:
         wait_until(
             lambda: writer.count >= total // 2 or writer.has_ended,
@@ -100,7 +121,7 @@ def write_until_killed(story: Story, broker: ServedBroker, *, total: int) -> dic
         )
     finally:
         writer.kill()
-    story.detail(f"kill -9 of the writer after {writer.count:,} acknowledged entries, with more in flight")
+    story.detail(f"kill -9 of the writer after {writer.count:,} of {total:,} entries were acknowledged")
     if not 0 < writer.count < total:
         raise DemoFailedError("the writer was not in the middle of its work when it was killed")
     return writer.acknowledged
@@ -151,17 +172,17 @@ async def _fence(story: Story, broker: ServedBroker, old: Region[bytes]) -> None
     raise DemoFailedError("two owners of a region could write")
 
 
-def write_the_rest(story: Story, broker: ServedBroker, *, total: int) -> None:
+def write_the_rest(story: Story, broker: ServedBroker, tables: Tables, *, folder: Path) -> None:
     """Start a second writer, which resumes at each table's last sequence number."""
     story.step("The writer restarts and resumes each table")
-    writer = RunningWriter(broker)
+    writer = RunningWriter(broker, tables, folder=folder)
     try:
-        wait_until(lambda: writer.has_ended, "the writer to finish", seconds_max=WRITER_SECONDS_MAX)
+        wait_until(lambda: writer.is_done or writer.has_ended, "the writer to finish", seconds_max=WRITER_SECONDS_MAX)
     finally:
         writer.stop()
     if not writer.is_done:
         raise DemoFailedError("the writer exited before it finished")
-    story.detail(f"all {total:,} flights are in the log")
+    story.detail(f"all {sum(map(len, tables.values())):,} flights are in the log")
 
 
 async def flush_and_clean(

@@ -1,8 +1,9 @@
 """The writer process of `demo.wal_flights`: writes each flight to its carrier's table.
 
-    python -m demo.wal_writer HOST:PORT
+    python -m demo.wal_writer HOST:PORT FILE
 
-It resumes at each table's last sequence number, and reports the acknowledged sequence numbers after each batch.
+The file has each table's entries, as MessagePack. The writer resumes at each table's last sequence number, and reports
+the acknowledged sequence numbers after each batch. It runs until it is stopped.
 """
 
 import asyncio
@@ -10,15 +11,17 @@ import json
 import sys
 from collections.abc import Iterator, Sequence
 from itertools import islice
+from pathlib import Path
 from typing import Final
 
-from demo.flight_table import Flight, fetch_archive, read_flights
-from demo.flights import CACHE
+import msgspec
+
+from demo.flight_table import Flight
 from exactlog.wal import Region, Wal
 
 NAMESPACE: Final = "flights"
 REGIONS: Final = range(4)
-ROUND_FLIGHTS: Final = 2_000
+ROUND_FLIGHTS: Final = 200
 
 Tables = dict[int, list[bytes]]
 
@@ -46,9 +49,8 @@ def region_of(table: int) -> int:
     return REGIONS[table % len(REGIONS)]
 
 
-async def write_all(address: str, flights: Sequence[Flight]) -> None:
+async def write_all(address: str, tables: Tables) -> None:
     """Write the flights that are not in the log yet."""
-    tables = tables_of(flights)
     async with Wal.open(f"kafka://{address}", namespace=NAMESPACE) as wal:
         regions = {number: await wal.open_region(number, create=True) for number in REGIONS}
         rest = {
@@ -70,9 +72,10 @@ async def _write_region(region: Region[bytes], number: int, rest: dict[int, Iter
 
 
 def main() -> int:
-    (address,) = sys.argv[1:]
-    asyncio.run(write_all(address, read_flights(fetch_archive(CACHE))))
+    address, file = sys.argv[1:]
+    asyncio.run(write_all(address, msgspec.msgpack.decode(Path(file).read_bytes(), type=Tables)))
     print(json.dumps({"done": True}), flush=True)
+    sys.stdin.read()
     return 0
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from demo import flights
+from demo import flights, preparation
 from demo.flight_table import Flight
 from demo.story import Story
 from tests.peers import PROJECT
@@ -28,8 +28,8 @@ def test_demo_without_spark_survives_every_kill_and_prints_a_summary(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(PROJECT)  # the child processes import `demo` from here
-    monkeypatch.setattr(flights, "fetch_archive", lambda cache: cache)
-    monkeypatch.setattr(flights, "read_flights", lambda _, count: list(map(generated_flight, range(count))))
+    monkeypatch.setattr(preparation, "fetch_archive", lambda cache: cache)
+    monkeypatch.setattr(preparation, "read_flights", lambda _, count: list(map(generated_flight, range(count))))
     out = io.StringIO()
     story = Story(out)
 
@@ -41,6 +41,8 @@ def test_demo_without_spark_survives_every_kill_and_prints_a_summary(
     assert (results["worker_kills"], results["conflicts"]) == (3, 1)
     assert results["records_aborted"] >= 3
     assert results["restored_cut"] > 1
+    assert COUNT // 2 <= results["wal_entries_replayed"] < COUNT
+    assert results["journals"] == 97
     assert "delta_rows" not in results
     summary = out.getvalue().partition("\nSummary")[2].splitlines()
     assert "4,000 flights" in summary[1]
