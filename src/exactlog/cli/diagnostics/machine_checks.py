@@ -83,11 +83,11 @@ def check_request_path() -> Finding:
 
 
 def check_packages() -> Iterator[Finding]:
-    """Report the optional packages. A missing one is a warning only if the broker would use it."""
+    """Report the optional packages. The broker works without them, so a missing one is no warning."""
     without_client = f"confluent-kafka is not installed, which only applications need. {install_hint('kafka')}"
     yield _installed("confluent-kafka") or ok("confluent-kafka", without_client)
-    why = "it lets the broker handle more requests per second"
-    yield _installed("uvloop") or warn("uvloop", "uvloop is not installed", why=why, hint=install_hint("speed"))
+    without_uvloop = f"uvloop is not installed, which would make the broker faster. {install_hint('speed')}"
+    yield _installed("uvloop") or ok("uvloop", without_uvloop)
 
 
 def _installed(package: str) -> Finding | None:
