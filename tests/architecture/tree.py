@@ -1,20 +1,34 @@
 """List and parse the project's files for the architecture tests."""
 
 import ast
-import subprocess
+import os
+from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
+from pathspec import GitIgnoreSpec
+
 PROJECT = Path(__file__).resolve().parents[2]
 PACKAGE = PROJECT / "src" / "exactlog"
+_HIDDEN_PROJECT_FILES = (".ci", ".dockerignore", ".github", ".gitignore")
 
 
 @cache
 def project_files() -> tuple[Path, ...]:
-    """Return every existing file that Git tracks or does not ignore."""
-    command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
-    listed = subprocess.run(command, cwd=PROJECT, check=True, capture_output=True, text=True).stdout
-    return tuple(sorted(path for name in listed.split("\0") if name and (path := PROJECT / name).is_file()))
+    return tuple(sorted(files_below(PROJECT)))
+
+
+def files_below(root: Path) -> Iterator[Path]:
+    """Yield a copy's own files without calling Git, because a ZIP download has no repository."""
+    patterns = [".*", *(f"!/{name}" for name in _HIDDEN_PROJECT_FILES), *(root / ".gitignore").read_text().splitlines()]
+    ignored = GitIgnoreSpec.from_lines(patterns)
+    for parent, folders, files in os.walk(root):
+        if "pyvenv.cfg" in files or "conda-meta" in folders:
+            folders.clear()
+            continue
+        relative = Path(parent).relative_to(root)
+        folders[:] = [name for name in folders if not ignored.match_file(f"{relative / name}/")]
+        yield from (Path(parent, name) for name in files if not ignored.match_file(relative / name))
 
 
 def python_files(*folders: str) -> list[Path]:
@@ -37,3 +51,7 @@ def syntax_tree(path: Path) -> ast.Module:
 def shown(path: Path) -> str:
     """Format a path relative to the project, for test ids and messages."""
     return path.relative_to(PROJECT).as_posix()
+
+
+if __name__ == "__main__":
+    print(*map(shown, project_files()), sep="\n")
