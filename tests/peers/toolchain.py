@@ -7,6 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from exactlog.pipeline.spark.spark_requirements import JavaMissingError, require_java
+
 PROJECT = Path(__file__).resolve().parents[2]
 CACHE = PROJECT / ".cache"
 
@@ -23,7 +25,7 @@ class PeerMissingError(Exception):
 
 
 def require_tools(*names: str) -> None:
-    """Check that programs are on the PATH.
+    """Check that programs are on the PATH, and that Java is usable.
 
     Raises:
         PeerMissingError: a program is missing.
@@ -31,6 +33,11 @@ def require_tools(*names: str) -> None:
     missing = [f"{name} ({WHERE_TO_GET.get(name, 'a program')})" for name in names if shutil.which(name) is None]
     if missing:
         raise PeerMissingError(f"not installed: {', '.join(missing)}")
+    if "java" in names:
+        try:
+            require_java()
+        except JavaMissingError as error:
+            raise PeerMissingError(f"{error}. {error.hint}") from error
 
 
 @contextmanager

@@ -16,6 +16,8 @@ from exactlog.extras import BOUNDS_BY_PACKAGE, install_hint, require_supported
 JAVA_MIN: Final = 17
 """The oldest Java that Apache Spark 4 supports."""
 
+_JAVA_HINT: Final = f"Install JDK {JAVA_MIN} or later, or point JAVA_HOME to one."
+
 CLUSTER_PORT_DEFAULT: Final = 7077
 CONNECT_TIMEOUT_S: Final = 5.0
 
@@ -101,10 +103,7 @@ def require_java() -> None:
     program = java_program()
     found = java_version(program)
     if found < JAVA_MIN:
-        raise JavaMissingError(
-            f"{program} is Java {found}; Spark needs Java {JAVA_MIN} or later",
-            hint=f"Install JDK {JAVA_MIN} or later, or point JAVA_HOME to one.",
-        )
+        raise JavaMissingError(f"{program} is Java {found}; Spark needs Java {JAVA_MIN} or later", hint=_JAVA_HINT)
 
 
 def java_program() -> str:
@@ -113,10 +112,7 @@ def java_program() -> str:
     program = shutil.which("java") if not home else shutil.which(Path(home) / "bin" / "java")
     if program is None:
         where = f"JAVA_HOME is {home}, where there is no bin/java" if home else "there is no java on the PATH"
-        raise JavaMissingError(
-            f"Spark needs Java {JAVA_MIN} or later: {where}",
-            hint=f"Install JDK {JAVA_MIN} or later, or point JAVA_HOME to one.",
-        )
+        raise JavaMissingError(f"Spark needs Java {JAVA_MIN} or later: {where}", hint=_JAVA_HINT)
     return program
 
 
@@ -127,10 +123,10 @@ def java_version(program: str) -> int:
             [program, "-version"], capture_output=True, text=True, timeout=60, check=False
         ).stderr
     except (OSError, subprocess.TimeoutExpired) as error:
-        raise JavaMissingError(f"{program} cannot be run: {error}") from error
+        raise JavaMissingError(f"{program} cannot be run: {error}", hint=_JAVA_HINT) from error
     match = re.search(r'version "(?:1\.)?(\d+)', output)
     if match is None:
-        raise JavaMissingError(f"{program} does not say which version of Java it is")
+        raise JavaMissingError(f"{program} does not say which version of Java it is", hint=_JAVA_HINT)
     return int(match[1])
 
 
