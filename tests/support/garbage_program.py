@@ -136,7 +136,7 @@ def _nothing_cached():
     def preadv(*_):
         raise BlockingIOError
 
-    return _replaced("preadv", preadv)
+    return patch.multiple(os, preadv=preadv, RWF_NOWAIT=8, create=True)  # some builds of Python lack both
 
 
 @contextmanager
@@ -148,13 +148,9 @@ def _stalled_disk():
         resume.wait(60)
         return usual(*arguments)
 
-    with _replaced("pread", pread):
+    with patch.object(os, "pread", pread):
         yield is_reading
         resume.set()
-
-
-def _replaced(name, function):
-    return patch.object(os, name, function)
 
 
 def _garbage():
