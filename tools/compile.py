@@ -5,10 +5,13 @@ Without `--required` it succeeds even if compilation fails, because the same sou
 
 import argparse
 import ast
+import os
 import runpy
+import shlex
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
@@ -20,12 +23,14 @@ SOURCES = TOOLS.parent / "src"
 
 if TYPE_CHECKING:
     from exactlog import compiled
-    from tools import native_structs
+    from tools import jobs, native_structs
 else:  # neither package can be imported while a wheel is built
     compiled = SimpleNamespace(**runpy.run_path(str(SOURCES / "exactlog" / "compiled.py")))
+    jobs = SimpleNamespace(**runpy.run_path(str(TOOLS / "jobs.py")))
     native_structs = SimpleNamespace(**runpy.run_path(str(TOOLS / "native_structs.py")))
 
 _PROGRESS = "progress: "  # native_build.py prints these lines
+_COMPILERS_MAX = 8
 _ADVICE = "Compiling needs a C compiler and Python's headers (on Debian: apt-get install gcc python3-dev)."
 
 
@@ -62,8 +67,9 @@ def compile_in_place(build: compiled.Build, *, is_required: bool = False) -> Non
     """Bring a build up to date. If that fails, print the reason, and exit if the build is required."""
     if built_files(build):
         return
-    print(f"Compiling {build.name} ({len(build.modules)} modules)", flush=True)
     try:
+        _try_compiler()
+        print(f"Compiling {build.name} ({len(build.modules)} modules)", flush=True)
         _build(build)
     except subprocess.CalledProcessError as error:
         lines = [line for line in error.output.splitlines() if "warning:" not in line]
@@ -71,6 +77,21 @@ def compile_in_place(build: compiled.Build, *, is_required: bool = False) -> Non
         if is_required:
             sys.exit(1)
         print("exactlog works without it, but more slowly.", file=sys.stderr)
+
+
+def _try_compiler() -> None:
+    """Check the compiler and Python's headers before the long translation to C."""
+    compiler = os.environ.get("CC") or sysconfig.get_config_var("CC")
+    options = shlex.join(["-fsyntax-only", f"-I{sysconfig.get_path('include')}", "-x", "c", "-"])
+    subprocess.run(  # noqa: S602  CC is a shell command, such as "ccache gcc"
+        f"{compiler} {options}",
+        shell=True,
+        input="#include <Python.h>\n",
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        check=True,
+    )
 
 
 def copy_sources(build: compiled.Build, work: Path) -> list[str]:
@@ -88,10 +109,11 @@ def copy_sources(build: compiled.Build, work: Path) -> list[str]:
 def _build(build: compiled.Build) -> None:
     manifest = compiled.manifest_of(inputs(build))
     level = "2" if build == compiled.BROKER else "3"  # the broker has 500,000 lines of C
+    compilers = jobs.fitting(min(jobs.cores(), _COMPILERS_MAX))
     with tempfile.TemporaryDirectory() as directory:
         work = Path(directory)
         paths = copy_sources(build, work)
-        _run_python([str(TOOLS / "native_build.py"), compiled.LIBRARY, level, *paths], work)
+        _run_python([str(TOOLS / "native_build.py"), compiled.LIBRARY, level, str(compilers), *paths], work)
         # Loading the result here keeps an extension that cannot be loaded from being installed.
         shutil.copytree(work / "lib", work, dirs_exist_ok=True)
         _run_python(["-c", f"import {compiled.LIBRARY}__mypyc"], work)

@@ -1,9 +1,8 @@
-"""Runs mypyc and the C compiler in the current directory: `python native_build.py LIBRARY LEVEL FILE...`.
+"""Runs mypyc and the C compiler in the current directory: `python native_build.py LIBRARY LEVEL JOBS FILE...`.
 
 The extensions are written to `lib`. mypyc and setuptools exit on errors, so `compile.py` runs this as a process.
 """
 
-import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -17,7 +16,6 @@ from setuptools.command.build_ext import build_ext
 _MYPY_OPTIONS: Final = ("--config-file=", "--no-site-packages", "--ignore-missing-imports", "--follow-imports=silent")
 # Hidden symbols allow inlining. A new warning must not cost users the extension.
 _C_OPTIONS: Final = ("-fvisibility=hidden", "-fno-plt", "-Wno-error", "-Ibuild/exactlog")
-_JOBS: Final = min(os.cpu_count() or 1, 8)
 _UNIT_BYTES: Final = 2_000_000
 """The C code for one run of the compiler. Each run parses all headers, and a larger one needs more memory."""
 
@@ -27,7 +25,7 @@ class _ParallelBuild(build_ext):  # type: ignore[misc]  # setuptools has no type
 
     def build_extensions(self) -> None:
         compile_files = self.compiler.compile
-        with ThreadPoolExecutor(_JOBS) as pool:
+        with ThreadPoolExecutor(self.parallel) as pool:
 
             def compile_in_parallel(sources: list[str], **options: object) -> list[str]:
                 objects: list[str] = []
@@ -38,7 +36,6 @@ class _ParallelBuild(build_ext):  # type: ignore[misc]  # setuptools has no type
                 return objects
 
             self.compiler.compile = compile_in_parallel
-            self.parallel = _JOBS
             super().build_extensions()
 
 
@@ -66,7 +63,7 @@ def _join(sources: list[str]) -> list[str]:
     return paths
 
 
-def main(library: str, level: str, *paths: str) -> None:
+def main(library: str, level: str, jobs: str, *paths: str) -> None:
     extensions = translate(library, list(paths), level)
     _report("translated the modules to C")
     extensions[0].sources = _join(extensions[0].sources)
@@ -77,7 +74,7 @@ def main(library: str, level: str, *paths: str) -> None:
         packages=[],
         ext_modules=extensions,
         cmdclass={"build_ext": _ParallelBuild},
-        script_args=["-q", "build_ext", "--build-lib", "lib"],
+        script_args=["-q", "build_ext", "--build-lib", "lib", "--parallel", jobs],
     )
 
 
