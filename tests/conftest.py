@@ -9,8 +9,9 @@ from typing import Any
 
 import pytest
 from _pytest._code.code import ExceptionChainRepr
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, find, settings, strategies
 
+from demo.environment import isolate
 from exactlog import compiled
 from exactlog.cli.process_memory import collect_rarely
 from tests.peers import PROJECT
@@ -25,6 +26,7 @@ from tests.support.commit_engine import ENGINES, use_engine
 from tests.support.compiled_broker import skip_tests_that_patch_compiled_code
 from tests.support.parts import PARTS_BY_NAME, is_outside, select_part
 from tests.support.scheduling import GroupScheduling, offer_groups_file, write_groups
+from tests.support.shards import ShardScheduling, configure_shards, is_sharded
 from tests.support.shared_brokers import SharedBrokers
 from tests.support.standstill import brokers_of, tell_standstill
 from tests.support.tiers import select_tier, tier_of_run
@@ -51,6 +53,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    isolate(os.environ)
     if config.getoption("--engine"):
         use_engine(config.getoption("--engine"))
     if os.environ.get(compiled.CHOOSE_BUILD) == "broker":
@@ -58,6 +61,7 @@ def pytest_configure(config: pytest.Config) -> None:
             raise pytest.UsageError(compiled.describe_broker_form())
         skip_tests_that_patch_compiled_code()
     config.pluginmanager.register(SharedBrokers())
+    configure_shards(config)
     start_spark_quickly()
     ApacheKafka.java_options = QUICK_START
     # Test records have old timestamps, so Kafka's retention must not run.
@@ -66,11 +70,12 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_configure_node(node: Any) -> None:
+    node.workerinput["is_sharded"] = is_sharded(node.config)
     offer_groups_file(node)
 
 
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> GroupScheduling:
-    return GroupScheduling(config, log)
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> GroupScheduling | ShardScheduling:
+    return ShardScheduling(config, log) if is_sharded(config) else GroupScheduling(config, log)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -110,6 +115,8 @@ def pytest_runtest_setup() -> None:
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
     """Exclude the collected tests from garbage collection, because scanning them pauses every in-process broker."""
+    # Hypothesis's first run asks the collector who refers to its generator. On Python 3.14, that fails after a freeze.
+    find(strategies.booleans(), bool)
     gc.disable()
     try:
         return (yield)
