@@ -6,9 +6,14 @@ SHELL := /bin/sh
 MAKEFLAGS += --no-print-directory
 # The tests start hundreds of Python processes, and each would recompile its imports without cached bytecode.
 unexport PYTHONDONTWRITEBYTECODE
+# These would bring other packages into .venv, install elsewhere, or change how Python runs. pip's index settings stay.
+unexport PYTHONPATH PYTHONHOME PYTHONSAFEPATH PYTHONOPTIMIZE PYTHONWARNINGS PYTHONDEVMODE PYTHONIOENCODING MYPYPATH
+unexport PIP_TARGET PIP_PREFIX PIP_ROOT PYTEST_ADDOPTS PYTEST_PLUGINS PYTEST_DISABLE_PLUGIN_AUTOLOAD
+export PIP_USER := 0
 
 VENV := .venv
 LOWEST := .cache/lowest-venv
+NEWEST := .cache/newest-venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 # The lock files are complete, so pip must not resolve. An older pip would upgrade `name[extra]` to its newest release.
@@ -16,18 +21,18 @@ INSTALL_LOCKED := $(PIP) install --require-hashes --no-deps -r
 PYTEST := $(BIN)/python -m pytest
 
 # The Python for .venv, instead of the first suitable one on the PATH: make PYTHON=python3.12 setup
+# A .venv of another Python is replaced.
 PYTHON ?=
 # Arguments for pytest, a demo or a benchmark: make test ARGS='-k fetch', make bench ARGS=--quick
 ARGS ?=
 # The parts of test-full to run, instead of all: make test-full PART=kafka, make test-full PART='core web'
 PART ?=
-# Test workers. There are two more than cores, because many tests wait for the disk, a timer or another process.
-JOBS ?= $(shell expr $$(nproc 2> /dev/null || getconf _NPROCESSORS_ONLN) + 2)
+# The number of test workers, instead of as many as the cores and the memory allow: make test JOBS=2
+JOBS ?= $(shell "$$(tools/find-python $(or $(wildcard $(BIN)/python),$(PYTHON)))" tools/jobs.py)
 
-# The demo's last step needs Spark. Without Java, Spark is not installed and the step is skipped.
-SPARK_IF_JAVA := $(if $(shell command -v java 2> /dev/null),$(VENV)/.spark)
-SPARK_CLASSES_IF_JAVA := $(if $(SPARK_IF_JAVA),.cache/spark-classes.jsa)
-SPARK_CLASSES_FOR_PART := $(if $(findstring spark,$(or $(PART),spark)),$(SPARK_CLASSES_IF_JAVA))
+REQUIRE_JAVA := from exactlog.pipeline.spark.spark_requirements import require_java; require_java()
+SPARK_CLASSES := .cache/spark-classes.jsa
+SPARK_CLASSES_FOR_PART := $(if $(findstring spark,$(or $(PART),spark)),$(SPARK_CLASSES))
 
 ##@ Use
 .PHONY: setup
@@ -35,9 +40,14 @@ setup: compile-broker-if-possible ## create .venv with exactlog, its HTTP server
 	@echo "Ready: $(BIN)/exactlog"
 
 .PHONY: demo
-demo: $(VENV)/.run ## 336,776 real flights through a killed broker, transactions and Spark
-	@$(MAKE) --silent -j2 compile-broker-if-possible $(SPARK_IF_JAVA)
+demo: $(VENV)/.run ## 336,776 real flights through a killed broker, transactions, the WAL, the event journal and Spark
+	@$(MAKE) --silent -j2 compile-broker-if-possible spark-if-java
 	@$(BIN)/python -m demo.flights $(ARGS)
+
+# Without a Java that can run it, Spark is not installed, and the demo says why it skips that step.
+.PHONY: spark-if-java
+spark-if-java: $(VENV)/.run
+	@if $(BIN)/python -c '$(REQUIRE_JAVA)' 2> /dev/null; then $(MAKE) $(VENV)/.spark; fi
 
 .PHONY: demo-spark
 demo-spark: $(VENV)/.spark ## only the demo's Spark step (needs JDK 17+)
@@ -61,35 +71,51 @@ spark-jars: $(VENV)/.spark ## download Spark's Kafka and Delta connectors into .
 
 ##@ Test
 .PHONY: test
-test: ## static checks and the quick tier; under 15 minutes on two cores (Spark cases need JDK 17+)
+test: ## static checks and the quick tier (Spark cases need JDK 17+)
 	@$(MAKE) --silent -j3 $(VENV)/.dev
-	@$(MAKE) -j2 static $(VENV)/.collected
-	@$(MAKE) -j2 quick-tier check-compiled
+	@$(MAKE) -j2 static check-compiled
+	@$(MAKE) quick-tier
 
 .PHONY: quick-tier
-quick-tier: $(VENV)/.dev
+quick-tier: $(VENV)/.dev compile
 	$(PYTEST) -q -n $(JOBS) $(ARGS)
 
 .PHONY: test-fast
 test-fast: static ## static checks, and the unit, property and architecture tests of the quick tier
 	$(PYTEST) -q -n $(JOBS) -m "not peer and not slow" tests/unit tests/property tests/architecture $(ARGS)
 
+.PHONY: test-folder
+test-folder: $(VENV)/.dev ## lint, type-check and test one folder, using caches: make test-folder DIR=src/exactlog/wal
+	@$(BIN)/python tools/check_folder.py "$(DIR)" $(ARGS)
+
+.PHONY: test-sample
+test-sample: ## static checks, and the two minutes of tests that depend most on the version of Python
+	@$(MAKE) --silent -j3 $(VENV)/.dev
+	@$(MAKE) -j2 static quick-tier ARGS="@tests/python_sample.txt $(ARGS)"
+
 .PHONY: test-full
 test-full: $(VENV)/.full compile-broker $(SPARK_CLASSES_FOR_PART) ## the full tier in parts, or only PART=NAME (needs JDK 17+, Maven, Go)
 	@$(BIN)/python -m tests.run_parts --parts='$(PART)' --jobs=$(JOBS) $(ARGS)
 
 .PHONY: test-long
-test-long: static compile-broker $(VENV)/.full $(SPARK_CLASSES_IF_JAVA) ## as test-full, with exhaustive matrices and 5,000 examples per property
+test-long: static compile-broker $(VENV)/.full $(SPARK_CLASSES) ## as test-full, with exhaustive matrices and 5,000 examples per property
 	$(PYTEST) -q -n $(JOBS) --long $(ARGS)
 	HYPOTHESIS_PROFILE=full $(PYTEST) -q -n $(JOBS) --long --engine files -m "not same_on_either" $(ARGS) || test $$? -eq 5
 
 # The tests' S3 server needs the boto3 that matches the oldest botocore, and PySpark 4.0 leaves its sockets open.
 .PHONY: test-lowest
 test-lowest: ## a suite for each dependency, on the lowest versions that pyproject.toml allows (needs Python 3.11)
-	@$(MAKE) --silent -j3 VENV=$(LOWEST) $(LOWEST)/.dev
-	@$(LOWEST)/bin/python tools/lowest_versions.py > $(LOWEST)/pins.txt
-	$(LOWEST)/bin/python -m pip install --quiet --no-warn-conflicts -r $(LOWEST)/pins.txt boto3==1.28.0
-	$(LOWEST)/bin/python -m pytest -q -n $(JOBS) -W ignore::ResourceWarning @tests/lowest_versions.txt $(ARGS)
+	@$(MAKE) --silent -j3 VENV=$(LOWEST) PYTHON="$(or $(PYTHON),python3.11)" $(LOWEST)/.dev
+	@$(LOWEST)/bin/python tools/dependency_versions.py lowest > $(LOWEST)/pins.txt
+	$(UNCOMPRESSED) $(LOWEST)/bin/python -m pip install --quiet --no-compile --no-warn-conflicts -r $(LOWEST)/pins.txt boto3==1.28.0
+	$(LOWEST)/bin/python -m pytest -q -n $(JOBS) -W ignore::ResourceWarning @tests/dependency_suites.txt $(ARGS)
+
+.PHONY: test-newest
+test-newest: ## the same suites, on the newest versions that pyproject.toml allows
+	@$(MAKE) --silent -j3 VENV=$(NEWEST) $(NEWEST)/.dev
+	@$(NEWEST)/bin/python tools/dependency_versions.py newest > $(NEWEST)/unpinned.txt
+	$(UNCOMPRESSED) $(NEWEST)/bin/python -m pip install --quiet --no-compile --upgrade --upgrade-strategy eager -r $(NEWEST)/unpinned.txt boto3
+	$(NEWEST)/bin/python -m pytest -q -n $(JOBS) @tests/dependency_suites.txt $(ARGS)
 
 .PHONY: fuzz
 fuzz: $(VENV)/.fuzz compile ## fuzz each of the six parser targets with atheris for five minutes, two at a time
@@ -108,10 +134,12 @@ static: $(VENV)/.dev compile ## formatting, lint, types and import contracts
 	$(BIN)/mypy --no-error-summary --no-incremental
 	@$(BIN)/lint-imports > $(VENV)/lint-imports.txt || { cat $(VENV)/lint-imports.txt; exit 1; }
 
-# The low priority lets this check use the time in which the tests of `make test` wait.
 .PHONY: check-compiled
-check-compiled: $(VENV)/.dev ## check that the request path can be compiled, without a C compiler
-	nice $(BIN)/python -m tools.native_check
+check-compiled: $(VENV)/.native-checked ## check that the request path can be compiled, without a C compiler
+
+$(VENV)/.native-checked: $(VENV)/.dev $(shell find src/exactlog tools -name '*.py')
+	$(BIN)/python -m tools.native_check
+	@touch $@
 
 ##@ Measure
 .PHONY: bench
@@ -214,12 +242,13 @@ PYSPARK_ENTRY := /^pyspark==/,/[^\\]$$/
 SELECT_pyspark := $(PYSPARK_ENTRY)!d
 SELECT_others := $(PYSPARK_ENTRY)d
 
-$(VENV)/bin/python:
-	@python="$$(tools/find-python $(PYTHON))" && \
+.PHONY: unusable-venv
+$(VENV)/pyvenv.cfg: $(shell tools/venv-is-usable $(VENV) "$(PYTHON)" || echo unusable-venv)
+	@python="$$(tools/find-python "$(PYTHON)")" && \
 		echo "Creating $(VENV) with $$("$$python" --version) ($$python)" && \
-		"$$python" -m venv $(VENV)
+		"$$python" -m venv --clear $(VENV)
 
-$(VENV)/.dependencies: requirements/pip.txt requirements/run.txt | $(VENV)/bin/python
+$(VENV)/.dependencies: requirements/pip.txt requirements/run.txt $(VENV)/pyvenv.cfg
 	@echo "Installing exactlog's dependencies into $(VENV)"
 	@$(INSTALL_LOCKED) requirements/pip.txt
 	@$(INSTALL_LOCKED) requirements/run.txt
@@ -240,7 +269,7 @@ $(VENV)/.spark: requirements/spark.txt $(VENV)/.run
 # Building PySpark's wheel and downloading the other wheels install nothing, so `make -j3` does both while it creates
 # .run. pip checks the hashes here.
 .INTERMEDIATE: $(WHEEL_STAMPS)
-$(WHEEL_STAMPS): $(VENV)/.wheels-%: requirements/dev.txt | $(VENV)/.dependencies
+$(WHEEL_STAMPS): $(VENV)/.wheels-%: requirements/dev.txt $(VENV)/pyvenv.cfg | $(VENV)/.dependencies
 	@rm -rf $(WHEELS)/$* && mkdir -p $(WHEELS)/$*
 	@sed '$(SELECT_$*)' $< > $(WHEELS)/$*/lock.txt
 	@$(UNCOMPRESSED) $(PIP) wheel --use-pep517 --require-hashes --no-deps -r $(WHEELS)/$*/lock.txt --wheel-dir $(WHEELS)/$*
@@ -251,10 +280,6 @@ $(VENV)/.dev: $(WHEEL_STAMPS) | $(VENV)/.run
 	@$(PIP) install --no-deps --no-index --no-compile $(WHEELS)/*/*.whl  # most of these modules are never imported
 	@rm -rf $(WHEEL_STAMPS) $(WHEELS)
 	@touch $@
-
-# The first collection compiles the tests and their imports. Otherwise every worker would do that at the same time.
-$(VENV)/.collected: $(VENV)/.dev | compile
-	@$(PYTEST) --collect-only -qq > $@ || { cat $@; exit 1; }
 
 $(VENV)/.full: requirements/full.txt $(VENV)/.dev
 	@echo "Installing the tools of the full tier into $(VENV)"
@@ -270,6 +295,6 @@ $(VENV)/.fuzz: requirements/fuzz.txt $(VENV)/.dev
 	@$(INSTALL_LOCKED) requirements/fuzz.txt
 	@touch $@
 
-.cache/spark-classes.jsa: $(VENV)/.dev
+$(SPARK_CLASSES): $(VENV)/.dev
 	@echo "Archiving Spark's Java classes, because the tests start Spark many times"
 	@$(BIN)/python -m tests.peers.spark_caches || { rm -f $@; echo "No cache: Spark starts more slowly" >&2; }

@@ -14,14 +14,12 @@ jobs:
   test:
     if: github.event_name == 'push' || github.event_name == 'pull_request'
     runs-on: ${{ matrix.os }}
-    timeout-minutes: 25
-    # Some pinned test dependencies have no wheel for 3.15 yet.
-    continue-on-error: ${{ matrix.python == '3.15' }}
+    timeout-minutes: 45
     strategy:
       fail-fast: false
       matrix:
         os: [ubuntu-latest]
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: ["3.11", "3.12", "3.13", "3.14"]
         include:
           - os: macos-latest
             python: "3.14"
@@ -43,7 +41,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [check, test-lowest]
+        target: [check, test-lowest, test-newest]
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5

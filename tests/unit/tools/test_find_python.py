@@ -62,6 +62,17 @@ def test_python_that_is_too_old_is_named_in_the_error(tmp_path: Path, find_pytho
     assert "python3 (3.10.2)" in result.stderr
 
 
+def test_python_that_is_too_new_is_skipped_or_named_in_the_error(tmp_path: Path, find_python) -> None:
+    newest = tmp_path / "python3"
+    newest.write_text(f'#!/bin/sh\nexec "{sys.executable}" -c "import sys; sys.version_info = (3, 15, 0); $2"')
+    newest.chmod(0o755)
+    assert "python3 (3.15.0)" in find_python().stderr
+
+    suitable = stand_in(tmp_path, "python3.14", version="3.14.1")
+
+    assert find_python().stdout == f"{suitable}\n"
+
+
 def test_missing_venv_module_is_named_with_the_install_command(tmp_path: Path, find_python) -> None:
     stand_in(tmp_path, "python3", missing="ensurepip")
 
