@@ -55,6 +55,7 @@ class CheckedFilesystem:
         self.disk = disk
         self.runtime = runtime
         self.root = root
+        self._prefix_length = len(root) + 1
         self.manifest = Manifest()
         self.lock = runtime.reentrant_lock()
         self.writable = OpenFiles(disk, files_max=_OPEN_FILES_MAX, runtime=runtime)
@@ -90,7 +91,7 @@ class CheckedFilesystem:
         return _read(self.open_on_disk(path), size, position)
 
     def _relative(self, path: str) -> str:
-        return path[len(self.root) + 1 :]
+        return path[self._prefix_length :]
 
     def _listed(self, path: str) -> ListedFile:
         relative = self._relative(path)

@@ -207,7 +207,9 @@ class ReplicatedFilesystem:
         return _ReplicatedFile(self, path, None)
 
     def read_file(self, path: str) -> bytes:
-        file = self.open(path)
+        if self._is_staged(path):
+            return self._staged.read_file(path)
+        file = self._temporaries.get(path) or self.open_applied(path)
         return file.read_at(file.size(), 0)
 
     def exists(self, path: str) -> bool:

@@ -15,6 +15,7 @@ for other names, which exactlog does not manage. See docs/formats/directory_layo
 import hashlib
 import re
 from enum import StrEnum
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -32,6 +33,7 @@ TOPIC_LENGTH_IN_PATH_MAX: Final = 200  # leaves room for the prefix and suffix i
 _HASHED_TOPIC_PREFIX_LENGTH: Final = 100
 _HASH_DIGITS: Final = 32  # 128 bits of SHA-256, so collisions are negligible
 
+_PARSED_NAMES_MAX: Final = 256  # Opening a partition parses each of its names several times.
 _NUMBER_MAX: Final = 2**63 - 1
 _TOPIC: Final = re.compile(r"[A-Za-z0-9._-]+")
 _PARTITION_DIRECTORY: Final = re.compile(
@@ -120,6 +122,7 @@ def print_compacted_name(*, first_version: DeltaVersion, last_version: DeltaVers
     return f"{first_version:020d}.{last_version:020d}.compacted.json"
 
 
+@lru_cache(maxsize=_PARSED_NAMES_MAX)
 def parse_delta_log_name(name: str) -> DeltaLogName | None:
     """Parse a file name in `_delta_log`. Return None for unrecognized names, including temporary files."""
     match = _DELTA_LOG_FILE.fullmatch(name)
@@ -141,6 +144,7 @@ def print_segment_file_name(base: Offset, *, generation: int = 0, kind: SegmentF
     return f"{base:020d}.g{generation}.{kind}" if generation else f"{base:020d}.{kind}"
 
 
+@lru_cache(maxsize=_PARSED_NAMES_MAX)
 def parse_segment_file_name(name: str) -> SegmentFileName | None:
     """Parse a segment file name, or return None if it is not one."""
     match = _SEGMENT_FILE.fullmatch(name)

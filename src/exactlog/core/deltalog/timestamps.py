@@ -30,6 +30,7 @@ def format_timestamp(timestamp_ms: TimestampMs) -> str:
     return f"{_format_seconds(seconds)}.{milliseconds:03d}Z"
 
 
+@lru_cache(maxsize=256)  # The versions of one publication have the same time.
 def parse_timestamp(text: str) -> TimestampMs:
     """Parse a timestamp into milliseconds since 1970-01-01 UTC.
 
