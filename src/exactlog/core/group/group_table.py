@@ -48,7 +48,7 @@ class GroupTable:
                     self._remove_offset(group_id, topic_partition)
                     self.pending.drop(group_id, topic_partition)
                 elif producer_id is None:
-                    self._put_offset(group_id, topic_partition, committed)
+                    self.put_offset(group_id, topic_partition, committed)
                 else:
                     self.pending.add(producer_id, group_id, topic_partition, committed)
             case GroupMetadataRecord(group_id, metadata):
@@ -104,7 +104,7 @@ class GroupTable:
         for key, value in _current_items(self._unknown):
             yield UnknownRecord(key, value)
 
-    def _put_offset(self, group_id: str, topic_partition: TopicPartition, committed: CommittedOffset) -> None:
+    def put_offset(self, group_id: str, topic_partition: TopicPartition, committed: CommittedOffset) -> None:
         """Set a group's offset. An identical value is a rewrite of the log, so it supersedes no pending offset."""
         offsets = self._offsets.setdefault(group_id, {})
         previous = offsets.get(topic_partition)

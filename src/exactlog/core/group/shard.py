@@ -472,8 +472,14 @@ class GroupShard:
             DecodeError: the record is malformed.
         """
         record = decode_record(key, value)
-        self.replay(record, producer_id=producer_id)
-        self.replay_committed(record, producer_id=producer_id)
+        if producer_id is None and isinstance(record, OffsetCommitRecord) and record.committed is not None:
+            # Most records are such offsets, and the general dispatch takes longer than decoding them.
+            self._latest.put_offset(record.group_id, record.topic_partition, record.committed)
+            self._committed.put_offset(record.group_id, record.topic_partition, record.committed)
+            self._ensure_group(record.group_id)
+        else:
+            self.replay(record, producer_id=producer_id)
+            self.replay_committed(record, producer_id=producer_id)
 
     def restore_marker(self, producer_id: ProducerId, *, is_commit: bool) -> None:
         """Apply a transaction marker to both states while the log is being loaded."""
