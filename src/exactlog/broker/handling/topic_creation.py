@@ -104,7 +104,9 @@ async def create_with_defaults(broker: BrokerServices, names: Iterable[str]) -> 
     return errors | await broker.topics.create_all(topics)
 
 
-async def create_topic(broker: BrokerServices, name: str, *, config: TopicConfig | None = None) -> Topic:
+async def create_topic(
+    broker: BrokerServices, name: str, *, partition_count: int | None = None, config: TopicConfig | None = None
+) -> Topic:
     """Create a topic, using the broker's defaults for omitted arguments. It is durable and usable on return.
 
     Raises:
@@ -120,7 +122,7 @@ async def create_topic(broker: BrokerServices, name: str, *, config: TopicConfig
     check_new_name(broker, name)
     return await broker.topics.create(
         name,
-        partition_count=broker.config.num_partitions,
+        partition_count=broker.config.num_partitions if partition_count is None else partition_count,
         config=config_of_new_topic(broker, {}) if config is None else config,
         topic_id=broker.new_topic_id(),
     )
