@@ -1,7 +1,9 @@
 """Jobs on a Spark cluster whose workers have only the wheel, including the loss of a worker."""
 
+import itertools
 import json
 import os
+import re
 import subprocess
 import sys
 import textwrap
@@ -19,7 +21,7 @@ from tests.support.generated_logs import write_log
 from tests.support.naive_reader import naive_rows, whole_rows
 from tests.support.transactions import BrokerWriter
 from tests.support.waiting import wait_until
-from tests.support.written_topics import committed_in
+from tests.support.written_topics import committed_in, committed_values
 
 pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("own_spark")]
 
@@ -203,6 +205,59 @@ def test_worker_without_the_package_reports_package_missing(cluster, log, tmp_pa
     assert "module exactlog" in fault["message"]
     assert "--py-files" in fault["hint"]
     assert "\tat " not in done.stderr
+
+
+WRITE_JOB = """
+import os, signal, sys
+from pathlib import Path
+from exactlog.pipeline import explain, session
+
+def lose_executor_once(batches):
+    from pyspark import TaskContext
+
+    yield from batches
+    if TaskContext.get().partitionId() == 8 and not flag.exists():
+        flag.touch()
+        daemon = Path(f"/proc/{os.getppid()}/stat").read_text()
+        os.kill(int(daemon.rpartition(")")[2].split()[1]), signal.SIGKILL)  # The daemon's parent is the executor.
+
+flag = Path(sys.argv[2])
+rows = session().range(0, 16_000, 1, 16).selectExpr("string(id) AS key", "string(id) AS value")
+writer = rows.mapInArrow(lose_executor_once, rows.schema).write.format("exactlog").mode("append")
+for _ in range(2):
+    try:
+        writer.save(bootstrap=sys.argv[1], topic="orders", txnAppId="job", txnVersion=0)
+        print("result: written")
+    except Exception as error:
+        print("result:", explain(error).code)
+"""
+
+
+def test_plain_write_of_sixteen_tasks_is_exact_despite_a_lost_executor_and_lost_responses(cluster, tmp_path):
+    (tmp_path / "job.py").write_text(WRITE_JOB)
+    home, requests = spark_home(), itertools.count()
+    given = ["--master", cluster.url, "--executor-memory", "512m"]
+    with Broker() as broker:
+        broker.create_topic("orders", partitions=2)
+        lost = broker.faults.drop_response("Produce", when=lambda _: next(requests) % 5 == 0)
+        done = subprocess.run(
+            [home / "bin" / "spark-submit", *given, tmp_path / "job.py", broker.bootstrap_servers, tmp_path / "lost"],
+            env={
+                **os.environ,
+                "SPARK_HOME": str(home),
+                "PYSPARK_PYTHON": sys.executable,
+                "SPARK_LOCAL_IP": "127.0.0.1",
+            },
+            capture_output=True,
+            text=True,
+            timeout=2 * JOB_SECONDS,
+            check=False,
+        )
+
+        assert re.findall("result: (.*)", done.stdout) == ["retried-task", "written"], done.stdout + done.stderr
+        lost.wait_for_hits(8)
+        assert sorted(map(int, committed_values(broker.bootstrap_servers, "orders"))) == list(range(16_000))
+    assert len(cluster.executors_of(0) | cluster.executors_of(1)) == 3
 
 
 BUCKET_JOB = """

@@ -7,11 +7,13 @@ import threading
 import time
 import uuid
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 
 import pytest
 from confluent_kafka import TIMESTAMP_NOT_AVAILABLE, Consumer
 from confluent_kafka import TopicPartition as ConfluentPlace
+from msgspec.structs import replace
 from pyspark import cloudpickle
 from pyspark.sql import functions as F  # noqa: N812  as everybody calls it
 
@@ -24,12 +26,14 @@ from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.pipeline.typed.encode import UnencodableTypeError
 from exactlog.pipeline.write.batch_record import InputChangedError, TwoQueriesError
 from exactlog.pipeline.write.encode import InvalidRowError
+from exactlog.pipeline.write.routing import Routing
 from exactlog.pipeline.write.sink_transaction import (
-    SharedPartitionError,
     TakenOverError,
     TransactionTimedOutError,
+    begin,
 )
-from exactlog.pipeline.write.write_options import InvalidColumnsError
+from exactlog.pipeline.write.task_writer import write_alone
+from exactlog.pipeline.write.write_options import InvalidColumnsError, WriteOptions
 from exactlog.testing import Broker
 from tests.peers.apache_kafka import ApacheKafka, kafka_jars
 from tests.peers.gate import skip_without_peer
@@ -275,7 +279,6 @@ def by_for_each_batch(stream, bootstrap, name, checkpoint):
 
 
 def by_format(stream, bootstrap, name, checkpoint):
-    """Write with the plain format. Each file is one task, so each partition has one writer."""
     options = {"bootstrap": bootstrap, "topic": name, "txnAppId": name, "checkpointLocation": str(checkpoint)}
     return stream.writeStream.format("exactlog").options(**options)
 
@@ -521,12 +524,66 @@ def test_sink_can_be_pickled():
 # --- partition ownership and fencing ----------------------------------------------------------------------------------
 
 
-def test_two_tasks_writing_one_partition_are_rejected(spark, bootstrap, name):
-    with pytest.raises(SharedPartitionError, match=f"of topic {name}") as caught:
-        save(numbered(spark, 1_000), bootstrap, name)
-    assert "exactlog.pipeline.write_exactly_once" in caught.value.hint
-    assert not is_ongoing(bootstrap, name)
-    assert committed_values(bootstrap, name) == []
+@pytest.mark.parametrize(
+    "bootstrap", [pytest.param("exactlog", marks=pytest.mark.quick), "apache kafka"], indirect=True
+)
+def test_plain_write_accepts_tasks_that_share_partitions(spark, bootstrap, name):
+    at = datetime.now(UTC).replace(microsecond=0)
+    save(numbered(spark, 1_000, tasks=4).withColumn("timestamp", F.lit(at)), bootstrap, name)
+
+    found = sorted(record[1:] for records in consumed(bootstrap, name).values() for record in records)
+    assert found == [(value, [], at.timestamp() * 1_000) for value in numbers(1_000)]
+
+
+def test_plain_stream_accepts_tasks_that_share_partitions(spark, broker, name, tmp_path):
+    write_files(tmp_path / "in", 2)
+    stream = in_lines(tmp_path / "in", spark).withColumn("key", F.lit("k")).repartition(4)
+
+    run_available(by_format(stream, broker.bootstrap_servers, name, tmp_path / "checkpoint"))
+
+    assert committed_values(broker.bootstrap_servers, name) == numbers(40)
+
+
+def test_only_one_unsorted_task_skips_the_shuffle(spark):
+    def needs_shuffle(df, *order_by):
+        routing = Routing(WriteOptions(bootstrap="", topic="t"), {"t": 2}, tasks_max=2, order_by=order_by)
+        return routing.needs_shuffle(df)
+
+    one_task = numbered(spark, 5, tasks=1)
+    assert not needs_shuffle(one_task)
+    assert needs_shuffle(one_task, "value")
+    assert needs_shuffle(numbered(spark, 5))
+    assert needs_shuffle(numbered(spark, 5).repartition(1))
+
+
+def test_overlapping_runs_of_a_job_write_each_version_once(spark, bootstrap, name):
+    def run(day):
+        rows = numbered(spark, 10, start=10 * day)
+        return write_exactly_once(rows, bootstrap=bootstrap, topic=name, txn_app_id=name, txn_version=day)
+
+    with ThreadPoolExecutor(4) as pool:
+        results = list(pool.map(run, [0, 1, 2, 2]))
+
+    assert sorted(results) == [False, True, True, True]
+    assert committed_values(bootstrap, name) == numbers(30)
+
+
+def test_fenced_batch_run_is_repeated_but_a_micro_batch_is_not(spark, broker, name, tmp_path, monkeypatch):
+    def begin_and_lose(options, *arguments):
+        monkeypatch.setattr(exactly_once, "begin", begin)
+        own = begin(options, *arguments)
+        write_alone(replace(options, txn_version=9), begin(options, *arguments), [])
+        return own
+
+    address = broker.bootstrap_servers
+    monkeypatch.setattr(exactly_once, "begin", begin_and_lose)
+    assert write_exactly_once(numbered(spark, 5), bootstrap=address, topic=name, txn_app_id=name, txn_version=0)
+    assert committed_values(address, name) == numbers(5)
+
+    write_files(tmp_path / "in", 1)
+    monkeypatch.setattr(exactly_once, "begin", begin_and_lose)
+    with pytest.raises(TakenOverError):
+        run_available(by_for_each_batch(in_lines(tmp_path / "in", spark), address, f"{name}-2", tmp_path / "state"))
 
 
 def save(df, bootstrap, name, options=()):
@@ -539,7 +596,7 @@ def save(df, bootstrap, name, options=()):
         raise explain(error) from error
 
 
-def test_second_job_with_the_same_txn_app_id_fences_the_first(spark, bootstrap, name, tmp_path):
+def test_second_job_with_the_same_txn_app_id_fences_a_stalled_one(spark, bootstrap, name, tmp_path):
     started, may_go_on = tmp_path / "started", tmp_path / "go"
 
     @F.udf("string")

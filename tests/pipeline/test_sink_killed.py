@@ -217,8 +217,7 @@ def test_output_of_200_batches_in_apache_kafka_equals_input_despite_kills(tmp_pa
 
 
 @pytest.mark.parametrize(("way", "kinds"), [("format", {"RetriedTaskError"}), ("foreachBatch", set())])
-def test_retried_write_task_fails_its_batch_but_retried_earlier_stage_does_not(tmp_path, way, kinds):
-    """With foreachBatch, the killed worker belongs to the stage before the shuffle, which may be retried."""
+def test_retried_task_fails_a_plain_batch_but_the_sink_repeats_it(tmp_path, way, kinds):
     flag = str(tmp_path / "has died")
     with exactlog_served(tmp_path) as (bootstrap, kill_broker):
         killing = Killing(tmp_path, bootstrap, kill_broker, way=way, files=3, dies_once=flag)

@@ -51,6 +51,18 @@ class ProducerFencedError(KafkaError, errors.FencedError):
         self.retryable = False
 
 
+class SequenceConflictError(KafkaError):
+    """A batch does not have the next sequence of its partition.
+
+    Attributes:
+        was_resent: whether the client had sent the batch before, so that an earlier attempt may have appended it.
+    """
+
+    def __init__(self, message: str, *, was_resent: bool, hint: str = "") -> None:
+        super().__init__(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, message, hint=hint)
+        self.was_resent = was_resent
+
+
 class TransactionFailedError(ExactlogError):
     """A write in the transaction failed, so it cannot commit. Abort it and start again."""
 
@@ -244,7 +256,7 @@ class TransactionPart(Protocol):
         Send one batch at a time per partition, and do not also call `produce` for it.
 
         Raises as `produce`. After a `TOO_LARGE` rejection the transaction remains usable, and the records may be sent
-        again in smaller batches.
+        again in smaller batches. After a `SequenceConflictError`, they may be sent with another sequence.
         """
 
     async def stable_offsets(self, group_id: str) -> dict[TopicPartition, CommittedOffset]:

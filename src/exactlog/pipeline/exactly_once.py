@@ -12,18 +12,19 @@ processes for that in each batch.
 import logging
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.client.ports import Client
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.errors import ExactlogError, FencedError
 from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.capabilities import is_connect, parallelism
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import ExecutorLostError, InvalidOptionError, explain
+from exactlog.pipeline.spark.spark_requirements import require_version
 from exactlog.pipeline.tasks import collect_results
 from exactlog.pipeline.typed.value_conventions import REGISTRY_OPTION
 from exactlog.pipeline.write.batch_input import fingerprint, input_in_checkpoint, input_of_rows
@@ -31,12 +32,14 @@ from exactlog.pipeline.write.batch_record import (
     BatchId,
     Recorded,
     check_input,
+    check_not_of_stream,
     describe_skip,
     is_recorded,
     parse_records,
 )
 from exactlog.pipeline.write.checkpoint_files import CheckpointFiles, checkpoint_of_query
 from exactlog.pipeline.write.client_thread import ClientThread
+from exactlog.pipeline.write.job_turns import FENCED_REPEATS_MAX, pause, wait_for_turn
 from exactlog.pipeline.write.micro_batch_frames import claim_topics
 from exactlog.pipeline.write.record_input import check_input_schema, with_registered_schema
 from exactlog.pipeline.write.sink_transaction import (
@@ -47,10 +50,13 @@ from exactlog.pipeline.write.sink_transaction import (
     SinkTransaction,
     TaskFailure,
     TaskOutcome,
+    TransactionEndedError,
+    TransactionTimedOutError,
     UnlikeReportError,
     abort,
     begin,
     commit,
+    driver_client,
 )
 from exactlog.pipeline.write.target_positions import TargetPositions
 from exactlog.pipeline.write.task_writer import RetriedTaskError, check_attempt, run_task
@@ -63,6 +69,8 @@ from exactlog.pipeline.write.write_options import (
 if TYPE_CHECKING:
     import pyarrow as pa
     from pyspark.sql import DataFrame
+
+    from exactlog.pipeline.write.routing import Routing
 
 _log = logging.getLogger(__name__)
 
@@ -93,7 +101,8 @@ def write_exactly_once(
 ) -> bool:
     """Write a DataFrame in one transaction, at most once for each version and target topic.
 
-    If an executor is lost, the transaction is aborted and the batch is repeated, up to three times.
+    If an executor is lost, the transaction is aborted and the batch is repeated, up to three times. Overlapping
+    runs of one `txn_app_id` take turns, and a run that is fenced all the same is repeated, up to ten times.
 
     Args:
         df: the rows, with columns from `write_options.COLUMN_TYPES`.
@@ -122,6 +131,7 @@ def write_exactly_once(
     Raises:
         InputChangedError: a streaming query replanned a written micro-batch over other, or unknown, input, or
             wrote a second DataFrame to the topic in one micro-batch.
+        TwoQueriesError: `txn_app_id` belongs to another streaming query.
         TargetChangedError: the target of a streaming query, or of consecutive versions, has lost earlier batches.
         ExactlogError: any other failure, as `explain` reports it.
     """
@@ -229,8 +239,11 @@ class _Writer(Struct, frozen=True):
         self, df: "DataFrame", version: int, *, order_by: Sequence[str], tasks_max: int | None, is_micro_batch: bool
     ) -> bool:
         """Write one batch. `is_micro_batch` matters only on Spark Connect, which cannot detect it."""
+        import pyspark  # noqa: PLC0415  optional dependency
+
         from exactlog.pipeline.write.routing import Routing  # noqa: PLC0415  needs Spark
 
+        require_version(pyspark.__version__)  # The sink uses private names of PySpark.
         options = parse_write_options(self.options(version))
         assert options.txn_version is not None, "it is parsed from `version`, which a scheduler may pass as text"
         _check_arguments(self.txn_app_id, order_by, tasks_max)
@@ -238,25 +251,26 @@ class _Writer(Struct, frozen=True):
         spark = df.sparkSession
         speculation = str(spark.conf.get("spark.speculation", "false"))
         check_attempt(attempt_number=0, is_speculative=speculation.lower() == "true")
-        counts, records = _look_up(options)
         try:
-            batch, checkpoint = _identify(df, options.txn_version, is_micro_batch=is_micro_batch)
-            target = None if checkpoint is None else TargetPositions(checkpoint, options)
-            if target is not None:
-                target.check()
-            if _skip_if_written(df, options, batch, records):
-                return False
-            options = with_registered_schema(df.schema, options)
-            routing = Routing(options, counts, tasks_max=tasks_max or parallelism(spark), order_by=order_by)
-            claim_topics(df, options, batch, _write_with_repeats(routing.shuffled(df), options, batch))
-            if target is not None:
-                target.record()
+            with driver_client(options, CONTACT_SETTINGS) as thread:
+                counts, records = thread.run(partial(_look_up, options=options))
+                batch, checkpoint = _identify(df, options.txn_version, is_micro_batch=is_micro_batch)
+                target = None if checkpoint is None else TargetPositions(checkpoint, options)
+                if target is not None:
+                    target.check(thread)
+                if _skip_if_written(df, options, batch, records):
+                    return False
+                options = with_registered_schema(df.schema, options)
+                routing = Routing(options, counts, tasks_max=tasks_max or parallelism(spark), order_by=order_by)
+                is_written = _Attempts(thread, df, routing, options, batch).write(records)
+                if target is not None:
+                    target.record(thread)
         except ExactlogError as error:
             explain(error)  # Attaches the hint, so that it survives the way out of `foreachBatch`.
             raise
         except Exception as error:
             raise explain(error) from error
-        return True
+        return is_written
 
 
 def _write_micro_batch(
@@ -293,40 +307,100 @@ def _identify(df: "DataFrame", version: int, *, is_micro_batch: bool) -> tuple[B
     return BatchId(version, query, is_micro_batch, fingerprint(description)), checkpoint
 
 
-def _write_with_repeats(shuffled: "DataFrame", options: WriteOptions, batch: BatchId) -> set[str]:
-    """Write a batch, and return the topics that record it.
+class _Attempts:
+    """Writes one batch, and repeats it if that can help.
 
     A lost task may have written a part of its rows, so only a new transaction can repeat it. Beginning that one also
-    fences the old tasks that still run.
+    fences the old tasks that still run. A fenced stream is never repeated, because it would fence its successor.
     """
-    for _ in range(_REPEATS_MAX):
+
+    def __init__(
+        self, thread: ClientThread, df: "DataFrame", routing: "Routing", options: WriteOptions, batch: BatchId
+    ) -> None:
+        self._thread = thread
+        self._df = df
+        self._routing = routing
+        self._options = options
+        self._batch = batch
+        self._is_computed = False
+
+    def write(self, checked: Mapping[str, Recorded]) -> bool:
+        """Write the batch, which the `checked` records lack. Return False if another run has written it since."""
+        # A batch job always shuffles, which keeps its computation out of the transaction.
+        is_shuffled = not self._batch.is_streamed or self._routing.needs_shuffle(self._df)
+        losses = fencings = 0
         try:
-            return _write_in_transaction(shuffled, options, batch)
-        except _LOST_TASK as error:
-            _log.warning("writing batch %s of txnAppId %s again: %s", batch.version, options.txn_app_id, error)
-    return _write_in_transaction(shuffled, options, batch)
+            while True:
+                try:
+                    return self._attempt(checked, is_shuffled=is_shuffled)
+                except (FencedError, TransactionEndedError) as error:  # Halfway, a takeover looks like an abort.
+                    fencings += 1
+                    if self._batch.is_streamed or fencings > FENCED_REPEATS_MAX:
+                        raise
+                    self._log_repeat(error)
+                    self._compute()
+                    pause(fencings)
+                except (*_LOST_TASK, TransactionTimedOutError) as error:
+                    losses += 1
+                    if losses > _REPEATS_MAX or (is_shuffled and isinstance(error, TransactionTimedOutError)):
+                        raise
+                    self._log_repeat(error)
+                    is_shuffled = True  # Spark can retry the stage before a shuffle, and reports its real error.
+        finally:
+            if self._is_computed:
+                self._shuffled.unpersist()
 
+    @cached_property
+    def _shuffled(self) -> "DataFrame":
+        return self._routing.shuffled(self._df)
 
-def _write_in_transaction(shuffled: "DataFrame", options: WriteOptions, batch: BatchId) -> set[str]:
-    assert options.group_id is not None, "txnVersion requires txnAppId"
-    transaction = begin(options, options.group_id)
-    try:
-        ends = collect_results(shuffled, partial(_write_task, options=options, transaction=transaction, batch=batch))
-        if not ends:  # Spark may run no task for an empty DataFrame, but the batch must be recorded.
-            ends = [run_task(options, transaction, batch, [], spread_from=0)]
-        return commit(options, ends, batch.input, warn=_log.warning)
-    except BaseException:
-        abort(options, transaction)
-        raise
+    def _compute(self) -> None:
+        """Compute the rows ahead of the transaction. Overlapping runs then take turns only to send them."""
+        from pyspark import StorageLevel  # noqa: PLC0415  optional dependency
+
+        if not self._is_computed:
+            self._is_computed = True
+            self._shuffled.persist(StorageLevel.DISK_ONLY).count()
+
+    def _attempt(self, checked: Mapping[str, Recorded], *, is_shuffled: bool) -> bool:
+        options, batch = self._options, self._batch
+        assert options.group_id is not None, "txnVersion requires txnAppId"
+        rows, unshuffled = (self._shuffled, None) if is_shuffled else (self._df, self._routing)
+        if not batch.is_streamed:
+            wait_for_turn(self._thread, options, _log.warning, prepare=self._compute)
+        transaction = begin(options, options.group_id, self._thread)
+        try:
+            if transaction.recorded != checked and _skip_if_written(self._df, options, batch, transaction.recorded):
+                abort(options, transaction)
+                return False
+            task = partial(_write_task, options=options, transaction=transaction, batch=batch, routing=unshuffled)
+            # Spark may run no task for an empty DataFrame, but the batch must be recorded.
+            ends = collect_results(rows, task) or [run_task(options, transaction, batch, [], spread_from=0)]
+            topics = commit(options, ends, batch.input, warn=_log.warning, thread=self._thread)
+        except BaseException:
+            abort(options, transaction)
+            raise
+        claim_topics(self._df, options, batch, topics)
+        return True
+
+    def _log_repeat(self, error: ExactlogError) -> None:
+        _log.warning("writing batch %s of txnAppId %s again: %s", self._batch.version, self._options.txn_app_id, error)
 
 
 def _write_task(
-    rows: "Iterator[pa.RecordBatch]", *, options: WriteOptions, transaction: SinkTransaction, batch: BatchId
+    rows: "Iterator[pa.RecordBatch]",
+    *,
+    options: WriteOptions,
+    transaction: SinkTransaction,
+    batch: BatchId,
+    routing: "Routing | None",
 ) -> TaskOutcome | TaskFailure:
+    """Write a task's rows. `routing` is None if they have crossed the shuffle."""
     from exactlog.pipeline.write.batch_writer import running_task  # noqa: PLC0415  these need Spark
     from exactlog.pipeline.write.routing import records_of  # noqa: PLC0415
 
-    return run_task(options, transaction, batch, records_of(rows), spread_from=running_task().number)
+    records = records_of(rows) if routing is None else routing.unshuffled(rows)
+    return run_task(options, transaction, batch, records, spread_from=running_task().number)
 
 
 def _check_arguments(txn_app_id: object, order_by: object, tasks_max: object) -> None:
@@ -340,31 +414,28 @@ def _check_arguments(txn_app_id: object, order_by: object, tasks_max: object) ->
 
 def _skip_if_written(df: "DataFrame", options: WriteOptions, batch: BatchId, records: Mapping[str, Recorded]) -> bool:
     """Skip the batch and return True if every topic that it writes to already has it."""
-    if batch.version is None or all(recorded.version < batch.version for recorded in records.values()):
+    meets_stream = not batch.is_streamed and any(recorded.is_of_stream for recorded in records.values())
+    if not meets_stream and all(recorded.version < (batch.version or 0) for recorded in records.values()):
         return False
     topics = {options.topic} if options.topic else {row[0] for row in df.select("topic").distinct().collect()}
+    check_not_of_stream(options, batch, records, topics)
     skipped = {topic for topic in topics if is_recorded(options, batch, records.get(topic))}
     check_input(options, batch, records, skipped)
     claim_topics(df, options, batch, skipped)
     if skipped != topics or not (topics or batch.is_micro_batch):
         return False
-    if batch.query is not None or batch.is_micro_batch:
+    if batch.is_streamed:
         # A stateful operator commits its state only when its output is consumed, and Spark fails the query otherwise.
         df.write.format("noop").mode("append").save()
     _log.warning("%s", describe_skip(options, batch, records, skipped or set(records)))
     return True
 
 
-def _look_up(options: WriteOptions) -> tuple[dict[str, int], dict[str, Recorded]]:
+async def _look_up(client: Client, *, options: WriteOptions) -> tuple[dict[str, int], dict[str, Recorded]]:
     """Fetch the partition count of each possible target topic, and the sink's record for each topic."""
-
-    async def work(client: Client) -> tuple[dict[str, int], dict[str, Recorded]]:
-        if options.topic is not None:
-            counts = {options.topic: await client.partition_count(options.topic)}
-        else:
-            counts = {listed.name: listed.partition_count for listed in await client.list_topics()}
-        assert options.group_id is not None, "txnVersion requires txnAppId"
-        return counts, parse_records(await client.list_committed_offsets(options.group_id))
-
-    with ClientThread(options.connection, CONTACT_SETTINGS) as thread:
-        return thread.run(work)
+    if options.topic is not None:
+        counts = {options.topic: await client.partition_count(options.topic)}
+    else:
+        counts = {listed.name: listed.partition_count for listed in await client.list_topics()}
+    assert options.group_id is not None, "txnVersion requires txnAppId"
+    return counts, parse_records(await client.list_committed_offsets(options.group_id))

@@ -18,6 +18,7 @@ from exactlog.client.produced import ProducedRecord
 from exactlog.client.transactions import (
     TOO_LARGE,
     ProducerFencedError,
+    SequenceConflictError,
     SharedTransaction,
     TransactionFailedError,
     TransactionStateError,
@@ -162,10 +163,10 @@ class WireTransactionPart:
             try:
                 return await self._send(place, batch, compression)
             except KafkaError as error:
-                if error.kafka_error not in TOO_LARGE:
+                if error.kafka_error not in TOO_LARGE and not isinstance(error, SequenceConflictError):
                     raise
-                too_large = error
-        raise too_large
+                harmless = error
+        raise harmless
 
     async def stable_offsets(self, group_id: str) -> dict[TopicPartition, CommittedOffset]:
         """See `TransactionPart`."""
@@ -251,8 +252,11 @@ class WireTransactionPart:
     async def _send(self, topic_partition: TopicPartition, batch: Buffer, compression: Compression) -> Offset | None:
         first_capable = FIRST_VERSION_WITH_ZSTD if compression is Compression.ZSTD else _FIRST_PRODUCE
         first_adding = _NEEDED_FOR_ADDING_BY_WRITING[ApiKey.PRODUCE]
+        attempts = 0
 
         async def attempt() -> Offset | None:
+            nonlocal attempts
+            attempts += 1
             leader_id = await self._cluster.leader_of(topic_partition)
             connection = await self._cluster.connection_to(leader_id)
             topic = await self._cluster.topic(topic_partition.topic)
@@ -276,13 +280,16 @@ class WireTransactionPart:
             if code is ErrorCode.DUPLICATE_SEQUENCE_NUMBER:
                 return None  # an earlier attempt appended it, and the broker no longer has its offset
             if code is not ErrorCode.NONE:
-                if code is not ErrorCode.CONCURRENT_TRANSACTIONS:
+                if code not in {ErrorCode.CONCURRENT_TRANSACTIONS, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER}:
                     self._cluster.forget(topic_partition.topic)
                 what, needs = (
                     f"produce to {topic_partition}",
                     self._needs(on_topic(Operation.WRITE, topic_partition.topic)),
                 )
-                raise transaction_error(response.error_code, what, detail_of(response), needs=needs)
+                error = transaction_error(response.error_code, what, detail_of(response), needs=needs)
+                if code is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
+                    raise SequenceConflictError(str(error), was_resent=attempts > 1, hint=error.hint)
+                raise error
             return Offset(response.base_offset)
 
         return await retry(f"produce to {topic_partition}", attempt, self._settings)

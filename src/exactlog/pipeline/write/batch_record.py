@@ -5,7 +5,7 @@ offset is the newest batch number plus one. Its metadata names the streaming que
 the numbers that a batch job has written. docs/formats/spark_sink_state.md describes it.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 import msgspec
@@ -30,6 +30,7 @@ _OLDER_CHECKPOINT_HINT: Final = (
     "The checkpoint was probably deleted, or is older than the output. Restore the newest checkpoint, or use a new "
     "txnAppId, which writes the rows after this checkpoint again."
 )
+_BATCH_JOB_HINT: Final = "Give the stream a txnAppId of its own, and restart it with its checkpoint."
 _UNVERIFIED_HINT: Final = (
     "If the query only crashed, and its checkpoint was neither deleted nor restored, restart it once with the option "
     "txnTrustReplay=true or with trust_replay=True. Otherwise use a new txnAppId."
@@ -69,6 +70,11 @@ class BatchId(msgspec.Struct, frozen=True):
     is_micro_batch: bool = False
     input: str | None = None
 
+    @property
+    def is_streamed(self) -> bool:
+        """Whether a streaming query writes the batch, under Spark's number or under one of its own."""
+        return self.is_micro_batch or self.query is not None
+
 
 class Recorded(msgspec.Struct, frozen=True):
     """What a txnAppId has written to one topic.
@@ -86,6 +92,11 @@ class Recorded(msgspec.Struct, frozen=True):
     inputs: dict[int, str] = {}
     is_consecutive: bool = False
     runs: tuple[int, ...] = ONLY_NEWEST
+
+    @property
+    def is_of_stream(self) -> bool:
+        """Whether the numbers are those of a query's micro-batches, whose records have no runs."""
+        return self.query is not None and self.runs == ONLY_NEWEST
 
     def has_written(self, version: int) -> bool | None:
         """Return whether a batch was written, or None if the record does not reach back to it."""
@@ -165,6 +176,22 @@ def check_no_gap(options: WriteOptions, batch: BatchId, records: Mapping[str, Re
         )
 
 
+def check_not_of_stream(
+    options: WriteOptions, batch: BatchId, records: Mapping[str, Recorded], topics: Collection[str]
+) -> None:
+    """Raise `TwoQueriesError` if a batch job writes to one of these topics under the txnAppId of a stream.
+
+    A lower number would be skipped, and a higher one would make the stream's next batches look like replays.
+    """
+    for topic, recorded in sorted(records.items()):
+        if not batch.is_streamed and recorded.is_of_stream and (topic in topics or topic == options.topic):
+            raise TwoQueriesError(
+                f"txnAppId {options.txn_app_id} belongs to the streaming query {recorded.query}, which has written up "
+                f"to batch {recorded.version} to topic {topic}; this batch job wrote nothing",
+                hint="Give the batch job a txnAppId (txn_app_id) of its own.",
+            )
+
+
 def is_recorded(options: WriteOptions, batch: BatchId, recorded: Recorded | None) -> bool:
     """Return whether a topic's record covers the batch's number. `check_input` decides whether skipping is safe.
 
@@ -219,6 +246,8 @@ def check_input(options: WriteOptions, batch: BatchId, records: Mapping[str, Rec
                 if options.trusts_replay:
                     continue
                 hint = _UNVERIFIED_HINT
+            if recorded.query is None and recorded.runs != ONLY_NEWEST:
+                problem, hint = "that record is a batch job's", _BATCH_JOB_HINT
         else:
             continue
         raise InputChangedError(

@@ -14,8 +14,10 @@ from pyspark.sql.datasource import DataSourceArrowWriter, WriterCommitMessage
 from pyspark.sql.types import StructType
 
 from exactlog.pipeline.errors import InvalidOptionError, preserve_hints
+from exactlog.pipeline.worker_warnings import warn_from_worker
 from exactlog.pipeline.write.batch_input import fingerprint
 from exactlog.pipeline.write.batch_record import BatchId
+from exactlog.pipeline.write.job_turns import begin_in_turn
 from exactlog.pipeline.write.micro_batch_writes import MicroBatchWrites, running_execution
 from exactlog.pipeline.write.record_input import check_input_schema, record_columns, with_registered_schema
 from exactlog.pipeline.write.sink_transaction import (
@@ -75,6 +77,19 @@ def checked_options(
     return checked
 
 
+def _task_context() -> TaskContext:
+    context = TaskContext.get()
+    if context is None:
+        raise TaskContextMissingError("rows can only be written inside a Spark task")
+    return context
+
+
+def first_partition() -> int:
+    """Return where the current task starts to spread rows without a key. A stream may have only one task."""
+    context = _task_context()
+    return context.partitionId() + int(context.getLocalProperty(BATCH_PROPERTY) or 0)
+
+
 def running_task() -> RunningTask:
     """Return the current task after checking that it may write.
 
@@ -82,9 +97,7 @@ def running_task() -> RunningTask:
         ConfigError, RetriedTaskError: it may not write (see `check_attempt`).
         TaskContextMissingError: no task is running.
     """
-    context = TaskContext.get()
-    if context is None:
-        raise TaskContextMissingError("rows can only be written inside a Spark task")
+    context = _task_context()
     speculation = context.getLocalProperty(_SPECULATION) or "false"
     check_attempt(attempt_number=context.attemptNumber(), is_speculative=speculation.lower() == "true")
     micro_batch = context.getLocalProperty(BATCH_PROPERTY)
@@ -99,12 +112,12 @@ def write_at_least_once(
     options: WriteOptions, rows: "Iterator[pa.RecordBatch]", *, is_stream: bool
 ) -> WriterCommitMessage:
     """Commit the current task's rows. The tasks of a stream reuse their transactional ids in each micro-batch."""
-    context = TaskContext.get()
-    if context is None:
-        raise TaskContextMissingError("rows can only be written inside a Spark task")
+    context = _task_context()
     writer = (context.getLocalProperty(QUERY_PROPERTY) if is_stream else None) or uuid4()
     number = context.partitionId()
-    commit_task(options, f"{SINK_PREFIX}{writer}-{number}", record_columns(rows, options), spread_from=number)
+    commit_task(
+        options, f"{SINK_PREFIX}{writer}-{number}", record_columns(rows, options), spread_from=first_partition()
+    )
     return WriterCommitMessage()
 
 
@@ -121,9 +134,11 @@ class BatchWriter(DataSourceArrowWriter):
         with preserve_hints():
             checked = checked_options(schema, options, overwrite=overwrite, is_stream=False)
             self._options = with_registered_schema(schema, checked)
-            # A write without a txnAppId is never deduplicated, so a random transactional id is enough.
-            transactional_id = self._options.group_id or f"{SINK_PREFIX}{uuid4()}"
-            self._transaction = None if self._options.is_at_least_once else begin(self._options, transactional_id)
+            self._transaction = None
+            if self._options.txn_app_id is not None:
+                self._transaction = begin_in_turn(self._options, warn_from_worker)
+            elif not self._options.is_at_least_once:  # It is never deduplicated, so a random id is enough.
+                self._transaction = begin(self._options, f"{SINK_PREFIX}{uuid4()}")
 
     def write(self, iterator: "Iterator[pa.RecordBatch]") -> WriterCommitMessage:
         with preserve_hints():
@@ -136,7 +151,9 @@ class BatchWriter(DataSourceArrowWriter):
             )
             batch = BatchId(version, task.query or self._options.txn_query, is_micro_batch)
             rows = record_columns(iterator, self._options)
-            outcome = run_task(self._options, self._transaction, batch, rows, spread_from=task.number)
+            outcome = run_task(
+                self._options, self._transaction, batch, rows, spread_from=first_partition(), shares_as=task.number
+            )
             return TaskResultMessage(outcome, None if version is None else running_execution())
 
     def commit(self, messages: Sequence[WriterCommitMessage | None]) -> None:

@@ -7,6 +7,7 @@ from typing import Any, Self, TypeVar
 
 from exactlog.client.blocking_loop import BlockingLoop
 from exactlog.client.ports import Client, ClientSettings
+from exactlog.client.wire.cluster import Cluster
 from exactlog.core.model.errors import InvariantError
 from exactlog.pipeline.connection import Connection
 
@@ -18,11 +19,15 @@ class ClientThread:
 
     Attributes:
         client: for use only by coroutines that are passed to `submit` or `run`.
+        settings: those of the client, with the properties of the connection.
     """
 
     def __init__(self, connection: Connection, settings: ClientSettings) -> None:
         """Create the client without connecting. Raises `ClientUrlError` for a malformed address."""
         self.client: Client = connection.client(settings)
+        self.settings = connection.settings(settings)
+        self._connection = connection
+        self._cluster: Cluster | None = None
         self._loop: BlockingLoop | None = None
 
     def __enter__(self) -> Self:
@@ -36,8 +41,16 @@ class ClientThread:
         try:
             loop.cancel_all()
             loop.wait(self.client.close())
+            if self._cluster is not None:
+                loop.wait(self._cluster.close())
         finally:
             loop.close()
+
+    def cluster(self) -> Cluster:
+        """Return a connection pool for coroutines that send their own Fetch requests."""
+        if self._cluster is None:
+            self._cluster = self._connection.cluster(self.settings)
+        return self._cluster
 
     def submit(self, work: Coroutine[Any, Any, Result]) -> Future[Result]:
         """Start a coroutine without waiting for it. Coroutines start in submission order."""

@@ -5,8 +5,12 @@ column decides first, then the hash of the key (as in Kafka's clients), then the
 that does not exist yet go to one task, which has the broker create the topic and then chooses the partitions itself.
 
 Unless Spark must sort them, the rows cross the shuffle as serialized Arrow batches, which saves work on each row.
+
+Only an input of one task skips the shuffle. Several tasks could share the partitions, but the rows of a key that is in
+two of them would then be ordered by a race.
 """
 
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
 from typing import Final
@@ -19,6 +23,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as sf
 from pyspark.sql.types import ArrayType, StructType
 
+from exactlog.pipeline.capabilities import is_connect
 from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.tasks import freeze_modules
 from exactlog.pipeline.write.partitioner import partitions_of_keys
@@ -28,6 +33,8 @@ from exactlog.pipeline.write.write_options import WriteOptions
 _OWNER: Final = "__exactlog_owner"
 _ORDER: Final = "__exactlog_order_"
 _PACKED: Final = "__exactlog_rows"
+_RUNS_STAGES: Final = re.compile("AdaptiveSparkPlan|Exchange|Subquery")
+"""Matches a plan that may run jobs when its tasks are counted."""
 _HASHES: Final = 2**31
 """The number of distinct key hashes in Kafka's default partitioner."""
 
@@ -65,6 +72,19 @@ class Routing:
         owned = self._by_owner(rows.mapInArrow(self._routed, schema.toNullable()))
         return owned.sortWithinPartitions(*self._sort_columns).drop(_OWNER, *self._sort_columns)
 
+    def needs_shuffle(self, df: DataFrame) -> bool:
+        """Return False if the rows need no sorting and are known to be in one task, which can use `unshuffled`."""
+        if self._sort_columns or is_connect(df.sparkSession):
+            return True
+        execution = df._jdf.queryExecution()  # noqa: SLF001  no public API counts the tasks without running a stage
+        return (
+            bool(_RUNS_STAGES.search(execution.executedPlan().toString())) or execution.toRdd().getNumPartitions() > 1
+        )
+
+    def unshuffled(self, rows: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        """Yield the records of the only task, with the partitions that the shuffle would choose."""
+        return (batch.drop_columns([_OWNER]) for batch in self._routed(rows))
+
     def _by_owner(self, rows: DataFrame) -> DataFrame:
         if hasattr(type(rows), "repartitionById"):
             return rows.repartitionById(self._tasks, _OWNER)
@@ -76,6 +96,7 @@ class Routing:
             records = batch.drop_columns([_OWNER])
             packed = [_serialized(records.filter(pc.equal(batch[_OWNER], owner))) for owner in owners]
             yield pa.record_batch({_OWNER: owners, _PACKED: pa.array(packed, pa.binary())})
+        freeze_modules()
 
     def _routed(self, rows: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """Yield the columns of the records, their partitions, their owners and the sort columns."""
@@ -85,7 +106,6 @@ class Routing:
                 columns = {name: records[name] for name in records.schema.names if name != "partition"}
                 columns["partition"], columns[_OWNER] = self._targets(records)
                 yield pa.record_batch(columns | {name: batch[name] for name in self._sort_columns})
-        freeze_modules()
 
     def _targets(self, records: pa.RecordBatch) -> tuple[pa.Array, pa.Array]:
         """Return each record's partition and the task that owns it. The task rejects an invalid topic or partition."""

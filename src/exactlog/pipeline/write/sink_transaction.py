@@ -6,7 +6,9 @@ the record commit atomically.
 
 import logging
 import time
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import Final, Self, TypeAlias
 
 import msgspec
@@ -14,15 +16,19 @@ from msgspec.structs import replace
 
 from exactlog.client.ports import Client, ClientSettings
 from exactlog.client.transactions import (
+    EMPTY,
     PREPARE_ABORT,
+    ActiveProducer,
     ProducerFencedError,
     SharedTransaction,
     TransactionDescription,
 )
+from exactlog.client.wire.transaction_part import ADDS_BY_WRITING
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, ExactlogError, FencedError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.sequences import SEQUENCE_MAX
+from exactlog.core.model.topic_name import is_internal
 from exactlog.pipeline.errors import PackedError
 from exactlog.pipeline.worker_warnings import warn_from_worker
 from exactlog.pipeline.write.batch_record import (
@@ -30,6 +36,7 @@ from exactlog.pipeline.write.batch_record import (
     Recorded,
     check_input,
     check_no_gap,
+    check_not_of_stream,
     describe_skip,
     newest_record,
     next_record,
@@ -55,6 +62,7 @@ RECORD_PARTITION: Final = 0
 """The partition of a target topic whose committed offset holds the record."""
 
 _ENDED_BY_COORDINATOR: Final = frozenset({PREPARE_ABORT, "CompleteAbort", "PrepareEpochFence"})
+_RUN_AGAIN: Final = "Run the batch again. It was not committed."
 _NEARLY: Final = 0.9  # Allows for clock differences between machines.
 _TRANSACTION_ENDED: Final = frozenset({ErrorCode.INVALID_TXN_STATE, ErrorCode.INVALID_PRODUCER_ID_MAPPING})
 
@@ -82,16 +90,16 @@ class TransactionEndedError(ExactlogError):
 
 
 class SharedPartitionError(ExactlogError):
-    """Two tasks wrote to one partition in one transaction, so their sequence numbers collide."""
+    """Two tasks used the same sequence numbers in one partition, and their batches cannot be told apart."""
 
     code = "shared-partition"
 
     def __init__(self, topic_partition: TopicPartition) -> None:
         super().__init__(
-            f"two tasks write to partition {topic_partition.partition} of topic {topic_partition.topic} in one "
-            "transaction, so the broker would drop the records of one as duplicates",
-            hint='Write df.repartition(1), or df.repartition("partition") if every row names its partition. '
-            "exactlog.pipeline.write_exactly_once and exactly_once_sink accept any DataFrame, and write in parallel.",
+            f"two tasks wrote batches to partition {topic_partition.partition} of topic {topic_partition.topic} that "
+            "cannot be told apart, so the broker would drop one as a duplicate; the write was not committed",
+            hint="Use exactlog.pipeline.write_exactly_once or exactly_once_sink, or write df.repartition(1). If the "
+            "topic has a compression.type, setting the option compression to that codec also helps.",
         )
 
 
@@ -117,11 +125,17 @@ class SinkTransaction(msgspec.Struct, frozen=True):
 
 
 class WrittenPartition(msgspec.Struct, frozen=True):
-    """What one task wrote to one partition. `first_offset` is None if the broker did not return it."""
+    """What one task wrote to one partition.
+
+    Attributes:
+        first_offset: None if the broker did not return it.
+        batch_offsets: where the task found each of its batches, if it shared the partition with other tasks.
+    """
 
     topic_partition: TopicPartition
     count: int
     first_offset: int | None
+    batch_offsets: tuple[int, ...] = ()
 
 
 class TaskOutcome(msgspec.Struct, frozen=True):
@@ -154,7 +168,19 @@ class TaskFailure(msgspec.Struct, frozen=True):
         return self.cause.error()
 
 
-def begin(options: WriteOptions, transactional_id: str) -> SinkTransaction:
+def driver_client(options: WriteOptions, contact: ClientSettings = CONTACT_SETTINGS) -> ClientThread:
+    """Create one client for all of a driver's steps. Its first connection has the shorter deadline of `contact`."""
+    return ClientThread(options.connection, replace(SINK_SETTINGS, first_connection_ms=contact.deadline_ms))
+
+
+def reusing(
+    thread: ClientThread | None, options: WriteOptions, settings: ClientSettings
+) -> AbstractContextManager[ClientThread]:
+    """Use the driver's client if there is one, and otherwise a new one with these settings."""
+    return ClientThread(options.connection, settings) if thread is None else nullcontext(thread)
+
+
+def begin(options: WriteOptions, transactional_id: str, thread: ClientThread | None = None) -> SinkTransaction:
     """Take the transactional id and begin a transaction that outlives this process.
 
     This aborts any transaction that an earlier driver left open, and fences that driver. The sink's record is read
@@ -179,8 +205,8 @@ def begin(options: WriteOptions, transactional_id: str) -> SinkTransaction:
         recorded = {} if group_id is None else parse_records(await producer.stable_offsets(group_id))
         return SinkTransaction(shared, began_at_ms, recorded)
 
-    with ClientThread(options.connection, CONTACT_SETTINGS) as thread:
-        return thread.run(work)
+    with reusing(thread, options, CONTACT_SETTINGS) as running:
+        return running.run(work)
 
 
 def commit(
@@ -190,6 +216,7 @@ def commit(
     *,
     warn: Callable[[str], None] = warn_from_worker,
     own_records: OwnRecords | None = None,
+    thread: ClientThread | None = None,
 ) -> set[str]:
     """Commit the rows of all tasks together with the record of the batch, and return the topics that record it.
 
@@ -199,12 +226,14 @@ def commit(
         batch_input: the fingerprint of the batch's input, if known.
         warn: receives the warnings.
         own_records: called just before the commit.
+        thread: the driver's client, if it has one.
 
     Raises:
         ExactlogError: the error of a failed task.
         InputChangedError: the batch number was already written over other input.
         TargetChangedError: the target lacks the previous batch of a writer that records every batch.
-        SharedPartitionError: two tasks wrote to one partition.
+        TwoQueriesError: a batch job uses the txnAppId of a stream.
+        SharedPartitionError: two tasks claim the same records.
         UnlikeReportError: a partition does not hold what its task reported.
         TakenOverError, TransactionTimedOutError, TransactionEndedError: the transaction had already ended.
         OutcomeUnknownError: the batch may or may not be committed. The next attempt finds out from the record.
@@ -213,13 +242,19 @@ def commit(
     transaction, batch = outcomes[0].transaction, replace(outcomes[0].batch, input=batch_input)
     written = require_one_writer_each(outcomes)
     skipped = {topic for outcome in outcomes for topic in outcome.skipped}
+    check_not_of_stream(
+        options, batch, transaction.recorded, skipped | {each.topic_partition.topic for each in written}
+    )
     check_input(options, batch, transaction.recorded, skipped)
     check_no_gap(options, batch, transaction.recorded)
     if skipped:
         warn(describe_skip(options, batch, transaction.recorded, skipped))
-        if not written:
-            return set()
-    topics = _recording_topics(options, batch, transaction.recorded, written, warn)
+    topics = (
+        set() if skipped and not written else _recording_topics(options, batch, transaction.recorded, written, warn)
+    )
+    if not topics:
+        abort(options, transaction)  # Other runs of the job wait until the transaction has ended.
+        return topics
 
     async def records_in(client: Client, topic: str) -> dict[str, tuple[int, str]]:
         """Return the offset and the metadata that each group commits for a topic."""
@@ -234,17 +269,17 @@ def commit(
     async def work(client: Client) -> None:
         producer = client.resume_transaction(transaction.shared, timeout_ms=options.transaction_timeout_ms)
         try:
-            await _verify_written_records(client, transaction, written)
             for topic in sorted(topics):
                 anchor = TopicPartition(topic, RECORD_PARTITION)
                 for group_id, (offset, metadata) in (await records_in(client, topic)).items():
                     await producer.send_offsets(group_id, {anchor: Offset(offset)}, metadata=metadata)
+            await _verify_written_records(client, transaction, written)  # Last, because a zombie task may still write.
             await producer.commit()
         except KafkaError as error:
             raise await explained(client, options, transaction, error) from error
 
-    with ClientThread(options.connection, SINK_SETTINGS) as thread:
-        thread.run(work)
+    with reusing(thread, options, SINK_SETTINGS) as running:
+        running.run(work)
     expired = [each for outcome in outcomes for each in outcome.expired]
     warn_of_expired_rows(expired, warn, bootstrap=options.bootstrap)
     return topics
@@ -275,7 +310,15 @@ def abort(options: WriteOptions, transaction: SinkTransaction) -> None:
     """Abort the transaction if it is still open. An unreachable broker aborts it later, at its timeout."""
 
     async def work(client: Client) -> None:
-        await client.resume_transaction(transaction.shared, timeout_ms=options.transaction_timeout_ms).abort()
+        producer = client.resume_transaction(transaction.shared, timeout_ms=options.transaction_timeout_ms)
+        topic = options.topic or min(transaction.recorded, default=None)
+        # Before KIP-890, a transaction without writes cannot be ended, and other runs of the job would wait for it.
+        is_awaited = options.txn_version is not None and transaction.shared.transaction_version < ADDS_BY_WRITING
+        if is_awaited and topic is not None and options.group_id is not None:
+            described = await client.describe_transaction(transaction.shared.transactional_id)
+            if described.state == EMPTY:
+                await producer.send_offsets(options.group_id, {TopicPartition(topic, RECORD_PARTITION): Offset(0)})
+        await producer.abort()
 
     with ClientThread(options.connection, CONTACT_SETTINGS) as thread:
         try:
@@ -302,22 +345,38 @@ def _rank(kind: type[ExactlogError]) -> int:
 
 
 def require_one_writer_each(outcomes: Iterable[TaskOutcome]) -> tuple[WrittenPartition, ...]:
-    """List the written partitions in order. Raise `SharedPartitionError` if two tasks wrote to one."""
-    owned: dict[TopicPartition, WrittenPartition] = {}
+    """Sum the reports for each partition, in order. Raise `SharedPartitionError` if two tasks claim one batch.
+
+    The totals alone would not do, because a dropped batch and the surplus of a lost task could have the same size.
+    """
+    reports: defaultdict[TopicPartition, list[WrittenPartition]] = defaultdict(list)
     for outcome in outcomes:
         for written in outcome.written:
-            if written.topic_partition in owned:
-                raise SharedPartitionError(written.topic_partition)
-            owned[written.topic_partition] = written
-    return tuple(owned[topic_partition] for topic_partition in sorted(owned))
+            reports[written.topic_partition].append(written)
+    totals = []
+    for topic_partition, parts in sorted(reports.items()):
+        offsets = [offset for part in parts for offset in part.batch_offsets]
+        has_owner = not all(part.batch_offsets for part in parts)  # An owner claims all batches of its partition.
+        if len(set(offsets)) < len(offsets) or (has_owner and len(parts) > 1):
+            raise SharedPartitionError(topic_partition)
+        first_offset = min(offsets, default=parts[0].first_offset)
+        totals.append(WrittenPartition(topic_partition, sum(part.count for part in parts), first_offset))
+    return tuple(totals)
+
+
+async def producer_state(
+    client: Client, topic_partition: TopicPartition, shared: SharedTransaction
+) -> ActiveProducer | None:
+    """Return a partition's state for the transaction's producer and epoch, if it has one."""
+    producers = (await client.describe_producers([topic_partition]))[topic_partition]
+    own = (shared.producer_id, shared.producer_epoch)
+    return next((each for each in producers if (each.producer_id, each.producer_epoch) == own), None)
 
 
 async def is_written_to(client: Client, topic_partition: TopicPartition, shared: SharedTransaction) -> bool:
     """Return whether the partition already holds records of the transaction."""
-    for producer in (await client.describe_producers([topic_partition]))[topic_partition]:
-        if (producer.producer_id, producer.producer_epoch) == (shared.producer_id, shared.producer_epoch):
-            return producer.last_sequence is not None
-    return False
+    state = await producer_state(client, topic_partition, shared)
+    return state is not None and state.last_sequence is not None
 
 
 async def explained(
@@ -358,20 +417,25 @@ def explain_ended_transaction(
         )
     return TakenOverError(
         f"another query or job with {name} has taken over and fenced this one; the batch was not committed",
-        hint="Run only one of them, or give each its own txnAppId.",
+        hint="Give each stream its own txnAppId. Run a batch again; write_exactly_once does that itself, a few times.",
     )
 
 
 async def _verify_written_records(
     client: Client, transaction: SinkTransaction, written: Sequence[WrittenPartition]
 ) -> None:
-    """Verify that each partition holds exactly the records that its task reported.
+    """Verify that each partition holds exactly the records that the tasks reported.
 
     A zombie attempt of a task could have added records. And on a broker that does not fence a timed-out producer, a
     later write could have begun a new transaction that lacks the first records.
     """
     shared = transaction.shared
-    producers = await client.describe_producers([partition.topic_partition for partition in written])
+    reported = {partition.topic_partition for partition in written}
+    described = await client.describe_transaction(shared.transactional_id)
+    unreported = [each for each in described.partitions if each not in reported and not is_internal(each.topic)]
+    if unreported and described.producer_epoch == shared.producer_epoch:
+        raise UnlikeReportError(f"a lost task has written to {unreported[0]}", hint=_RUN_AGAIN)
+    producers = await client.describe_producers(reported)
     for partition in written:
         found = next(
             (each for each in producers[partition.topic_partition] if each.producer_id == shared.producer_id), None
@@ -388,9 +452,9 @@ async def _verify_written_records(
             )
         if not holds:
             raise UnlikeReportError(
-                f"{partition.topic_partition} does not hold the {partition.count} records that a task wrote from "
+                f"{partition.topic_partition} does not hold the {partition.count} records that the tasks wrote from "
                 f"offset {partition.first_offset}; its producer state is {found}",
-                hint="Run the batch again. It was not committed.",
+                hint=_RUN_AGAIN,
             )
 
 

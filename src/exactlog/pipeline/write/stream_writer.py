@@ -28,13 +28,14 @@ from exactlog.pipeline.write.batch_record import BatchId
 from exactlog.pipeline.write.batch_writer import (
     TaskResultMessage,
     checked_options,
+    first_partition,
     outcomes_of,
     running_task,
     write_at_least_once,
 )
 from exactlog.pipeline.write.checkpoint_files import local_checkpoint
 from exactlog.pipeline.write.record_input import record_columns, with_registered_schema
-from exactlog.pipeline.write.sink_transaction import SinkTransaction, abort, begin, commit
+from exactlog.pipeline.write.sink_transaction import SinkTransaction, abort, begin, commit, driver_client
 from exactlog.pipeline.write.target_positions import TargetPositions
 from exactlog.pipeline.write.task_writer import TaskContextMissingError, run_task
 
@@ -70,11 +71,11 @@ class StreamWriter(DataSourceStreamArrowWriter):
         with preserve_hints():
             self._options = with_registered_schema(self._schema, self._options)
         if self._transaction is None and not self._options.is_at_least_once:
-            with preserve_hints():
+            with preserve_hints(), driver_client(self._options) as thread:
                 assert self._options.group_id is not None, "a stream has a txnAppId"
                 if (target := self._target()) is not None:
-                    target.check()
-                self._transaction = begin(self._options, self._options.group_id)
+                    target.check(thread)
+                self._transaction = begin(self._options, self._options.group_id, thread)
                 self._transaction_file().write_bytes(msgspec.json.encode(self._transaction))
         return dict(self.__dict__)
 
@@ -90,16 +91,19 @@ class StreamWriter(DataSourceStreamArrowWriter):
                 )
             batch = BatchId(task.micro_batch, task.query, is_micro_batch=True)
             rows = record_columns(iterator, self._options)
-            return TaskResultMessage(run_task(self._options, self._transaction, batch, rows, spread_from=task.number))
+            outcome = run_task(
+                self._options, self._transaction, batch, rows, spread_from=first_partition(), shares_as=task.number
+            )
+            return TaskResultMessage(outcome)
 
     def commit(self, messages: Sequence[WriterCommitMessage | None], batchId: int) -> None:  # noqa: N803
         if self._options.is_at_least_once:
             return
-        with preserve_hints():
+        with preserve_hints(), driver_client(self._options) as thread:
             description = input_in_directory(self._checkpoint, batchId)
-            commit(self._options, outcomes_of(messages), fingerprint(description))
+            commit(self._options, outcomes_of(messages), fingerprint(description), thread=thread)
             if (target := self._target()) is not None:
-                target.record()
+                target.record(thread)
 
     def abort(self, messages: Sequence[WriterCommitMessage | None], batchId: int) -> None:  # noqa: ARG002, N803
         outcomes = outcomes_of(messages)

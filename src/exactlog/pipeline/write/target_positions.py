@@ -21,7 +21,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.write.batch_record import TARGET_CHANGED_HINT, TargetChangedError, parse_records
 from exactlog.pipeline.write.checkpoint_files import CheckpointFiles
 from exactlog.pipeline.write.client_thread import ClientThread
-from exactlog.pipeline.write.sink_transaction import CONTACT_SETTINGS
+from exactlog.pipeline.write.sink_transaction import CONTACT_SETTINGS, reusing
 from exactlog.pipeline.write.write_options import WriteOptions
 
 _FORMAT_VERSION: Final = 1
@@ -49,7 +49,7 @@ class TargetPositions:
         self._group_id = options.group_id
         self._name = f"exactlog-sink-{hashlib.sha256(options.group_id.encode()).hexdigest()[:16]}.json"
 
-    def check(self) -> None:
+    def check(self, thread: ClientThread | None = None) -> None:
         """Raise `TargetChangedError` if the target lacks batches that it had. Call this before each batch."""
         written = self._read()
 
@@ -67,10 +67,10 @@ class TargetPositions:
                         raise self._changed(topic, known, change.reason)
 
         if written:
-            with ClientThread(self._options.connection, CONTACT_SETTINGS) as thread:
-                thread.run(work)
+            with reusing(thread, self._options, CONTACT_SETTINGS) as running:
+                running.run(work)
 
-    def record(self) -> None:
+    def record(self, thread: ClientThread | None = None) -> None:
         """Store what the target has now. Call this after each batch."""
         written = self._read()
 
@@ -85,8 +85,8 @@ class TargetPositions:
                 new[topic].positions[partition] = history.begin(history.end_offset)
             return new
 
-        with ClientThread(self._options.connection, CONTACT_SETTINGS) as thread:
-            if new := thread.run(work):
+        with reusing(thread, self._options, CONTACT_SETTINGS) as running:
+            if new := running.run(work):
                 self._files.write(self._name, msgspec.json.encode(_State(_FORMAT_VERSION, written | new)))
 
     def _read(self) -> dict[str, _Topic]:

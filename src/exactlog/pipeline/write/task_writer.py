@@ -1,4 +1,4 @@
-"""One task of a write: builds record batches and sends them to the partitions that it owns.
+"""One task of a write: builds record batches and sends them to their partitions.
 
 The task's thread builds batches while the client's thread sends them. Different partitions are sent concurrently, and
 the batches of one partition in order. The amount of unacknowledged data is bounded.
@@ -13,9 +13,8 @@ from concurrent.futures import Future
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
-from exactlog.client.transactions import TOO_LARGE, SharedTransaction
+from exactlog.client.transactions import TOO_LARGE, SequenceConflictError, SharedTransaction
 from exactlog.core.codec.compression import Compression
-from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.sequences import add_to_sequence
@@ -26,6 +25,7 @@ from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.encode import InvalidRowError, RecordRows, build_batch_of_rows, concatenate
 from exactlog.pipeline.write.expired_rows import ExpiredRowCounter
 from exactlog.pipeline.write.partitioner import PartitionedRows
+from exactlog.pipeline.write.shared_partitions import SharedPartitions
 from exactlog.pipeline.write.sink_transaction import (
     SINK_SETTINGS,
     OwnRecords,
@@ -57,8 +57,6 @@ IN_FLIGHT_BYTES_MAX: Final = 8 * 1024 * 1024
 
 _TIGHT_LEVELS: Final = {Compression.GZIP: 9, Compression.LZ4: 12, Compression.ZSTD: 19}
 """For a record that is too large at the usual level. The source of a copy may have used a higher one."""
-
-_SEQUENCE_CONFLICT: Final = frozenset({ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER})
 
 
 class RetriedTaskError(ExactlogError):
@@ -132,10 +130,11 @@ def run_task(
     rows: Iterable["pa.RecordBatch"],
     *,
     spread_from: int,
+    shares_as: int | None = None,
 ) -> TaskOutcome | TaskFailure:
     """Call `write_rows` and return its outcome or failure. A failure aborts the transaction, to stop other tasks."""
     try:
-        return write_rows(options, transaction, batch, rows, spread_from=spread_from)
+        return write_rows(options, transaction, batch, rows, spread_from=spread_from, shares_as=shares_as)
     except ExactlogError as error:
         if not isinstance(error, UnavailableError):
             abort(options, transaction)
@@ -149,16 +148,18 @@ def write_rows(
     rows: Iterable["pa.RecordBatch"],
     *,
     spread_from: int,
+    shares_as: int | None = None,
 ) -> TaskOutcome:
     """Write a task's rows in the batch's transaction. Skip the rows of topics that already have the batch.
 
     Args:
         rows: Arrow batches whose columns have passed `check_columns`.
         spread_from: the first partition for rows without a key.
+        shares_as: the number of this task, if others may write to the same partitions. None if it owns them.
 
     Raises:
         InvalidRowError: a row is not a valid record, or is too large for its topic.
-        SharedPartitionError: another task writes to one of the partitions.
+        SharedPartitionError: another task writes to a partition that this one owns.
         TakenOverError, TransactionTimedOutError, TransactionEndedError: the transaction has ended.
         TwoQueriesError: another query has written this batch number.
         UnavailableError: a broker was unreachable until the deadline.
@@ -180,7 +181,7 @@ def write_rows(
             lambda topic: thread.run(lambda client: client.describe_topic(topic, configs="optional")),
             now_ms=time.time_ns() // 1_000_000,
         )
-        writer = _TransactionWriter(thread, options, transaction)
+        writer = _TransactionWriter(thread, options, transaction, shares_as)
         for arrow_batch in rows:
             for topic_partition, partition_rows in partitioned.cut(arrow_batch):
                 if is_recorded(options, batch, transaction.recorded.get(topic_partition.topic)):
@@ -205,20 +206,25 @@ class _PartitionBuffer:
         self.is_owned = False
         self.has_offset = False
         self.first_offset: int | None = None
+        self.batch_offsets: list[int] = []
 
     def report(self) -> WrittenPartition:
-        return WrittenPartition(self.topic_partition, self.count, self.first_offset)
+        return WrittenPartition(self.topic_partition, self.count, self.first_offset, tuple(self.batch_offsets))
 
 
 class _TransactionWriter:
     """Sends a task's rows. One thread calls its methods, and the client's thread sends the batches."""
 
-    def __init__(self, thread: ClientThread, options: WriteOptions, transaction: SinkTransaction) -> None:
+    def __init__(
+        self, thread: ClientThread, options: WriteOptions, transaction: SinkTransaction, shares_as: int | None
+    ) -> None:
         self._thread = thread
         self._options = options
         self._transaction = transaction
         self._shared: SharedTransaction = transaction.shared
         self._part = thread.client.join_transaction(self._shared)
+        self._competing = None if shares_as is None else SharedPartitions(thread, self._part, self._shared)
+        self._tag = 0 if shares_as is None else shares_as + 1
         self._buffers: dict[TopicPartition, _PartitionBuffer] = {}
         self._pending_bytes = 0
         self._in_flight_bytes = 0
@@ -307,6 +313,7 @@ class _TransactionWriter:
             producer_id=self._shared.producer_id,
             producer_epoch=self._shared.producer_epoch,
             base_sequence=sequence,
+            tag=self._tag,
         )
 
     # --- These methods run in the client's thread ---------------------------------------------------------------------
@@ -314,12 +321,12 @@ class _TransactionWriter:
     async def _deliver(self, buffer: _PartitionBuffer, rows: RecordRows, sequence: int, batch: bytearray) -> None:
         async with buffer.turn:
             try:
-                if not buffer.is_owned:
+                if self._competing is None and not buffer.is_owned:
                     await self._own(buffer)
                 await self._append(buffer, rows, sequence, batch)
+            except SequenceConflictError as error:
+                raise SharedPartitionError(buffer.topic_partition) from error
             except KafkaError as error:
-                if error.kafka_error in _SEQUENCE_CONFLICT:
-                    raise SharedPartitionError(buffer.topic_partition) from error
                 raise await explained(self._thread.client, self._options, self._transaction, error) from error
 
     async def _own(self, buffer: _PartitionBuffer) -> None:
@@ -331,7 +338,11 @@ class _TransactionWriter:
     async def _append(self, buffer: _PartitionBuffer, rows: RecordRows, sequence: int, batch: bytearray) -> None:
         """Send a batch. If the broker rejects it as too large, send its two halves."""
         try:
-            offset = await self._part.send_batch(buffer.topic_partition, batch)
+            if self._competing is None:
+                offset = await self._part.send_batch(buffer.topic_partition, batch)
+            else:
+                offset = await self._competing.append(buffer.topic_partition, batch)
+                buffer.batch_offsets.append(offset)
         except KafkaError as error:
             if error.kafka_error not in TOO_LARGE:
                 raise

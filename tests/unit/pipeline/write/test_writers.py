@@ -8,7 +8,9 @@ from pyspark import SparkFiles, TaskContext, cloudpickle
 from pyspark.sql.types import BinaryType, IntegerType, StringType, StructField, StructType
 
 from exactlog.core.model.errors import ConfigError
+from exactlog.pipeline import write_exactly_once
 from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.pipeline.spark.spark_requirements import SparkMissingError
 from exactlog.pipeline.write.batch_record import InputChangedError, TargetChangedError, TwoQueriesError
 from exactlog.pipeline.write.batch_writer import BatchWriter
 from exactlog.pipeline.write.sink_transaction import TaskFailure
@@ -16,7 +18,7 @@ from exactlog.pipeline.write.stream_writer import StreamWriter
 from exactlog.pipeline.write.task_writer import RetriedTaskError, TaskContextMissingError
 from exactlog.pipeline.write.write_options import InvalidColumnsError
 from exactlog.testing import Broker
-from tests.support.written_topics import committed_values, is_ongoing, recorded_offsets
+from tests.support.written_topics import committed_in, committed_values, is_ongoing, recorded_offsets
 
 SCHEMA = StructType([StructField("value", BinaryType()), StructField("partition", IntegerType())])
 QUERY = "5e0b4bb2-3a3b-44d2-93a1-0dd9d0b2a7c9"
@@ -188,7 +190,11 @@ def test_batch_write_rejects_a_gap_only_between_consecutive_versions(options, ta
     def run(version, **more):
         task(batch=None, query=None)
         writer = BatchWriter(SCHEMA, options | {"txnversion": str(version)} | more, False)
-        writer.commit([sent(writer).write(iter(rows(b"%d" % version)))])
+        try:
+            writer.commit([sent(writer).write(iter(rows(b"%d" % version)))])
+        except TargetChangedError:
+            writer.abort([None])
+            raise
 
     run(1)
     run(3, txnconsecutive="true")
@@ -237,6 +243,19 @@ def test_batch_writer_carries_its_transaction_through_pickling(options, task):
     assert recorded_offsets(options["bootstrap"], options["topic"]) == {
         (options["topic"], 0): (5, '{"query":null,"v":4,"runs":[1,4]}')
     }
+
+
+def test_stream_with_one_task_spreads_rows_without_a_key(options, task):
+    for batch in range(2):
+        task(batch=batch)
+        stream_writer(options).commit([sent(stream_writer(options)).write(iter(rows(b"x", partition=None)))], batch)
+    assert list(map(len, committed_in(options["bootstrap"], options["topic"]).values())) == [1, 1]
+
+
+def test_sink_rejects_an_unsupported_spark_before_it_writes(options, monkeypatch):
+    monkeypatch.setattr("pyspark.__version__", "5.0.0")
+    with pytest.raises(SparkMissingError):
+        write_exactly_once(None, bootstrap=options["bootstrap"], topic="t", txn_app_id="a", txn_version=0)
 
 
 def test_invalid_write_is_rejected_by_the_constructor(options):
