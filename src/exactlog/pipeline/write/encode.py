@@ -33,6 +33,7 @@ RECORD_OVERHEAD_BYTES: Final = 32
 """The maximum size of a record apart from its key, value and headers."""
 
 _NULL: Final = -1
+_VARINT_GROUP_MAX: Final = 0x7F
 _NO_HEADERS: Final = b"\x00"
 _NO_LEADER_EPOCH: Final = LeaderEpoch(-1)
 _MICROS_PER_MS: Final = 1_000
@@ -103,9 +104,7 @@ class RecordRows(msgspec.Struct, frozen=True):
 
     def sizes(self) -> "Int64s":
         """Return an upper bound on the encoded size of each record."""
-        lengths = (_lengths(self.keys).clip(0), _lengths(self.values).clip(0), _lengths(self.headers))
-        sizes: Int64s = sum(lengths, start=lengths[0] * 0 + RECORD_OVERHEAD_BYTES)
-        return sizes
+        return _total_lengths(self.keys, self.values, self.headers) + RECORD_OVERHEAD_BYTES
 
 
 def concatenate(pieces: Sequence[RecordRows]) -> RecordRows:
@@ -187,17 +186,12 @@ def _encode_records(rows: RecordRows, base_timestamp_ms: int) -> bytes:
     import numpy as np  # noqa: PLC0415  optional dependency
 
     key_lengths, value_lengths = _lengths(rows.keys), _lengths(rows.values)
-    fields = (
-        _varints(rows.timestamps_ms - base_timestamp_ms),
-        _varints(np.arange(len(rows), dtype=np.int64)),
-        _varints(key_lengths),
-        rows.keys,
-        _varints(value_lengths),
-        rows.values,
-        rows.headers,
+    attributes = np.zeros(len(rows), dtype=np.int64)
+    before_key = _varints(
+        attributes, rows.timestamps_ms - base_timestamp_ms, np.arange(len(rows), dtype=np.int64), key_lengths
     )
-    lengths = sum((_lengths(field).clip(0) for field in fields), start=np.ones(len(rows), dtype=np.int64))
-    return _content(_joined(_varints(lengths), _constant(b"\x00", len(rows)), *fields))
+    fields = (before_key, rows.keys, _varints(value_lengths), rows.values, rows.headers)
+    return _content(_joined(_varints(_total_lengths(*fields)), *fields))
 
 
 def _encode_headers(column: "pa.Array | None", row_count: int) -> "pa.Array":
@@ -233,35 +227,54 @@ def _milliseconds(column: "pa.Array | None", row_count: int, *, now_ms: int, is_
     return filled
 
 
-def _lengths(column: "pa.Array") -> "Int64s":
-    """Return the length of each entry of a binary column, or -1 for NULL."""
+def _lengths(column: "pa.Array", *, of_null: int = _NULL) -> "Int64s":
+    """Return the length of each entry of a binary column. Its offsets give that faster than Arrow's kernels."""
     import numpy as np  # noqa: PLC0415  optional dependency
-    import pyarrow.compute as pc  # noqa: PLC0415  optional dependency
 
-    lengths: Int64s = pc.binary_length(column).fill_null(_NULL).to_numpy(zero_copy_only=False).astype(np.int64)
+    if not len(column):
+        return np.zeros(0, dtype=np.int64)
+    ends = np.frombuffer(column.buffers()[1], dtype=np.int32, count=column.offset + len(column) + 1)[column.offset :]
+    lengths: Int64s = (ends[1:] - ends[:-1]).astype(np.int64)
+    if column.null_count:
+        lengths[column.is_null().to_numpy(zero_copy_only=False)] = of_null
     return lengths
 
 
-def _varints(values: "Int64s") -> "pa.Array":
-    """Encode each number as a zigzag varint, as `core.codec.zigzag` does."""
+def _total_lengths(first: "pa.Array", *others: "pa.Array") -> "Int64s":
+    totals = _lengths(first, of_null=0)
+    for column in others:
+        totals += _lengths(column, of_null=0)
+    return totals
+
+
+def _varints(*columns: "Int64s") -> "pa.Array":
+    """Encode each row's numbers as consecutive zigzag varints, as `core.codec.zigzag` does.
+
+    The bytes are laid out as a matrix that has room for the longest number of each column, and the unused ones are
+    then dropped.
+    """
     import numpy as np  # noqa: PLC0415  optional dependency
     import pyarrow as pa  # noqa: PLC0415  optional dependency
 
-    raw = ((values << 1) ^ (values >> 63)).view(np.uint64)
-    sizes = np.ones(len(raw), dtype=np.int64)
-    rest = raw >> np.uint64(7)
-    while rest.any():
-        sizes += rest != 0
-        rest = rest >> np.uint64(7)
-    offsets = np.concatenate(([0], np.cumsum(sizes)))
-    content = np.empty(int(offsets[-1]), dtype=np.uint8)
-    for byte_index in range(int(sizes.max(axis=0, initial=0))):
-        has = np.flatnonzero(sizes > byte_index)
-        group = (raw[has] >> np.uint64(7 * byte_index)) & np.uint64(0x7F)
-        follows = (sizes[has] > byte_index + 1).astype(np.uint64) << np.uint64(7)
-        content[offsets[has] + byte_index] = (group | follows).astype(np.uint8)
-    buffers = [None, pa.py_buffer(offsets.astype(np.int32)), pa.py_buffer(content)]
-    return pa.Array.from_buffers(pa.binary(), len(raw), buffers)
+    count = len(columns[0])
+    sizes = np.zeros(count + 1, dtype=np.int32)
+    octets, used = [], []
+    for values in columns:
+        rest = ((values << 1) ^ (values >> 63)).view(np.uint64)
+        is_used = np.ones(count, dtype=np.bool_)
+        while True:
+            used.append(is_used)
+            sizes[1:] += is_used
+            is_used = rest > _VARINT_GROUP_MAX
+            octets.append(rest.astype(np.uint8) | is_used.view(np.uint8) * np.uint8(0x80))
+            if not is_used.any():
+                break
+            rest >>= np.uint64(7)
+    offsets = np.cumsum(sizes, dtype=np.int32)
+    content = np.stack(octets, axis=1).ravel()
+    if offsets[-1] < len(content):
+        content = content[np.stack(used, axis=1).ravel()]
+    return pa.Array.from_buffers(pa.binary(), count, [None, pa.py_buffer(offsets), pa.py_buffer(content)])
 
 
 def _joined(*columns: "pa.Array") -> "pa.Array":

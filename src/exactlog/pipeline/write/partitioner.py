@@ -63,11 +63,13 @@ class PartitionedRows:
             if (partitions == first).all():
                 yield TopicPartition(topic, first), of_topic
                 continue
-            order = np.argsort(partitions, kind="stable")
-            found, starts = np.unique(partitions[order], return_index=True)
-            ends = [*starts[1:].tolist(), len(order)]
-            for partition, start, end in zip(found.tolist(), starts.tolist(), ends, strict=True):
-                yield TopicPartition(topic, partition), of_topic.take(order[start:end])
+            # NumPy sorts small integer types in linear time.
+            order = np.argsort(partitions.astype(np.min_scalar_type(self._counts[topic])), kind="stable")
+            counts = np.bincount(partitions)
+            ends = np.cumsum(counts)
+            for partition in np.flatnonzero(counts).tolist():
+                own = order[ends[partition] - counts[partition] : ends[partition]]
+                yield TopicPartition(topic, partition), of_topic.take(own)
 
     def _by_topic(self, batch: "pa.RecordBatch") -> Iterator[tuple[str, "Int64s | None"]]:
         """Yield each topic with the indexes of its rows. None means all rows."""

@@ -148,6 +148,8 @@ def _hashes(records: pa.RecordBatch) -> "np.typing.NDArray[np.int64]":
     if "key" in records.schema.names:
         hashes = partitions_of_keys(records["key"].cast(pa.binary()), partition_count=_HASHES)
     keyless = np.flatnonzero(hashes < 0)
+    if not len(keyless):
+        return hashes
     values = records["value"].cast(pa.binary()).take(keyless).fill_null(b"")
     hashes[keyless] = [crc32(value) for value in values.to_numpy(zero_copy_only=False)]
     return hashes
