@@ -49,6 +49,16 @@ EXPORTED_COPIES: Final = 10
 READ_COPIES: Final = 100
 """With fewer rows, the fixed cost of a Spark job would hide the differences between the decoders or writers."""
 
+TUNED_SOURCE: Final = {
+    "kafka.max.poll.records": "10000",
+    "kafka.max.partition.fetch.bytes": str(8 << 20),
+    "kafka.receive.buffer.bytes": "-1",
+}
+TUNED_SINK: Final = {"kafka.batch.size": str(512 << 10), "kafka.linger.ms": "50", "kafka.send.buffer.bytes": "-1"}
+"""The connector's settings for throughput. Its defaults suit small messages, and would flatter exactlog."""
+_WARM_UP_RUNS_MAX: Final = 5
+_WARM_UP_S: Final = 15
+
 Read = Callable[[Session, str], DataFrame]
 Export = Callable[[Session, str, Path], None]
 
@@ -128,13 +138,18 @@ def _typed(session: Session, topic: str) -> DataFrame:
     return _load(session, "exactlog", topic, valueSchema=_schema(session))
 
 
+def _typed_field(session: Session, topic: str) -> DataFrame:
+    """Name the field in the schema, as the guide advises. Spark prunes the schema of `from_json` itself."""
+    return _load(session, "exactlog", topic, valueSchema="dep_delay INT")
+
+
 def _registered(session: Session, topic: str) -> DataFrame:
     url = {"schema.registry.url": spark_broker(session).ready["http_url"]}
     return _load(session, "exactlog", topic, valueSchema="registry", **url)
 
 
 def _from_json(session: Session, topic: str) -> DataFrame:
-    rows = _load(session, "kafka", topic).withColumn(
+    rows = _load(session, "kafka", topic, **TUNED_SOURCE).withColumn(
         "value", sf.from_json(sf.col("value").cast("string"), _schema(session))
     )
     return rows.selectExpr("value.*", "key", "topic", "partition", "offset", "timestamp")
@@ -146,9 +161,9 @@ def _checked_rate(session: Session, copies: int, seconds: float, count: int, sum
     return {VALUE: count / seconds, "seconds": seconds}
 
 
-def _reading(read: Read, encoding: str) -> Side:
+def _reading(read: Read, encoding: str, *fields: str) -> Side:
     def run(session: Session, _seconds: float) -> Figures:
-        topic, names = _topic(session, encoding, READ_COPIES), list(_sums(session))
+        topic, names = _topic(session, encoding, READ_COPIES), list(fields or _sums(session))
         sums = [f"sum(octet_length({name}))" if name in TEXT_COLUMNS else f"sum({name})" for name in names]
         began = time.perf_counter()
         ((count, *found),) = read(session, topic).selectExpr("count(*)", *sums).collect()
@@ -159,9 +174,14 @@ def _reading(read: Read, encoding: str) -> Side:
 
 
 def warmed_up(run: Callable[[Session, float], Figures], session: Session) -> Run:
+    """Repeat a side before it is measured, because the JVM needs several runs to compile its code."""
     shared_spark(session)
     if not session.options.is_quick:
-        run(session, 0)
+        run(session, 0)  # This one also prepares the data.
+        end = time.monotonic() + _WARM_UP_S
+        for _ in range(_WARM_UP_RUNS_MAX):
+            if time.monotonic() < end:
+                run(session, 0)
     return partial(run, session)
 
 
@@ -210,6 +230,7 @@ def _task_peak_mb(pid: int) -> float:
 
 
 _EXPORT, _JSON = _exporting(_export, EXPORTED_COPIES), _reading(_typed, "JSON")
+_KAFKA_SOURCE: Final = "Tuned Kafka source and `from_json`"
 _TENTH: Final = "A tenth of the rows"
 
 ROWS: Final = (
@@ -229,7 +250,7 @@ ROWS: Final = (
         "rows/s",
         _exporting(_export, READ_COPIES),
         _exporting(_delta_writer, READ_COPIES),
-        "Kafka source, `from_json` and Delta's writer",
+        "Tuned Kafka source, `from_json` and Delta's writer",
         rounds_max=2,
     ),
     Row(
@@ -247,7 +268,7 @@ ROWS: Final = (
         "rows/s",
         _JSON,
         _reading(_from_json, "JSON"),
-        "Kafka source and `from_json`",
+        _KAFKA_SOURCE,
     ),
     *(
         Row(
@@ -259,5 +280,13 @@ ROWS: Final = (
             "JSON",
         )
         for name in ("Avro", "Protobuf")
+    ),
+    Row(
+        "spark-one-field",
+        "Typed read of one of 19 JSON fields",
+        "rows/s",
+        _reading(_typed_field, "JSON", "dep_delay"),
+        _reading(_from_json, "JSON", "dep_delay"),
+        _KAFKA_SOURCE,
     ),
 )

@@ -1,4 +1,4 @@
-"""Upserts, loads and the exactly-once sink on Spark, compared with Delta's MERGE, one core and Spark's Kafka sink.
+"""Upserts, loads, writes and streams on Spark, compared with Delta's MERGE, one core and Spark's Kafka connector.
 
 An upsert creates a table from distinct keys in random order, and then applies updates of a fifth of them.
 """
@@ -17,12 +17,14 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+from confluent_kafka import Producer
 from deltalake import DeltaTable
 from pyspark.sql import DataFrame
+from pyspark.sql.streaming import DataStreamWriter
 
 from bench.loads import create_topic
 from bench.rows import VALUE, Figures, MeasurementError, Row, Run, Session, Side, seconds_of
-from bench.spark import shared_spark, spark_broker, warmed_up
+from bench.spark import TUNED_SINK, TUNED_SOURCE, shared_spark, spark_broker, warmed_up
 from bench.systems import new_folder
 from demo.flight_table import fetch_archive, write_csv_files
 from exactlog import pipeline
@@ -34,6 +36,8 @@ from tests.peers import PROJECT
 _SCHEMA: Final = "n BIGINT, note STRING"
 _UPDATED_EVERY: Final = 5
 _MICRO_BATCH_ROWS: Final = 100
+_STREAM_ROWS: Final = 120
+_STREAM_PARTITIONS: Final = 12
 _OWN_DRIVER: Final = """
 import sys
 from exactlog.pipeline import export_delta, session
@@ -47,6 +51,10 @@ Upsert = Callable[[Session, str, Path], object]
 
 def _address(session: Session) -> str:
     return spark_broker(session).address
+
+
+def _connector(session: Session) -> dict[str, str]:
+    return {"kafka.bootstrap.servers": _address(session)}
 
 
 def _new_topic(session: Session) -> str:
@@ -103,7 +111,9 @@ def _delta_merge(session: Session, topic: str, target: Path) -> None:
         )
 
     options = {"kafka.bootstrap.servers": _address(session), "kafka.isolation.level": "read_committed"}
-    source = shared_spark(session).readStream.format("kafka").options(**options, startingOffsets="earliest")
+    source = (
+        shared_spark(session).readStream.format("kafka").options(**options, **TUNED_SOURCE, startingOffsets="earliest")
+    )
     query = source.load(subscribe=topic).writeStream.foreachBatch(merge).trigger(availableNow=True)
     query.start(checkpointLocation=str(target.with_name("checkpoint"))).awaitTermination()
 
@@ -163,15 +173,17 @@ def _records(numbers: DataFrame) -> DataFrame:
     return numbers.selectExpr("string(id) AS key", "repeat(md5(string(id)), 3) AS value")
 
 
-def _written(session: Session, _seconds: float, *, is_ours: bool) -> Figures:
+def _written(session: Session, _seconds: float, *, is_ours: bool, is_plain: bool = False) -> Figures:
     count = session.records(1_000_000, quick=10_000)
     topic = _new_topic(session)
     rows = _records(shared_spark(session).range(count))
     began = time.perf_counter()
-    if is_ours:
+    if is_plain:
+        rows.write.format("exactlog").mode("append").save(bootstrap=_address(session), topic=topic)
+    elif is_ours:
         pipeline.write_exactly_once(rows, bootstrap=_address(session), topic=topic, txn_app_id=topic, txn_version=0)
     else:
-        rows.write.format("kafka").option("kafka.bootstrap.servers", _address(session)).save(topic=topic)
+        rows.write.format("kafka").options(**TUNED_SINK, **_connector(session)).save(topic=topic)
     seconds = time.perf_counter() - began
     _require_records(session, topic, count)
     return {VALUE: count / seconds}
@@ -179,20 +191,58 @@ def _written(session: Session, _seconds: float, *, is_ours: bool) -> Figures:
 
 def _micro_batches(session: Session, _seconds: float, *, is_ours: bool) -> Figures:
     count = session.size(20, quick=2)
-    topic = _new_topic(session)
     folder = new_folder()
     for number in range(count):
         (folder / f"{number}.csv").write_text("\n".join(map(str, range(_MICRO_BATCH_ROWS))))
     source = shared_spark(session).readStream.option("maxFilesPerTrigger", 1).csv(str(folder), "id INT")
-    writer = _records(source).writeStream.trigger(availableNow=True)
+    return _streamed_to_topic(
+        session, _records(source), _new_topic(session), count * _MICRO_BATCH_ROWS, is_ours=is_ours
+    )
+
+
+def _streamed_to_topic(session: Session, rows: DataFrame, topic: str, count: int, *, is_ours: bool) -> Figures:
+    writer = rows.writeStream
     if is_ours:
         writer.foreachBatch(pipeline.exactly_once_sink(bootstrap=_address(session), topic=topic, txn_app_id=topic))
     else:
-        writer.format("kafka").option("kafka.bootstrap.servers", _address(session)).option("topic", topic)
-    query = writer.start(checkpointLocation=str(new_folder()))
+        writer.format("kafka").options(**TUNED_SINK, **_connector(session), topic=topic)
+    figures = _streamed(writer, count)
+    _require_records(session, topic, count)
+    return figures
+
+
+def _streamed(writer: DataStreamWriter, count: int) -> Figures:
+    """Run a stream of `count` rows to its end, and return the median time of its micro-batches."""
+    query = writer.trigger(availableNow=True).start(checkpointLocation=str(new_folder()))
     query.awaitTermination()
-    _require_records(session, topic, count * _MICRO_BATCH_ROWS)
+    if (found := sum(each.numInputRows for each in query.recentProgress)) != count:
+        raise MeasurementError(f"the stream read {found:,} rows instead of {count:,}")
     return {VALUE: statistics.median(each.durationMs["triggerExecution"] for each in query.recentProgress)}
+
+
+@cache
+def _stream_input(session: Session, micro_batches: int) -> str:
+    """Return a topic that has one record batch in each partition for each micro-batch, as live producers leave it."""
+    topic = create_topic(_address(session), partitions=_STREAM_PARTITIONS)
+    producer = Producer({"bootstrap.servers": _address(session), "linger.ms": 1_000})
+    for _ in range(micro_batches):
+        for number in range(_STREAM_ROWS):
+            producer.produce(topic, b"x" * 96, b"%d" % number, partition=number % _STREAM_PARTITIONS)
+        producer.flush()
+    return topic
+
+
+def _from_topic(session: Session, _seconds: float, *, is_ours: bool, is_written: bool) -> Figures:
+    micro_batches = session.size(20, quick=2)
+    options = _connector(session) | {"kafka.isolation.level": "read_committed"} | ({} if is_ours else TUNED_SOURCE)
+    source = shared_spark(session).readStream.format("exactlog" if is_ours else "kafka").options(**options)
+    topic = _stream_input(session, micro_batches)
+    rows = source.load(subscribe=topic, startingOffsets="earliest", maxOffsetsPerTrigger=_STREAM_ROWS)
+    count = micro_batches * _STREAM_ROWS
+    if not is_written:
+        return _streamed(rows.writeStream.format("noop"), count)
+    target = create_topic(_address(session), partitions=_STREAM_PARTITIONS)
+    return _streamed_to_topic(session, rows.select("key", "value"), target, count, is_ours=is_ours)
 
 
 def _side(run: Callable[..., Figures], **arguments: bool) -> Side:
@@ -201,7 +251,8 @@ def _side(run: Callable[..., Figures], **arguments: bool) -> Side:
 
 _UPSERT: Final = _upserting(_export_upsert)
 _TENTH: Final = "A tenth of the rows"
-_KAFKA_SINK: Final = "Spark's Kafka sink, at least once"
+_KAFKA_SINK: Final = "Tuned Kafka sink, at least once"
+_KAFKA_WRITE: Final = _side(_written, is_ours=False)
 
 ROWS: Final = (
     Row(
@@ -246,7 +297,15 @@ ROWS: Final = (
         "Exactly-once batch write, `flush.mode=none`",
         "rows/s",
         _side(_written, is_ours=True),
-        _side(_written, is_ours=False),
+        _KAFKA_WRITE,
+        _KAFKA_SINK,
+    ),
+    Row(
+        "spark-sink-plain",
+        "Atomic `df.write`, `flush.mode=none`",
+        "rows/s",
+        _side(_written, is_ours=True, is_plain=True),
+        _KAFKA_WRITE,
         _KAFKA_SINK,
     ),
     Row(
@@ -256,5 +315,21 @@ ROWS: Final = (
         _side(_micro_batches, is_ours=True),
         _side(_micro_batches, is_ours=False),
         _KAFKA_SINK,
+    ),
+    Row(
+        "spark-stream-source",
+        "Read of a micro-batch of 120 rows from 12 partitions",
+        "ms",
+        _side(_from_topic, is_ours=True, is_written=False),
+        _side(_from_topic, is_ours=False, is_written=False),
+        "Tuned Kafka source",
+    ),
+    Row(
+        "spark-stream-topic",
+        "Exactly-once micro-batch of 120 rows between topics of 12 partitions, `flush.mode=none`",
+        "ms",
+        _side(_from_topic, is_ours=True, is_written=True),
+        _side(_from_topic, is_ours=False, is_written=True),
+        "Tuned Kafka source and sink, at least once",
     ),
 )
