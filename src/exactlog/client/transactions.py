@@ -256,7 +256,7 @@ class TransactionPart(Protocol):
         Send one batch at a time per partition, and do not also call `produce` for it.
 
         Raises as `produce`. After a `TOO_LARGE` rejection the transaction remains usable, and the records may be sent
-        again in smaller batches. After a `SequenceConflictError`, they may be sent with another sequence.
+        again in smaller batches.
         """
 
     async def stable_offsets(self, group_id: str) -> dict[TopicPartition, CommittedOffset]:

@@ -163,10 +163,10 @@ class WireTransactionPart:
             try:
                 return await self._send(place, batch, compression)
             except KafkaError as error:
-                if error.kafka_error not in TOO_LARGE and not isinstance(error, SequenceConflictError):
+                if error.kafka_error not in TOO_LARGE:
                     raise
-                harmless = error
-        raise harmless
+                too_large = error
+        raise too_large
 
     async def stable_offsets(self, group_id: str) -> dict[TopicPartition, CommittedOffset]:
         """See `TransactionPart`."""

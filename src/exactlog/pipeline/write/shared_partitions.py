@@ -19,7 +19,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from exactlog.client.transactions import ActiveProducer, SequenceConflictError, SharedTransaction, TransactionPart
+from exactlog.client.transactions import ActiveProducer, SequenceConflictError, SharedTransaction
 from exactlog.client.wire.admin import WireAdmin
 from exactlog.client.wire.consumer import FetchLoop
 from exactlog.client.wire.fetched_batches import FetchedBatch
@@ -41,9 +41,8 @@ _PAUSE_S_MAX: Final = 1.0
 class SharedPartitions:
     """One task's appends. They run in the client's thread, one at a time for each partition."""
 
-    def __init__(self, thread: ClientThread, part: TransactionPart, shared: SharedTransaction) -> None:
+    def __init__(self, thread: ClientThread, shared: SharedTransaction) -> None:
         self._thread = thread
-        self._part = part
         self._shared = shared
         self._deadline_s = thread.settings.deadline_ms / 1000
         self._last_offsets: dict[TopicPartition, Offset] = {}
@@ -71,7 +70,8 @@ class SharedPartitions:
             elif began_at - moved_at > self._deadline_s:
                 raise UnavailableError(f"{name} reports {sequence} as the next sequence, but does not accept it")
             try:
-                offset = await self._part.send_batch(name, batch)
+                # A rejected sequence fails its part of the transaction, so each attempt has its own.
+                offset = await self._thread.client.join_transaction(self._shared).send_batch(name, batch)
             except SequenceConflictError as conflict:
                 may_be_stored |= conflict.was_resent
             else:

@@ -223,7 +223,7 @@ class _TransactionWriter:
         self._transaction = transaction
         self._shared: SharedTransaction = transaction.shared
         self._part = thread.client.join_transaction(self._shared)
-        self._competing = None if shares_as is None else SharedPartitions(thread, self._part, self._shared)
+        self._competing = None if shares_as is None else SharedPartitions(thread, self._shared)
         self._tag = 0 if shares_as is None else shares_as + 1
         self._buffers: dict[TopicPartition, _PartitionBuffer] = {}
         self._pending_bytes = 0
