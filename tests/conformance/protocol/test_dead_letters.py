@@ -188,10 +188,21 @@ def test_removed_setting_skips_and_logs_the_waiting_jobs(queue, caplog):
 
 
 @pytest.mark.parametrize("broker", [{"errors.deadletterqueue.auto.create.topics.enable": True}], indirect=True)
-def test_missing_topic_is_created_if_the_broker_allows_it(broker, queue):
+def test_missing_topic_is_created_with_unlimited_retention_if_the_broker_allows_it(broker, queue):
     queue.configure({LETTER_TOPIC: "dlq.new"})
     queue.fail(b"job")
+    broker.clock.advance_ms(400 * 86_400_000)
     assert [each.value for each in broker.records("dlq.new")] == [b"job"]
+
+
+@pytest.mark.parametrize(("retention_ms", "warnings"), [(86_400_000, 1), (-1, 0)])
+def test_topic_with_limited_retention_gets_one_warning(broker, queue, caplog, retention_ms, warnings):
+    broker.create_topic("dlq.own", config={ENABLE: "true", "retention.ms": retention_ms})
+    queue.configure({LETTER_TOPIC: "dlq.own"})
+    for job in (b"first", b"second"):
+        queue.fail(job)
+    assert len(broker.records("dlq.own")) == 2
+    assert caplog.text.count("topic alter dlq.own") == warnings
 
 
 def test_cluster_rejects_the_new_settings_before_its_upgrade():

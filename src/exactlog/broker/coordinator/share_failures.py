@@ -6,7 +6,7 @@ from itertools import cycle
 from typing import Final
 from uuid import UUID
 
-from exactlog.broker.topics.topic_registry import TopicRegistry
+from exactlog.broker.topics.topic_registry import Topic, TopicRegistry
 from exactlog.core.group.share.effects import WindowChanged
 from exactlog.core.group.share.failures import FailedRange, FailureCause
 from exactlog.core.model.metrics import Registry
@@ -54,6 +54,7 @@ class ShareFailures:
             read=lambda: len(self.blocked),
         )
         self._topics = topics
+        self._expiring_topics: set[UUID] = set()
         self._warnings = RateLimitedLog(_logger, logging.WARNING)
         self._warning_keys = cycle(range(_WARNINGS_MAX))
         self._errors = RateLimitedLog(_logger, logging.ERROR)
@@ -86,6 +87,19 @@ class ShareFailures:
             f"share group {group_id!r}: a lock expired before the worker acknowledged its jobs, which counts as a "
             "failed attempt. For slow jobs, raise share.record.lock.duration.ms, or set "
             "share.acquire.mode=record_limit and lower max.poll.records",
+        )
+
+    def warn_of_retention(self, topic: Topic) -> None:
+        """Warn once if a dead-letter topic deletes its letters."""
+        config = topic.config
+        if (config.retention_ms < 0 and config.retention_bytes < 0) or topic.topic_id in self._expiring_topics:
+            return
+        self._expiring_topics = {topic.topic_id, *filter(self._topics.by_id, self._expiring_topics)}
+        _logger.warning(
+            "the dead-letter topic %s has limited retention, so failed jobs will be deleted; to keep them, run "
+            "`exactlog topic alter %s -c retention.ms=-1 -c retention.bytes=-1`",
+            topic.name,
+            topic.name,
         )
 
     def block(self, key: tuple[str, UUID, int], reason: str) -> None:

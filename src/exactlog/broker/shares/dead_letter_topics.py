@@ -16,6 +16,7 @@ from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.storage.partition.partition_log import PartitionLog
 
 _ENABLE_KEY: Final = "errors.deadletterqueue.group.enable"
+_NEW_TOPIC: Final = {_ENABLE_KEY: "true", "cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
 
 
 def configuration_problem(shard: ShareShard, source: str) -> str | None:
@@ -74,8 +75,9 @@ async def dead_letter_topic(shard: ShareShard, source: str) -> Topic:
         raise KafkaError(ErrorCode.INVALID_CONFIG, problem)
     name = shard.config().errors_deadletterqueue_topic_name
     if (topic := shard.broker.topics.by_name(name)) is not None:
+        shard.broker.groups.share_sessions.failures.warn_of_retention(topic)
         return topic
-    config = config_of_new_topic(shard.broker, {_ENABLE_KEY: "true", "cleanup.policy": "delete"})
+    config = config_of_new_topic(shard.broker, _NEW_TOPIC)
     return await create_topic(shard.broker, name, config=config)
 
 
