@@ -155,3 +155,19 @@ def test_checkpoint_is_rejected_for_another_target_topic(copy, source, target):
             copy(**other)
 
     assert numbers(target, "all") == [[0, 1]] * 2
+
+
+def test_missing_targets_get_their_partitions_and_keep_their_records(copy, source):
+    def add_topic(_):
+        if not added:
+            source.create_topic("later", partitions=2)
+            BrokerWriter(source, "later", partition=1).plain(b"7")
+        added.append(True)
+
+    added = []
+    write(source, 2)
+    with Broker() as empty:
+        copy(to=empty.bootstrap_servers, follow=True, progress=add_topic, is_stopping=lambda: len(added) > 1)
+        empty.clock.advance_ms(400 * 86_400_000)
+
+        assert [numbers(empty), numbers(empty, "later")] == [[[0, 1]] * 2, [[], [7]]]

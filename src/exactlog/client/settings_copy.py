@@ -1,6 +1,6 @@
 """Copies topics' settings and ACLs to another cluster, for a move of the topics."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -22,6 +22,7 @@ _DURING_THE_MOVE: Final = {
 """With these values the target keeps every copied record as it is, which the translation of offsets relies on."""
 _ALWAYS_COPIED: Final = frozenset({*_DURING_THE_MOVE, "max.message.bytes"})
 """These decide which records a topic has, so the target's own defaults must not replace them."""
+_REJECTED_SETTING: Final = (ErrorCode.INVALID_CONFIG, ErrorCode.POLICY_VIOLATION)
 _NEVER_COPIED: Final = frozenset(
     {"follower.replication.throttled.replicas", "leader.replication.throttled.replicas", "partitions.fixed"}
 )
@@ -82,6 +83,47 @@ async def copy_settings(
     return steps
 
 
+async def create_for_move(
+    target: Client, name: str, *, partition_count: int, settings: Mapping[str, str], warn: Callable[[str], None]
+) -> None:
+    """Create a topic as `copy_settings` does before the final run. It needs only the right to create the topic."""
+    wanted = _during_the_move(settings)
+    try:
+        await target.create_topic(name, partition_count=partition_count, configs=wanted)
+    except ExactlogError as error:
+        if error.kafka_error not in _REJECTED_SETTING:
+            raise
+        await target.create_topic(name, partition_count=partition_count, configs=_DURING_THE_MOVE)
+        rejections = (*_REJECTED_SETTING, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+        others = {key: value for key, value in wanted.items() if key not in _DURING_THE_MOVE}
+        for key, reason in (await _alter(target, name, others, rejections)).items():
+            warn(f"topic {name} did not get the setting {key}={wanted[key]}: {reason}")
+
+
+def copied_settings(topic: TopicDescription) -> dict[str, str]:
+    """Return the settings that move with a topic. Those that it inherits from its broker's configuration count too."""
+    return {
+        entry.name: entry.value
+        for entry in topic.configs
+        if entry.value is not None
+        and entry.name not in _NEVER_COPIED
+        and (entry.source is not ConfigSource.DEFAULT_CONFIG or entry.name in _ALWAYS_COPIED)
+    }
+
+
+def final_changes(settings: Mapping[str, str]) -> dict[str, str | None]:
+    """Return the changes that end the move of a topic with these settings. None unsets a key."""
+    during = _during_the_move(settings)
+    keys = sorted({*during, *settings} - _NEVER_COPIED)
+    return {key: settings.get(key) for key in keys if settings.get(key) != during.get(key)}
+
+
+def _during_the_move(settings: Mapping[str, str]) -> dict[str, str]:
+    # Validation would reject the copied records whose schemas are deleted or have not moved yet.
+    kept = (key for key in settings if not key.startswith("confluent.") and key not in _NEVER_COPIED)
+    return {key: settings[key] for key in kept} | _DURING_THE_MOVE
+
+
 async def copy_own_settings(
     source: TopicDescription, target: Client, name: str, *, omitted: Collection[str]
 ) -> dict[str, str]:
@@ -113,33 +155,27 @@ def _has_final_settings(topic: TopicDescription) -> bool:
 
 
 def _changes(old: TopicDescription, new: TopicDescription | None, *, is_final: bool) -> dict[str, str]:
-    """Return the settings to write. Those that a topic inherits from its broker's configuration count too."""
-    wanted = {
-        entry.name: entry.value
-        for entry in old.configs
-        if entry.value is not None
-        and entry.name not in _NEVER_COPIED
-        and (entry.source is not ConfigSource.DEFAULT_CONFIG or entry.name in _ALWAYS_COPIED)
-    }
+    """Return the settings to write."""
+    wanted = copied_settings(old) if is_final else _during_the_move(copied_settings(old))
     present = _own_settings(new)
-    if not is_final:  # validation would reject the copied records whose schemas are deleted or have not moved yet
-        wanted = {key: value for key, value in wanted.items() if not key.startswith("confluent.")} | _DURING_THE_MOVE
     return {key: value for key, value in sorted(wanted.items()) if present.get(key) != value}
 
 
-async def _alter(target: Client, topic: str, changes: Mapping[str, str]) -> dict[str, str]:
+async def _alter(
+    target: Client, topic: str, changes: Mapping[str, str], rejections: Collection[ErrorCode] = _REJECTED_SETTING
+) -> dict[str, str]:
     """Write settings, and return the reason for each one that the target rejects."""
     try:
         if changes:
             await target.alter_topic_configs(topic, changes)
     except ExactlogError as error:
-        if error.kafka_error not in (ErrorCode.INVALID_CONFIG, ErrorCode.POLICY_VIOLATION):
+        if error.kafka_error not in rejections:
             raise
         if len(changes) == 1:
             return dict.fromkeys(changes, str(error))
         errors: dict[str, str] = {}
         for key, value in changes.items():
-            errors |= await _alter(target, topic, {key: value})
+            errors |= await _alter(target, topic, {key: value}, rejections)
         return errors
     return {}
 

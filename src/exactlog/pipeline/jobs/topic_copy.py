@@ -17,6 +17,7 @@ from exactlog.pipeline.capabilities import is_connect
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import explain, preserve_hints
 from exactlog.pipeline.exactly_once import exactly_once_sink
+from exactlog.pipeline.jobs.copy_creation import TargetCreator
 from exactlog.pipeline.jobs.copy_target import check_target, record_target
 from exactlog.pipeline.jobs.kafka_source_positions import checked_batch
 from exactlog.pipeline.read.kafka_connector import KAFKA, Connector, require_broker, stream_of
@@ -101,7 +102,8 @@ def copy_topics(
 ) -> CopyReport:
     """Copy the keys, values, headers and timestamps of committed records, once each and in partition order.
 
-    Records keep their compression codec, so they fit a target with the same `max.message.bytes`.
+    Records keep their compression codec, so they fit a target with the same `max.message.bytes`. A missing
+    target is created with its source's partition count and unlimited retention, and a warning says how to finish it.
 
     Args:
         spark: a session, such as that of `exactlog.pipeline.session()`.
@@ -132,6 +134,7 @@ def copy_topics(
     require_broker(parse_read_options(read), connector)
     found = _reject_loop(read, to, target_topic)
     sink = exactly_once_sink(bootstrap=to, topic=target_topic, txn_app_id=txn_app_id, consecutive=is_connect(spark))
+    targets = TargetCreator(parse_read_options(read), connection_to(to), target_topic)
 
     def write(batch: "DataFrame", batch_id: int) -> None:
         if is_stopping():
@@ -139,11 +142,14 @@ def copy_topics(
         files = _files(batch.sparkSession, str(checkpoint))
         with preserve_hints(), _checked(files, batch_id, read, connector, str(checkpoint)):
             check_target(files, target_topic)  # On Spark Connect, only the server may see the checkpoint.
+            if not topics:  # The stream also reads the topics that were created since it started.
+                targets.create_missing()
             sink(batch, batch_id)
             record_target(files, target_topic)
 
     try:
         check_target(_files(spark, str(checkpoint)), target_topic)
+        targets.create_missing()
         rows = _stream(spark, read, found, connector, bytes_per_batch).where(_REJECT_JOURNALS)
         columns = [*_COPIED, *(["partition"] if keep_partitions else []), *(["topic"] if target_topic is None else [])]
         writer = rows.select(*columns).writeStream.foreachBatch(write).option("checkpointLocation", str(checkpoint))

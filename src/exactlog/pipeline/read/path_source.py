@@ -48,6 +48,7 @@ from exactlog.storage.member_advice import correcting_advice
 from exactlog.storage.offline.directory_reader import DirectoryReader, TableView
 from exactlog.storage.offline.one_moment import views_at_one_moment
 from exactlog.storage.offline.time_travel import explaining_time
+from exactlog.storage.settings import FLUSH_MODE_KEY
 
 _IN_RECORDS: Final = frozenset(column.name for column in COLUMNS if column.is_in_records)
 
@@ -193,6 +194,11 @@ class PathSource:
         """
         with correcting_advice(self._path), _naming_version(topic_partition, version):
             return self._open(topic_partition).first_added(version)
+
+    def topic_settings(self, topic_partition: TopicPartition) -> dict[str, str]:
+        """Return the settings that are set on a partition's topic."""
+        stored = self._open(topic_partition).metadata.config
+        return {key: value for key, value in stored.items() if key != FLUSH_MODE_KEY}
 
     def close(self) -> None:
         self._reader = DirectoryReader()  # A table's files close when its last reader is released.

@@ -62,15 +62,11 @@ def warn_of_expired_rows(expired: Iterable[ExpiredRows], warn: Callable[[str], N
         limit = f"its retention (retention.ms={retention_ms})"
         if retention_ms is None:
             limit = "the default retention of 7 days (this user may not read the topic's own settings)"
+        command = f"exactlog topic alter {topic} -c retention.ms=-1 -b {shlex.quote(bootstrap)}"
         warn(
             f"{count} row(s) written to topic {topic} have timestamps older than {limit}, so the broker may delete "
-            f"them within minutes; to keep them, run `{keep_command(topic, bootstrap=bootstrap)}` now"
+            f"them within minutes; to keep them, run `{command}` now"
         )
-
-
-def keep_command(topic: str, *, bootstrap: str) -> str:
-    """Return the command after which a topic's records do not expire."""
-    return f"exactlog topic alter {topic} -c retention.ms=-1 -b {shlex.quote(bootstrap)}"
 
 
 def _retention_ms(topic: TopicDescription) -> int | None:
