@@ -19,7 +19,7 @@ from exactlog.testing import Broker
 from tests.compatibility.write_sink_records import LANDING, write_batch
 from tests.support.local_tasks import LocalTasks
 
-pytestmark = pytest.mark.parametrize("number", [1, 2])
+pytestmark = pytest.mark.parametrize("number", [1, 2, 3])
 
 
 @pytest.fixture
@@ -44,9 +44,9 @@ def broker(number):
 def load(broker, tmp_path):
     """Load a text as if it were a day's file in the directory of the records, and return the number of records."""
 
-    def run(day, text, *, name="fees.jsonl", by_path=False):
+    def run(day, text, *, name="fees.jsonl", **more):
         (tmp_path / "fees.jsonl").write_text(text)
-        options = LoadOptions(connection=Connection(broker.bootstrap_servers), topic="fees", by_path=by_path)
+        options = LoadOptions(connection=Connection(broker.bootstrap_servers), topic="fees", **more)
         (file,) = plan_load([str(tmp_path)], options)
         address = str(LANDING / day / "fees.jsonl")
         identity = replace(SourceFile(Location(address), name).identity(()), address=address)
@@ -62,6 +62,11 @@ def test_loaded_file_stays_loaded_by_path_and_may_not_grow(load, name):
     assert load("mon", "1\n", name=name, by_path=True) == 0
 
 
+@pytest.mark.parametrize("is_new", [False, True])
+def test_loaded_file_stays_loaded_with_new_options(load, is_new):
+    assert load("mon", "1\n", key_field="id", encoding="latin-1", timestamp_field="at", is_new=is_new) == 0
+
+
 def test_file_of_another_day_is_loaded_if_it_differs_or_by_path(load):
     assert [load("tue", "1\n"), load("tue", "1\n", by_path=True), load("wed", "2\n")] == [0, 1, 1]
 
@@ -69,4 +74,4 @@ def test_file_of_another_day_is_loaded_if_it_differs_or_by_path(load):
 def test_gap_is_written_only_if_the_record_knows_it(broker, number):
     written = [version for version in (5, 6, 7, 9, 8, 8, 6) if write_batch(broker, version)]
 
-    assert written == {1: [9, 8], 2: [6, 9, 8]}[number]
+    assert written == {1: [9, 8], 2: [6, 9, 8], 3: [6, 9, 8]}[number]

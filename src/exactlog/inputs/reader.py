@@ -55,6 +55,11 @@ class InputReader:
         )
         self._csv = CsvReader(separator=options.separator, skip_lines=options.skip_lines, note=say)
 
+    @property
+    def separator(self) -> str | None:
+        """The CSV field separator, once it is known."""
+        return None if self._csv.layout is None else self._csv.layout.separator
+
     def size(self) -> int | None:
         """Return the size of a regular file, or None for any other input."""
         try:

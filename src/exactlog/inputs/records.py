@@ -147,7 +147,7 @@ def is_printed_record(value: bytes) -> bool:
     return _fields_decoder.decode(value).keys() == set(RECORD_FIELDS)
 
 
-def key_in_field(value: bytes, name: str, *, number: int) -> bytes | None:
+def key_in_field(value: bytes, name: str, *, number: int, role: str = "key") -> bytes | None:
     """Return a field of a JSON object as a key: the text of a string, or else the JSON as written.
 
     Raises:
@@ -156,8 +156,10 @@ def key_in_field(value: bytes, name: str, *, number: int) -> bytes | None:
     fields = _fields_decoder.decode(value) if value.startswith(b"{") else {}
     if name not in fields:
         raise InputError(
-            f"line {number} has no field {name!r} to use as the key",
-            hint=f"Its fields are: {', '.join(fields)}." if fields else "--key-field needs JSON objects or CSV rows.",
+            f"line {number} has no field {name!r} to use as the {role}",
+            hint=f"Its fields are: {', '.join(fields)}."
+            if fields
+            else f"--{role}-field needs JSON objects or CSV rows.",
         )
     written = bytes(fields[name])
     if written.startswith(b'"'):

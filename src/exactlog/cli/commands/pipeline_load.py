@@ -36,14 +36,26 @@ _log = logging.getLogger("exactlog.pipeline")
     help="Format of the files. Default: by their extensions.",
 )
 @click.option("--key-field", metavar="NAME", help="JSON field or column that holds the key.")
+@click.option(
+    "--timestamp-field", metavar="NAME", help="JSON field or column that holds the time. Default: the time of the load."
+)
 @click.option("--infer-numbers", is_flag=True, help="Write the CSV columns that hold only numbers as JSON numbers.")
-@click.option("--infer-types", is_flag=True, help="Like --infer-numbers, and also find booleans, dates and times.")
+@click.option(
+    "--infer-types",
+    is_flag=True,
+    help="Like --infer-numbers, and also find booleans, dates, times and the file's notation.",
+)
 @click.option("--encoding", metavar="NAME", help="Text encoding, such as windows-1252. Default: UTF-8 or UTF-16.")
 @click.option("--separator", metavar="CHARACTER", help="CSV field separator. Default: detected.")
 @click.option(
     "--skip-lines", type=click.IntRange(0), metavar="N", help="Lines above the CSV header. Default: detected."
 )
-@click.option("--new", "is_new", is_flag=True, help="Load a file although it has changed since it was loaded.")
+@click.option(
+    "--new",
+    "is_new",
+    is_flag=True,
+    help="Load files that have changed since they were loaded. Reload a single named file whose rows have expired.",
+)
 @click.option(
     "--by-path",
     is_flag=True,
@@ -76,6 +88,7 @@ def load(
     topic: str,
     file_format: str | None,
     key_field: str | None,
+    timestamp_field: str | None,
     value_format: "ValueFormatArguments",
     infer_numbers: bool,
     infer_types: bool,
@@ -118,6 +131,7 @@ def load(
         topic=topic,
         file_format=file_format,
         key_field=key_field,
+        timestamp_field=timestamp_field,
         value_format=ValueFormat(**value_format),
         infers_numbers=infer_numbers,
         infers_types=infer_types,
@@ -143,13 +157,24 @@ def load(
 
 
 def _load_in_order(settings: Settings, files: "list[FileLoad]") -> "list[FileOutcome]":
+    """Stop at an unreadable file, so that a repeat keeps the order. A changed file has had its turn, so continue."""
+    from exactlog.pipeline.load.job import first_failure  # noqa: PLC0415  these need Arrow
+    from exactlog.pipeline.write.batch_record import InputChangedError  # noqa: PLC0415
+
     outcomes = []
-    for done, file in enumerate(files):
+    changed = {}
+    for file in files:
         try:
             outcomes.append(file.run(say=settings.say, warn=_log.warning, progress=Progress.of(settings, "records")))
+        except InputChangedError as error:
+            if len(files) == 1:
+                raise
+            changed[file.source.name] = error
         except InputError as error:
             if len(files) == 1:
                 raise
-            hint = f"{error.hint} The {done} file(s) before it are loaded, and a repeated command skips them.".strip()
-            raise InputError(f"{file.source.name}: {error}", hint=hint) from error
+            hint = f"{error.hint} {len(outcomes)} file(s) before it are loaded, and a repeated command skips them."
+            raise InputError(f"{file.source.name}: {error}", hint=hint.strip()) from error
+    if changed:
+        raise first_failure(changed, loaded_count=len(outcomes))
     return outcomes

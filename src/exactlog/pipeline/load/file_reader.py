@@ -1,14 +1,15 @@
 """Reads one file of a load as Arrow batches of records. Text is read as `produce` reads it."""
 
 import asyncio
-import hashlib
 import os
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing, contextmanager
-from typing import BinaryIO, Final, Protocol
+from itertools import compress, islice
+from typing import BinaryIO, Final, Protocol, TypeVar
 
 import msgspec
 import pyarrow as pa
+from msgspec.structs import replace
 
 from exactlog.client.registry import RegistryClient
 from exactlog.core.codec.compression import Compression
@@ -18,14 +19,19 @@ from exactlog.core.text.decoding import InputError
 from exactlog.inputs.avro import RecordEncoding, encoder_for
 from exactlog.inputs.reader import InputOptions, InputReader, Item
 from exactlog.inputs.records import ProducibleRecord, RecordOptions
+from exactlog.pipeline.load.fingerprints import Fingerprints
 from exactlog.pipeline.load.parquet_batches import ParquetBatches
 from exactlog.pipeline.load.sources import SourceFile, open_local
+from exactlog.pipeline.load.time_field import TimeField
+from exactlog.pipeline.typed.advice import advise_proven
 from exactlog.pipeline.typed.csv_cells import CsvTypes
 from exactlog.pipeline.typed.encode import encode_rows
 from exactlog.pipeline.typed.registry.avro_rows import avro_schema_of, with_avro_values
 from exactlog.pipeline.typed.types_header_format import HEADER_NAME, types_header
 from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
 from exactlog.schemas.values.registration import Encoder
+
+_Options = TypeVar("_Options", bound=msgspec.Struct)
 
 _RECORDS: Final = pa.schema(
     [
@@ -36,6 +42,7 @@ _RECORDS: Final = pa.schema(
         ("partition", pa.int32()),
     ]
 )
+_EARLIER_OPTIONS_MAX: Final = 64
 _cells_of: Final = msgspec.json.Decoder(dict[str, str]).decode
 _members_of: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
@@ -81,6 +88,7 @@ class FileOptions(msgspec.Struct, frozen=True):
         infers_numbers: whether a CSV column that holds only numbers, nulls and empty cells is written as numbers.
         infers_types: whether the same also holds for booleans, dates and times.
         avro: how to write the values as Avro. Only its presence is part of the fingerprint.
+        time_field: the field that has each record's timestamp.
     """
 
     text: InputOptions | None
@@ -89,6 +97,7 @@ class FileOptions(msgspec.Struct, frozen=True):
     infers_numbers: bool = False
     infers_types: bool = False
     avro: AvroTarget | None = None
+    time_field: TimeField | None = None
 
     def identity(self) -> str:
         """Describe the options. Brokers store a hash of this, so the text for given options must never change."""
@@ -97,7 +106,38 @@ class FileOptions(msgspec.Struct, frozen=True):
         nulls = tuple(sorted(self.value_format.nulls))
         always = {"text": self.text, "key_field": self.key_field, "nulls": nulls, "infers_numbers": self.infers_numbers}
         later = {name: True for name, is_set in (("infers_types", self.infers_types), ("avro", self.avro)) if is_set}
-        return ascii(msgspec.to_builtins(always | notation | later))
+        timed = {} if self.time_field is None else {"time_field": self.time_field.name}
+        return ascii(msgspec.to_builtins(always | notation | later | timed))
+
+    def earlier_identities(self) -> Iterator[str]:
+        """Describe the options as they were before some were added, beginning with the fewest additions."""
+        pending = [self]
+        seen = {self.identity()}
+        for options in pending:  # A breadth-first search, so the list grows.
+            for fewer in _without_one(options):
+                if (identity := fewer.identity()) not in seen:
+                    seen.add(identity)
+                    pending.append(fewer)
+                    yield identity
+
+
+def _without_one(options: FileOptions) -> Iterator[FileOptions]:
+    stated = options.value_format
+    yield from _with_one_default(options)
+    yield from (replace(options, value_format=each) for each in _with_one_default(stated))
+    for marker in stated.nulls:
+        yield replace(options, value_format=replace(stated, nulls=[each for each in stated.nulls if each != marker]))
+    if options.text is not None:
+        fewer = (each for each in _with_one_default(options.text) if each.format == options.text.format)
+        yield from (replace(options, text=each) for each in fewer)
+    if options.infers_types:
+        yield replace(options, infers_types=False, infers_numbers=True)
+
+
+def _with_one_default(options: _Options) -> Iterator[_Options]:
+    for field in msgspec.structs.fields(options):
+        if not field.required:
+            yield replace(options, **{field.name: field.default})
 
 
 @contextmanager
@@ -118,6 +158,7 @@ class LoadedFile:
         self._options = options
         self._say = say
         self._readers = ExitStack()
+        self._format = options.value_format
         self._state = self._current_state()
         self._types = CsvTypes(
             options.value_format, infers_numbers=options.infers_numbers, infers_types=options.infers_types
@@ -127,17 +168,15 @@ class LoadedFile:
         """End a read that a failed load has abandoned, because the garbage collector cannot close its event loop."""
         self._readers.close()
 
-    def fingerprint(self) -> str:
-        """Identify the file's bytes and the options."""
-        self._stream.seek(0)
-        digest = hashlib.sha256(self._options.identity().encode())
-        while chunk := self._stream.read(1 << 20):
-            digest.update(chunk)
-        return digest.hexdigest()
+    def fingerprints(self) -> Fingerprints:
+        earlier = islice(self._options.earlier_identities(), _EARLIER_OPTIONS_MAX)
+        return Fingerprints(self._stream, self._options.identity(), earlier)
 
     def advice(self) -> list[str]:
         """Name the options that would turn text columns into numbers or dates. Call this after `rows`."""
-        return [] if self._options.avro else list(self._types.advice())
+        if self._options.avro:
+            return []
+        return [*advise_proven(self._options.value_format, self._format), *self._types.advice()]
 
     def rows(self, progress: Progress) -> Iterator[pa.RecordBatch]:
         """Yield the records. Raises `InputError`."""
@@ -153,19 +192,24 @@ class LoadedFile:
         status = os.fstat(self._stream.fileno())
         return status.st_size, status.st_mtime_ns
 
+    def _check_columns(self, names: list[str]) -> None:
+        if len(set(names)) < len(names):
+            raise InputError(f"{self._name} has two columns with one name", hint="Rename one.")
+        time_field = self._options.time_field
+        for role, name in (("key", self._options.key_field), ("timestamp", time_field and time_field.name)):
+            if name is not None and name not in names:
+                raise InputError(
+                    f"{self._name} has no column {name!r} to use as the {role}",
+                    hint=f"Its columns are: {', '.join(names)}.",
+                )
+
     def _parquet_rows(self, progress: Progress) -> Iterator[pa.RecordBatch]:
         key_field, avro, count, encoder = self._options.key_field, self._options.avro, 0, None
         try:
             parquet = ParquetBatches(self._stream, self._name)
             added = {name: text for name, text in self._folder_columns.items() if name not in parquet.names}
             names = [*parquet.names, *added]
-            if len(set(names)) < len(names):
-                raise InputError(f"{self._name} has two columns with one name", hint="Rename one.")
-            if key_field is not None and key_field not in names:
-                raise InputError(
-                    f"{self._name} has no column {key_field!r} to use as the key",
-                    hint=f"Its columns are: {', '.join(names)}.",
-                )
+            self._check_columns(names)
             progress.total = parquet.row_count
             for batch in parquet:
                 columns = [
@@ -174,6 +218,8 @@ class LoadedFile:
                 ]
                 rows = pa.RecordBatch.from_arrays(columns, names=names)
                 records = encode_rows(rows, key_column=key_field)
+                if (time_field := self._options.time_field) is not None:
+                    records = records.append_column("timestamp", time_field.of_rows(rows, first_number=count + 1))
                 if avro is None:
                     yield records.append_column("headers", types_header(rows))
                 else:
@@ -187,12 +233,29 @@ class LoadedFile:
                 hint="Check that the file is complete, or pass another --format.",
             ) from error
 
-    def _text_rows(self, text: InputOptions, progress: Progress) -> Iterator[pa.RecordBatch]:
-        options, count = self._options, 0
-        for items in self._items(text, lambda _: None) if text.format == "csv" else ():
+    def _find_types(self, text: InputOptions) -> None:
+        options = self._options
+        separator = self._observe(text)
+        if options.infers_types and options.avro is None:  # An Avro schema may declare such a column as text.
+            self._format = self._types.proven_format(separator)
+        if self._format != options.value_format:
+            self._types = CsvTypes(self._format, infers_numbers=True, infers_types=True)
+            self._observe(text)
+        self._types.finish(separator)
+
+    def _observe(self, text: InputOptions) -> str | None:
+        """Pass the rows to the types, and return the field separator."""
+        reader = InputReader(self._stream, text)
+        for items in self._items(reader):
             self._types.observe([(line, _cells_of(row)) for line, row in items])
             if not self._types.is_typed:  # The first rows are enough for the advice.
                 break
+        return reader.separator
+
+    def _text_rows(self, text: InputOptions, progress: Progress) -> Iterator[pa.RecordBatch]:
+        options, count = self._options, 0
+        if text.format == "csv":
+            self._find_types(text)
         declaration = None if options.avro else self._types.declaration()
         converter = RecordOptions(
             topic="",
@@ -206,14 +269,21 @@ class LoadedFile:
             encoding=None if options.avro is None else RecordEncoding(options.avro.encoder()),
         )
         progress.total = self._state[0]
-        for items in self._readers.enter_context(closing(self._items(text, self._say))):
+        for items in self._readers.enter_context(closing(self._items(InputReader(self._stream, text, say=self._say)))):
+            values = items
             if options.value_format.nulls or self._types.is_typed:
-                items[:] = [(line, self._types.convert(_cells_of(row))) for line, row in items]
-            if self._folder_columns:
-                items[:] = [(line, self._with_folder_columns(row)) for line, row in items]
-            yield _batch_of([record for line, item in items if (record := converter.record_of(item, number=line))])
+                values = [(line, self._types.convert(_cells_of(row))) for line, row in items]
+            records = [converter.record_of(item, number=line) for line, item in self._completed(values)]
+            batch = _batch_of(list(filter(None, records)))  # A printed transaction marker gives no record.
+            if options.time_field is not None:
+                times = options.time_field.of_items(list(compress(self._completed(items), records)))
+                batch = batch.drop_columns(["timestamp"]).append_column("timestamp", times)
+            yield batch
             count += len(items)
             progress.update(count, done=self._stream.tell())
+
+    def _completed(self, items: list[Item]) -> list[Item]:
+        return [(line, self._with_folder_columns(row)) for line, row in items] if self._folder_columns else items
 
     def _with_folder_columns(self, row: bytes) -> bytes:
         if not row.startswith(b"{"):
@@ -221,9 +291,9 @@ class LoadedFile:
         members = _members_of(row)
         return msgspec.json.encode(members | {k: v for k, v in self._folder_columns.items() if k not in members})
 
-    def _items(self, text: InputOptions, say: Callable[[str], None]) -> Generator[list[Item], None, None]:
+    def _items(self, reader: InputReader) -> Generator[list[Item], None, None]:
         self._stream.seek(0)
-        chunks = InputReader(self._stream, text, say=say).chunks()
+        chunks = reader.chunks()
 
         async def next_chunk() -> list[Item] | None:
             return await anext(chunks, None)

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from exactlog.core.group.limits import SINK_PREFIX
 from exactlog.core.model.errors import DamageError
+from exactlog.pipeline.load.fingerprints import Fingerprints
 from exactlog.pipeline.write.batch_record import INPUTS_MAX, METADATA_LENGTH_MAX, InputChangedError
 
 FOLDERS_MAX: Final = 8
@@ -52,11 +53,19 @@ class Loaded(Struct, frozen=True, omit_defaults=True):
         contents: the fingerprint of its bytes and of the options.
         address: None if the record had no room for it, or 0.3.0 loaded the file.
         is_empty: whether it had no rows.
+        data: the fingerprint of its bytes alone. None if the record had no room for it, or is older than 0.5.0.
+        ends: for each partition that may have its rows, an offset after them. Only the record of the address has it.
     """
 
     contents: str
     address: str | None = None
     is_empty: bool = msgspec.field(default=False, name="empty")
+    data: str | None = None
+    ends: dict[int, int] | None = None
+
+    def covers(self, file: Fingerprints) -> bool:
+        """Return whether this load has written a file's rows. Other options may find rows where it found none."""
+        return self.contents == file.contents if self.is_empty else file.matches(self.contents, self.data)
 
 
 class History(Struct, frozen=True):
@@ -97,13 +106,15 @@ def legacy_group(topic: str, name: str) -> str:
     return f"{SINK_PREFIX}load-{topic}-{_digest(name).hex()[:16]}"
 
 
-def encode_loads(loads: Sequence[Loaded]) -> str:
-    """Encode the newest loads as ASCII. If they are too long, the oldest lose their addresses."""
+def encode_loads(loads: Sequence[Loaded], *, is_of_address: bool = False) -> str:
+    """Encode the newest loads as ASCII. If they are too long, the oldest lose what their record needs least."""
     files = list(loads[-INPUTS_MAX:])
-    for index, loaded in enumerate(files):
-        if len(_encoded(files)) <= METADATA_LENGTH_MAX:
-            break
-        files[index] = replace(loaded, address=None)
+    excess = len(_encoded(files)) - METADATA_LENGTH_MAX
+    for field in ("address", "ends", "data") if is_of_address else ("data", "address"):
+        for index, loaded in enumerate(files):
+            if excess > 0:
+                files[index] = replace(loaded, **{field: None})
+                excess -= len(_encoded([loaded])) - len(_encoded([files[index]]))
     return _encoded(files)
 
 
@@ -113,7 +124,7 @@ def decode_loads(metadata: str, *, group_id: str) -> list[Loaded]:
         return []
     hint = "Use the version of exactlog that wrote it. If you delete the group, the file is loaded again."
     try:
-        decoded = msgspec.convert(json.loads(metadata), _Metadata)
+        decoded = msgspec.convert(json.loads(metadata), _Metadata, str_keys=True)
     except ValueError as error:
         raise DamageError(f"the load record in group {group_id} is malformed: {error}", hint=hint) from error
     if decoded.v != _FORMAT_VERSION:
@@ -132,7 +143,7 @@ def namesakes(file: FileIdentity, records: Mapping[str, Sequence[Loaded]]) -> li
 
 
 def legacy_history(
-    file: FileIdentity, contents: str, records: Mapping[str, Sequence[str]], *, by_path: bool
+    file: FileIdentity, hashes_of_file: Fingerprints, records: Mapping[str, Sequence[str]], *, by_path: bool
 ) -> History:
     """Classify what earlier releases recorded under the file's names: fingerprints, with folder hashes after an `@`."""
     nearest_first = file.folders[::-1][:FOLDERS_MAX]
@@ -147,34 +158,41 @@ def legacy_history(
                 continue
             elif not has_hashes:
                 # The oldest records know no directory, so they stand for any address, as they always have.
-                if earlier == contents or (name == file.name and not by_path):
+                if hashes_of_file.matches(earlier) or (name == file.name and not by_path):
                     history.here.append(Loaded(earlier))
             elif hashes.startswith(hashes_in_name):
                 history.elsewhere.append(Loaded(earlier))
     return history
 
 
-def decide(file: Loaded, history: History, *, topic: str, is_new: bool, by_path: bool) -> Decision:
+def decide(
+    file: Loaded, hashes: Fingerprints, history: History, *, topic: str, is_new: bool, by_path: bool
+) -> Decision:
     """Decide whether a file is loaded now.
 
     Raises:
         InputChangedError: rows of other contents were loaded from its address, and `is_new` is not set.
     """
-    others = [each for each in history.here if each.contents != file.contents]
+    others = [each for each in history.here if not each.covers(hashes)]
+    if same := [each for each in history.here if each.covers(hashes)]:
+        kept = replace(same[-1], address=file.address, data=file.data)
+        return Decision(is_skipped=True, at_address=[*others, kept], under_name=replace(kept, ends=None))
     at_address = [*others, file]
-    if len(others) < len(history.here):
-        return Decision(is_skipped=True, at_address=at_address, under_name=file)
-    has_loaded_rows = not all(each.is_empty for each in others)
-    if has_loaded_rows and not is_new:
+    if (with_rows := [each for each in others if not each.is_empty]) and not is_new:
+        difference = "contents"
+        hint = "To add all its records to those loaded earlier, load this file by itself with --new."
+        if with_rows[-1].data is None:
+            difference = "contents or options"
+            hint = f"If only the options have changed, repeat the load once with the earlier ones. Otherwise: {hint}"
         raise InputChangedError(
-            f"{file.address} was already loaded into topic {topic}, with other contents or options; nothing was "
+            f"{file.address} was already loaded into topic {topic}, with other {difference}; none of its rows were "
             "written now",
-            hint="To add all records of this file to those loaded earlier, pass --new.",
+            hint=hint,
         )
     elsewhere = [each for each in history.elsewhere if not each.is_empty]
     if by_path or not elsewhere:
         return Decision(is_skipped=False, at_address=at_address, under_name=file)
-    if equal := [each for each in elsewhere if each.contents == file.contents]:
+    if equal := [each for each in elsewhere if each.covers(hashes)]:
         warning = (
             f"skipped {file.address}, because it has the name and the contents of {_described(equal[-1])}, which is "
             f"loaded, so its directory may have moved. If it is another file, repeat the load with {_BY_PATH}."
@@ -183,7 +201,7 @@ def decide(file: Loaded, history: History, *, topic: str, is_new: bool, by_path:
         return Decision(is_skipped=True, at_address=others, under_name=equal[-1], warning=warning)
     warning = (
         f"loaded {file.address}, although {_described(elsewhere[-1])} was loaded under the same name with other "
-        f"contents or options. If it is that file after a move, the rows that both have are now in topic {topic} "
+        f"contents. If it is that file after a move, the rows that both have are now in topic {topic} "
         f"twice. If it is another file, pass {_BY_PATH}, which goes by the address alone."
     )
     return Decision(is_skipped=False, at_address=at_address, under_name=file, warning=warning)

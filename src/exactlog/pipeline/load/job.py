@@ -6,7 +6,7 @@ be retried or run twice at once, and the driver has nothing to commit.
 
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Unpack
@@ -45,6 +45,7 @@ def load_files(
     topic: str,
     file_format: str | None = None,
     key_field: str | None = None,
+    timestamp_field: str | None = None,
     infer_numbers: bool = False,
     infer_types: bool = False,
     encoding: str | None = None,
@@ -67,15 +68,17 @@ def load_files(
         spark: a session, such as that of `exactlog.pipeline.session()`.
         sources: files, directories or patterns, at a bucket's URL or on a file system that all machines mount.
         bootstrap: the `host:port` of a Kafka-compatible broker.
-        topic: the target topic.
+        topic: the target topic. A missing one is created with unlimited retention.
         file_format: `csv`, `json`, `jsonl` or `parquet`. None uses the extension of each file.
         key_field: the field or column that holds the key.
+        timestamp_field: the field or column that holds each record's time. The default is the time of the load.
         infer_numbers: whether to write the CSV columns that hold only numbers as JSON numbers.
-        infer_types: whether to find booleans, dates and times too.
+        infer_types: whether to find booleans, dates, times and each file's notation too.
         encoding: the text encoding. None means UTF-8 or UTF-16.
         separator: the CSV field separator. None detects it.
         skip_lines: the number of lines above the CSV header. None detects it.
-        new: whether to load a file although other contents were loaded from its address before.
+        new: whether to load a file although other contents were loaded from its address before. If `sources` is one
+            file, it is also loaded again after its rows have expired.
         by_path: whether to know files by their addresses alone. Otherwise a file that has the name and the contents of
             a loaded one is skipped with a warning, because its directory may have moved.
         compression: none, gzip, snappy, lz4 or zstd.
@@ -86,7 +89,7 @@ def load_files(
             which say how CSV cells are written. `registry`, the URL of a schema registry, writes the values as Avro.
 
     Raises:
-        InputChangedError: a file was loaded before with other contents or options.
+        InputChangedError: a file was loaded before with other contents.
         ExactlogError: the arguments or a file are invalid, or Spark or the broker failed. Nothing of a bad file is
             committed, and the other files are loaded.
     """
@@ -106,6 +109,7 @@ def load_files(
         topic=topic,
         file_format=file_format,
         key_field=key_field,
+        timestamp_field=timestamp_field,
         value_format=replace(stated, registry=None),
         infers_numbers=infer_numbers,
         infers_types=infer_types,
@@ -127,24 +131,29 @@ def load_files(
 def load_in_tasks(tasks: Tasks, files: Sequence[FileLoad], *, say: Callable[[str], None]) -> list[FileOutcome]:
     """Load all good files. Then raise the error of the first bad one, and log those of the others."""
     outcomes: list[FileOutcome] = []
-    failures: dict[str, PackedError] = {}
+    failures: dict[str, ExactlogError] = {}
     for result in tasks.run(_load_group, _groups(files, tasks.cores * _TASKS_PER_CORE)):
         outcomes += result.outcomes
-        failures |= result.failures
+        failures |= {name: packed.error() for name, packed in result.failures.items()}
         for line in result.messages:
             say(line)
         for line in result.warnings:
             _log.warning("%s", line)
-    if not failures:
-        return outcomes
+    if failures:
+        raise first_failure(failures, loaded_count=len(outcomes))
+    return outcomes
+
+
+def first_failure(failures: Mapping[str, ExactlogError], *, loaded_count: int) -> ExactlogError:
+    """Return the error of the first failed file, and log those of the others."""
     first, *others = sorted(failures)
     for name in others:
-        _log.error("%s: %s", name, failures[name].error())
-    error = failures[first].error()
+        _log.error("%s: %s", name, failures[name])
+    error = failures[first]
     error.args = (f"{first}: {error}",)
-    counts = f"{len(failures)} file(s) failed. The other {len(outcomes)} are loaded, and a repeated load skips them."
+    counts = f"{len(failures)} file(s) failed. The other {loaded_count} are loaded, and a repeated load skips them."
     error.hint = f"{error.hint} {counts}".strip()
-    raise error
+    return error
 
 
 class _TaskResult(Struct):

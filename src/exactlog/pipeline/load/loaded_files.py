@@ -5,40 +5,35 @@ file's records, which `file_records` defines.
 """
 
 import time
-from collections.abc import Callable, Iterable
-from functools import partial
-from itertools import chain
+from collections.abc import Callable, Iterable, Iterator
+from functools import cached_property, partial
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.client.ports import Client
-from exactlog.client.transactions import ONGOING
+from exactlog.client.transactions import ONGOING, SharedTransaction
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.errors import NotFoundError
-from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.topic_name import is_internal
 from exactlog.pipeline.connection import Connection
+from exactlog.pipeline.load.earlier_loads import earlier_loads, read_loads
 from exactlog.pipeline.load.file_records import (
     Decision,
     FileIdentity,
-    History,
     Loaded,
     address_group,
     decide,
-    decode_loads,
     encode_loads,
-    legacy_group,
-    legacy_history,
     name_group,
-    namesakes,
 )
+from exactlog.pipeline.load.fingerprints import Fingerprints
+from exactlog.pipeline.load.loaded_rows import create_if_missing, end_offsets
 from exactlog.pipeline.load.part_files import PartDirectory, directory_group
-from exactlog.pipeline.write.batch_input import fingerprint
-from exactlog.pipeline.write.batch_record import parse_records
 from exactlog.pipeline.write.client_thread import ClientThread
-from exactlog.pipeline.write.sink_transaction import CONTACT_SETTINGS, RECORD_PARTITION, begin
+from exactlog.pipeline.write.sink_transaction import CONTACT_SETTINGS, begin
 from exactlog.pipeline.write.task_writer import write_alone
 from exactlog.pipeline.write.write_options import SINK_PREFIX, parse_write_options
 
@@ -72,10 +67,12 @@ def load_records(
     connection: Connection,
     topic: str,
     file: FileIdentity,
-    contents: str,
+    hashes: Fingerprints,
     warn: Callable[[str], None],
+    say: Callable[[str], None] = lambda _: None,
     directory: PartDirectory | None = None,
     is_new: bool = False,
+    is_named_alone: bool = False,
     by_path: bool = False,
     compression: Compression = Compression.NONE,
     transaction_timeout_ms: int | None = None,
@@ -85,10 +82,12 @@ def load_records(
 
     Args:
         rows: batches with columns from `write_options.COLUMN_TYPES`. An error while reading them aborts the load.
-        contents: any text that identifies the file's contents and how they are read.
-        warn: receives the warning about a known name at another address, or about an overwritten directory.
+            Those of a skipped file are not read.
+        warn: receives the warnings.
+        say: receives the explanation of a skip.
         directory: the state of the file's directory, if it is one of Spark's part files.
         is_new: whether to load contents that differ from those loaded from this address.
+        is_named_alone: whether the user named only this file. `is_new` then also reloads it if its rows have expired.
         by_path: whether to ignore the files of the same name at other addresses.
         is_repeated_task: whether an earlier attempt of the same Spark task may still be writing the file.
 
@@ -101,66 +100,94 @@ def load_records(
     if transaction_timeout_ms is not None:
         named["transactionTimeoutMs"] = str(transaction_timeout_ms)
     options = replace(parse_write_options(connection.options() | named), txn_app_id=group_id.removeprefix(SINK_PREFIX))
-    batches = (batch for batch in rows if batch.num_rows)
-    first = next(batches, None)  # A file that cannot be read at all must not create the topic.
-    own = Loaded(str(fingerprint(contents)), file.address, is_empty=first is None)
-    if is_repeated_task:
-        _wait_while_written(connection, group_id)
-    # This aborts the transaction of a killed load, and waits until the record of the address is final.
-    transaction = begin(options, group_id)
+    unread = _UnreadRows(rows)
+    read_earlier = partial(
+        earlier_loads,
+        topic=topic,
+        file=file,
+        hashes=hashes,
+        is_part=directory is not None,
+        is_new=is_new,
+        is_named_alone=is_named_alone,
+        by_path=by_path,
+    )
     with ClientThread(connection, CONTACT_SETTINGS) as thread:
-        history = thread.run(partial(_history, topic=topic, file=file, contents=own.contents, by_path=by_path))
-        decision = decide(own, history, topic=topic, is_new=is_new, by_path=by_path)
-        if directory is not None and not is_new:
-            parts = thread.run(partial(_read_loads, group_id=directory_group(topic, file.address), topic=topic))
-            decision = directory.revise(decision, own, parts, by_path=by_path)
+        read_address = partial(read_loads, group_id=group_id, topic=topic)
+        at_address = thread.run(read_address)
+        earlier = thread.run(read_earlier)
+        known = earlier.load_of(hashes)
+        # An unknown file is read first, so that an unreadable one creates no topic and fences no other attempt.
+        is_empty = unread.is_empty if known is None else known.is_empty
+        if known is None:
+            thread.run(partial(create_if_missing, topic=topic, warn=warn))
+        if is_repeated_task:
+            _wait_while_written(connection, group_id)
+        # This aborts the transaction of a killed load, and waits until the record of the address is final.
+        transaction = begin(options, group_id)
+        if thread.run(read_address) != at_address:
+            earlier = thread.run(read_earlier)
+    own = Loaded(hashes.contents, file.address, is_empty=is_empty, data=hashes.data)
+    decision = decide(own, hashes, earlier.history, topic=topic, is_new=is_new, by_path=by_path)
+    if directory is not None:
+        decision = directory.revise(decision, own, hashes, earlier.parts, by_path=by_path)
     # A skipped file commits its records too. Apache Kafka would otherwise expire them, and a regular load of a
     # directory would then write the file again.
-    written = () if decision.is_skipped or first is None else chain([first], batches)
-    records = partial(_new_records, topic=topic, file=file, decision=decision, own=own, directory=directory)
-    outcome = write_alone(options, transaction, written, own_records=records)
+    records = partial(
+        _new_records, topic=topic, file=file, decision=decision, own=own, directory=directory, shared=transaction.shared
+    )
+    outcome = write_alone(options, transaction, () if decision.is_skipped else unread, own_records=records, warn=warn)
     if decision.warning is not None:
         warn(decision.warning)
+    if decision.is_skipped:
+        reason = earlier.explain_skip(hashes, wants_reload=is_new and is_named_alone)
+        say(f"{file.name} is already loaded into {topic}; nothing was written{reason}")
     count = sum(each.count for each in outcome.written)
     return LoadReport(topic, count, is_skipped=decision.is_skipped, skipped_files=int(decision.is_skipped))
 
 
-async def _history(client: Client, *, topic: str, file: FileIdentity, contents: str, by_path: bool) -> History:
-    """Read the records that concern a file. One that its address lists as loaded needs no others."""
-    here = await _read_loads(client, address_group(topic, file.address), topic)
-    if any(each.contents == contents for each in here):
-        return History(here)
-    current: dict[str, list[Loaded]] = {}
-    legacy: dict[str, list[str]] = {}
-    for name in (*sorted(file.aliases), file.name):
-        if not by_path and name not in file.shared_aliases:
-            current[name] = await _read_loads(client, name_group(topic, name), topic)
-        if recorded := parse_records(await client.list_committed_offsets(legacy_group(topic, name))).get(topic):
-            legacy[name] = list(recorded.inputs.values())
-    old = legacy_history(file, contents, legacy, by_path=by_path)
-    by_contents = {each.contents: each for each in (*old.here, *here)}
-    return History(list(by_contents.values()), [*old.elsewhere, *namesakes(file, current)])
+class _UnreadRows:
+    """The rows of a file, which are not parsed until they are needed."""
+
+    def __init__(self, rows: "Iterable[pa.RecordBatch]") -> None:
+        self._batches = (batch for batch in rows if batch.num_rows)
+
+    @cached_property
+    def _first(self) -> "list[pa.RecordBatch]":
+        return list(islice(self._batches, 1))
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._first
+
+    def __iter__(self) -> "Iterator[pa.RecordBatch]":
+        return chain(self._first, self._batches)
 
 
 async def _new_records(
-    client: Client, *, topic: str, file: FileIdentity, decision: Decision, own: Loaded, directory: PartDirectory | None
+    client: Client,
+    *,
+    topic: str,
+    file: FileIdentity,
+    decision: Decision,
+    own: Loaded,
+    directory: PartDirectory | None,
+    shared: SharedTransaction,
 ) -> dict[str, str]:
     """Encode the file's records. The shared ones are read only now, because loads of other files change them too."""
     group_id = name_group(topic, file.name)
-    earlier = [each for each in await _read_loads(client, group_id, topic) if each != decision.under_name]
+    same = decision.under_name.contents, decision.under_name.address
+    earlier = [each for each in await read_loads(client, group_id, topic) if (each.contents, each.address) != same]
     records = {group_id: encode_loads([*earlier, decision.under_name])}
     if decision.at_address:
-        records[address_group(topic, file.address)] = encode_loads(decision.at_address)
+        *older, last = decision.at_address
+        if last.ends is None and not last.is_empty:  # For the load of an earlier release, today's ends are a bound.
+            last = replace(last, ends=await end_offsets(client, topic, None if decision.is_skipped else shared))
+        records[address_group(topic, file.address)] = encode_loads([*older, last], is_of_address=True)
     if directory is not None:
         group_id = directory_group(topic, file.address)
-        if parts := directory.next_record(await _read_loads(client, group_id, topic), own, decision):
+        if parts := directory.next_record(await read_loads(client, group_id, topic), own, decision):
             records[group_id] = encode_loads(parts)
     return records
-
-
-async def _read_loads(client: Client, group_id: str, topic: str) -> list[Loaded]:
-    committed = (await client.list_committed_offsets(group_id)).get(TopicPartition(topic, RECORD_PARTITION))
-    return [] if committed is None else decode_loads(committed.metadata, group_id=group_id)
 
 
 def _wait_while_written(connection: Connection, transactional_id: str) -> None:

@@ -14,6 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.pipeline.load.file_records import Decision, Loaded, name_group
+from exactlog.pipeline.load.fingerprints import Fingerprints
 from exactlog.pipeline.write.batch_record import InputChangedError
 
 _PART_FILE: Final = re.compile(r"part-\d+-(?:tid-\d+-)?([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})")
@@ -39,7 +40,9 @@ class PartDirectory(Struct, frozen=True):
     def of(cls, paths: Iterable[str]) -> "PartDirectory":
         return cls(frozenset(filter(None, map(write_id, paths))))
 
-    def revise(self, decision: Decision, file: Loaded, earlier: Sequence[Loaded], *, by_path: bool) -> Decision:
+    def revise(
+        self, decision: Decision, file: Loaded, hashes: Fingerprints, earlier: Sequence[Loaded], *, by_path: bool
+    ) -> Decision:
         """Revise the decision to load a part file, if it replaces loaded ones.
 
         Raises:
@@ -55,7 +58,7 @@ class PartDirectory(Struct, frozen=True):
                 "twice. --by-path (by_path=True) prevents that. If the rows are new, --new omits this warning."
             )
             return replace(decision, warning=warning)
-        if any(each.contents == file.contents for each in earlier):
+        if any(each.covers(hashes) for each in earlier):
             return replace(decision, is_skipped=True)
         raise InputChangedError(
             f"{file.address} may repeat loaded rows: {problem}; nothing was written now",

@@ -17,8 +17,9 @@ from exactlog.pipeline.load.file_reader import AvroTarget, FileOptions, Progress
 from exactlog.pipeline.load.file_records import FileIdentity
 from exactlog.pipeline.load.loaded_files import LoadReport, load_records
 from exactlog.pipeline.load.part_files import PartDirectory, write_id
-from exactlog.pipeline.load.sources import SourceFile, find_files
-from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
+from exactlog.pipeline.load.sources import SourceFile, find_files, is_unfinished
+from exactlog.pipeline.load.time_field import TimeField
+from exactlog.pipeline.typed.value_conventions import EPOCH_UNITS, PLAIN, ValueFormat
 
 SUFFIXES: Final = {
     ".csv": "csv",
@@ -38,6 +39,7 @@ class LoadOptions(Struct, frozen=True, kw_only=True):
     topic: str
     file_format: str | None = None
     key_field: str | None = None
+    timestamp_field: str | None = None
     value_format: ValueFormat = PLAIN
     infers_numbers: bool = False
     infers_types: bool = False
@@ -93,17 +95,18 @@ class FileLoad(Struct, frozen=True):
                 connection=options.connection,
                 topic=options.topic,
                 file=self.identity,
-                contents=opened.fingerprint(),
+                hashes=opened.fingerprints(),
+                say=say,
                 warn=warn,
                 directory=self.directory,
                 by_path=options.by_path,
                 is_new=options.is_new,
+                is_named_alone=self.source.is_named_alone,
                 compression=options.compression,
                 transaction_timeout_ms=options.transaction_timeout_ms,
                 is_repeated_task=is_repeated_task,
             )
         if report.is_skipped:
-            say(f"{name} is already loaded into {options.topic}; nothing was written")
             return FileOutcome(is_skipped=True)
         if not self.is_alone:
             say(f"{name}: loaded {report.records} record(s)")
@@ -119,8 +122,12 @@ def plan_load(addresses: Sequence[str], options: LoadOptions) -> list[FileLoad]:
     if not files:
         return []
     formats = [options.file_format or _format_of(file.name) for file in files]
+    time_field = None
+    if options.timestamp_field is not None:
+        time_field = TimeField(options.timestamp_field, options.value_format)
+        options = replace(options, value_format=_for_cells(options.value_format, formats))
     _check_notation(options.value_format, formats, infers=options.infers_numbers or options.infers_types)
-    readings = {name: _reading(name, _options_for(name, formats, options)) for name in sorted(set(formats))}
+    readings = {name: _reading(name, _options_for(name, formats, options), time_field) for name in sorted(set(formats))}
     names = {file.name for file in files}
     return [
         FileLoad(file, readings[name], options, file.identity(names), is_alone=len(files) == 1, directory=directory)
@@ -146,7 +153,7 @@ def summarize(topic: str, outcomes: Sequence[FileOutcome], *, say: Callable[[str
     if any(outcome.has_text_numbers for outcome in outcomes):
         say(
             "numbers were written as text; give --schema or schema= to a query or an export, "
-            "or load with --infer-types or infer_types=True"
+            "or load later files with --infer-types or infer_types=True"
         )
     advice = dict.fromkeys(line for outcome in outcomes for line in outcome.advice)
     for line in advice:
@@ -173,7 +180,7 @@ def _options_for(file_format: str, formats: Sequence[str], options: LoadOptions)
     return options
 
 
-def _reading(file_format: str, options: LoadOptions) -> FileOptions:
+def _reading(file_format: str, options: LoadOptions, time_field: TimeField | None) -> FileOptions:
     if file_format not in SUFFIXES.values():
         raise InputError(f"the format must be csv, json, jsonl or parquet, not {file_format!r}")
     text = None
@@ -184,8 +191,21 @@ def _reading(file_format: str, options: LoadOptions) -> FileOptions:
     elif options.separator is not None or options.skip_lines is not None:
         raise InputError("--separator and --skip-lines require --format csv")
     return FileOptions(
-        text, options.key_field, options.value_format, options.infers_numbers, options.infers_types, options.avro
+        text,
+        options.key_field,
+        options.value_format,
+        options.infers_numbers,
+        options.infers_types,
+        options.avro,
+        time_field,
     )
+
+
+def _for_cells(stated: ValueFormat, formats: Sequence[str]) -> ValueFormat:
+    """Leave out the statements that only the timestamp field can use."""
+    if "csv" not in formats:
+        return replace(stated, date_format=None, timestamp_format=None, time_zone=None)
+    return replace(stated, timestamp_format=None) if stated.timestamp_format in EPOCH_UNITS else stated
 
 
 def _check_notation(stated: ValueFormat, formats: list[str], *, infers: bool) -> None:
@@ -197,9 +217,12 @@ def _check_notation(stated: ValueFormat, formats: list[str], *, infers: bool) ->
 
 def _format_of(name: str) -> str:
     file_format = SUFFIXES.get(PurePosixPath(name).suffix.lower())
+    if file_format is None and is_unfinished(name):
+        raise InputError(f"{name} looks like an unfinished upload", hint="Load it when it has its final name.")
     if file_format is None:
         raise InputError(
             f"the name {name} does not show the file's format",
-            hint="Pass --format, or select the other files with a pattern such as '*.csv'.",
+            hint="Select the other files with a pattern such as '*.csv'. If this one is complete and has its final "
+            "name, pass --format.",
         )
     return file_format

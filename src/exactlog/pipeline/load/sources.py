@@ -25,6 +25,11 @@ from exactlog.pipeline.locations import Location, parse_location
 _log = logging.getLogger("exactlog.pipeline")
 
 _WILDCARD: Final = re.compile(r"[*?\[]")
+_UNFINISHED: Final = re.compile(
+    r"\.(part|partial|filepart|(cr|op)?download|(gs)?tmp|temp|uploading|inprogress|incomplete|_copying_)(/|$)"
+    r"|\.(csv|tsv|jsonl?|ndjson|parquet|gz)\.(?![0-9]{8})[0-9a-f]{8}$",  # the random suffix of the AWS CLI
+    re.IGNORECASE,
+)
 _GZIP_MAGIC: Final = b"\x1f\x8b"
 _NULL_FOLDER: Final = "__HIVE_DEFAULT_PARTITION__"
 _COPY_BYTES: Final = 8 * 1024 * 1024
@@ -35,10 +40,12 @@ class SourceFile(Struct, frozen=True):
 
     Attributes:
         name: its path below the directory or the fixed part of the pattern, without `.gz`.
+        is_named_alone: whether the load's only argument is this file.
     """
 
     location: Location
     name: str
+    is_named_alone: bool = False
 
     def identity(self, names_in_load: Collection[str]) -> FileIdentity:
         """Return the address and the names under which loads record the file."""
@@ -63,7 +70,8 @@ class SourceFile(Struct, frozen=True):
 def find_files(addresses: Sequence[str]) -> list[SourceFile]:
     """List the files that the addresses name, each once, in the order of their paths.
 
-    An empty directory is a day without data, so it only causes a warning.
+    An empty directory is a day without data, so it only causes a warning. Unfinished uploads are left out, because
+    they would be loaded again under their final names, unless all addresses ask for such names.
 
     Raises:
         InputError: an address is missing, matches none of a directory's files, or names a pipe or a table.
@@ -71,6 +79,8 @@ def find_files(addresses: Sequence[str]) -> list[SourceFile]:
     """
     roots = []
     files: dict[str, Location] = {}
+    is_named_alone = False
+    wants_unfinished = all(is_unfinished(posixpath.basename(address)) for address in addresses)
     for address in addresses:
         location = parse_location(address, what="source")
         if location.is_local:
@@ -82,13 +92,28 @@ def find_files(addresses: Sequence[str]) -> list[SourceFile]:
             if not _is_empty_directory(roots[-1]):
                 raise InputError(f"{address} names no file", hint=hint)
             _log.warning("%s has no files to load. %s", roots[-1], hint)
-        files |= {each.url: each for each in found}
+        is_named_alone = len(addresses) == 1 and found == [location]
+        files |= {each.url: each for each in (found if wants_unfinished else _finished(found, root))}
     if len({each.is_local for each in roots}) > 1:
         raise InputError("local files and objects of a bucket cannot be loaded together", hint="Run two loads.")
     common = posixpath.commonpath([each.path for each in roots])
     return [
-        SourceFile(each, _without_gz(each.path.removeprefix(common).lstrip("/"))) for _, each in sorted(files.items())
+        SourceFile(each, _without_gz(each.path.removeprefix(common).lstrip("/")), is_named_alone)
+        for _, each in sorted(files.items())
     ]
+
+
+def is_unfinished(name: str) -> bool:
+    """Return whether a relative path has a suffix that programs use until a transfer is complete."""
+    return _UNFINISHED.search(name) is not None
+
+
+def _finished(files: Sequence[Location], root: str) -> Iterator[Location]:
+    for file in files:
+        if is_unfinished(file.path.removeprefix(root)):
+            _log.warning("left out %s, because its name marks an unfinished upload", file)
+        else:
+            yield file
 
 
 @contextmanager
@@ -149,7 +174,8 @@ def _expand(location: Location) -> tuple[str, list[Location]]:
 
 
 def _is_empty_directory(location: Location) -> bool:
-    return location.info().type == FileType.Directory and next(_matches(location, []), None) is None
+    names = (each.path.removeprefix(location.path) for each in _matches(location, []))
+    return location.info().type == FileType.Directory and all(map(is_unfinished, names))
 
 
 def _matches(folder: Location, patterns: Sequence[str]) -> Iterator[Location]:

@@ -1,6 +1,7 @@
 """Finds the types of CSV columns, and turns their cells into JSON numbers, booleans and ISO 8601 times.
 
-A column gets a type only if all its cells fit it. Otherwise it stays text, so no cell is ever lost.
+A column gets a type only if all its cells fit it. Otherwise it stays text, so no cell is ever lost. It also stays text
+if the rest of the file suggests another reading, as `12,50` in one column does for `1.234` in another.
 """
 
 import re
@@ -12,9 +13,10 @@ from typing import Final
 import msgspec
 import pyarrow as pa
 
-from exactlog.pipeline.typed.advice import advise_columns, shortened
+from exactlog.pipeline.typed.advice import advise_columns, comma_flags, filled_cells, shortened
 from exactlog.pipeline.typed.cells import MISFITS, CellRules
 from exactlog.pipeline.typed.infer import number_in_text, time_shape
+from exactlog.pipeline.typed.notations import Notation, form_of, has_ambiguous_points, shown_by, with_proven
 from exactlog.pipeline.typed.shapes import merge
 from exactlog.pipeline.typed.types_header_format import declare
 from exactlog.pipeline.typed.value_conventions import ValueFormat
@@ -24,10 +26,12 @@ _NUMBER: Final = "double"
 _TEXT: Final = "string"
 _TIME_TYPES: Final = {"date": pa.date32(), "timestamp": pa.timestamp("us", "UTC"), "timestamp_ntz": pa.timestamp("us")}
 _SAMPLED_CELLS: Final = 1_000
+_FORMS_MAX: Final = 500
+"""A column with more forms than this is free text."""
 
 
 class CsvTypes:
-    """The types of one file's columns. Pass all rows to `observe` before the first call of `convert`."""
+    """The types of one file's columns. Pass all rows to `observe`, then call `finish`, and only then `convert`."""
 
     def __init__(self, value_format: ValueFormat, *, infers_numbers: bool, infers_types: bool) -> None:
         self._format = value_format
@@ -42,6 +46,9 @@ class CsvTypes:
         self._kinds: dict[str, str] = {}
         self._misfits: dict[str, tuple[int, str]] = {}  # The line and cell that turned a column into text.
         self._samples: dict[str, set[str]] = {}
+        self._forms: dict[str, dict[object, str]] = {}  # One cell of each form, from the whole file.
+        self._shown: set[Notation] = set()
+        self._ambiguous: dict[str, list[str]] = {}
 
     @property
     def is_typed(self) -> bool:
@@ -52,9 +59,11 @@ class CsvTypes:
         """Narrow the types by rows, which come with their line numbers."""
         for name in rows[0][1]:
             sample = self._samples.setdefault(name, set())
-            if self._kinds.get(name) == _TEXT and len(sample) >= _SAMPLED_CELLS:
+            forms = self._forms.setdefault(name, {})
+            if self._kinds.get(name) == _TEXT and len(forms) >= _FORMS_MAX:
                 continue
             lines = {row[name]: line for line, row in reversed(rows)}
+            forms.update({form_of(cell.strip()): cell for cell in lines if cell not in self._format.nulls})
             sample.update(list(lines)[len(sample) - _SAMPLED_CELLS :] if len(sample) < _SAMPLED_CELLS else ())
             for cell, line in sorted(lines.items(), key=lambda item: item[1]):
                 known = self._kinds.get(name)
@@ -66,6 +75,23 @@ class CsvTypes:
                         self._misfits[name] = (line, cell)
                         sample.add(cell)
 
+    def proven_format(self, separator: str | None) -> ValueFormat:
+        """Return the stated format, completed by what the observed rows prove."""
+        return with_proven(self._format, self._columns().values(), separator=separator)
+
+    def finish(self, separator: str | None) -> None:
+        """Leave the columns as text whose points may separate thousands, unless the user has stated the notation."""
+        columns = self._columns()
+        self._shown = shown_by(columns.values())
+        # Spreadsheets separate fields with semicolons where the comma marks fractions.
+        may_have_commas = separator == ";" and Notation.DECIMAL_POINT not in self._shown
+        if self._format.has_comma or not (may_have_commas or Notation.DECIMAL_COMMA in self._shown):
+            return
+        for name, texts in columns.items():
+            if self._kinds.get(name) == _NUMBER and has_ambiguous_points(texts):
+                self._kinds[name] = _TEXT
+                self._ambiguous[name] = texts
+
     def convert(self, row: dict[str, str]) -> bytes:
         """Return a row as a JSON object."""
         return msgspec.json.encode({name: self._cell(name, cell) for name, cell in row.items()})
@@ -76,12 +102,23 @@ class CsvTypes:
 
     def advice(self) -> Iterator[str]:
         """Yield a line for each column that stayed text although it looks like numbers or dates."""
+        for name, texts in self._ambiguous.items():
+            example = next(text for text in texts if "." in text)
+            yield (
+                f"column {name} stays text, because the point in {example!r} may separate thousands; "
+                f"to state the notation, pass {comma_flags(texts, self._shown)}"
+            )
         for name, cells in self._samples.items():
-            lines = list(advise_columns({name: cells}, self._format)) if self._kinds.get(name) == _TEXT else []
+            if self._kinds.get(name) != _TEXT:
+                continue
+            lines = list(advise_columns({name: {*cells, *self._forms[name].values()}}, self._format, self._shown))
             if not lines and name in self._misfits and self._is_mostly_typed(cells):
                 line, cell = self._misfits[name]
                 lines = [f"column {name} stays text, because line {line} has {shortened(repr(cell))}"]
             yield from lines
+
+    def _columns(self) -> dict[str, list[str]]:
+        return {name: filled_cells(forms.values(), self._format) for name, forms in self._forms.items()}
 
     def _is_mostly_typed(self, cells: set[str]) -> bool:
         kinds = [self._kind_of(cell) for cell in cells if cell.strip() and cell not in self._format.nulls]

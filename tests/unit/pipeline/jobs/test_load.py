@@ -157,9 +157,9 @@ def test_columns_that_need_an_option_are_named(load, tmp_path):
     assert advice == {
         "price": "--decimal-comma",
         "day": "--date-format 'MM/dd/yyyy'",
-        "either": "--date-format 'dd/MM/yyyy' or --date-format 'MM/dd/yyyy'",
+        "either": "--date-format 'MM/dd/yyyy'",
         "n": "--null 'NA'",
-        "sum": "--decimal-comma or --thousands-comma",
+        "sum": "--decimal-comma",
         "rate": "",
     }
     assert "rate stays text, because line 2 has '#DIV/0!'" in load.messages

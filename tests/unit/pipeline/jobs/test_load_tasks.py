@@ -1,5 +1,6 @@
 """The tasks of a distributed load, without a JVM."""
 
+import io
 import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +15,7 @@ from exactlog.core.text.decoding import InputError
 from exactlog.pipeline import Connection, InvalidOptionError, load_files
 from exactlog.pipeline.load import job
 from exactlog.pipeline.load.file_records import FileIdentity
+from exactlog.pipeline.load.fingerprints import Fingerprints
 from exactlog.pipeline.load.loaded_files import load_records
 from exactlog.testing import Broker
 from tests.support.local_tasks import LocalTasks
@@ -72,7 +74,7 @@ def test_speculative_attempt_does_not_fence_an_attempt_that_is_writing(broker):
         connection=Connection(broker.bootstrap_servers),
         topic="t",
         file=FileIdentity("/a", "a"),
-        contents="a",
+        hashes=Fingerprints(io.BytesIO(b"a"), ""),
         warn=pytest.fail,
     )
     has_written = threading.Event()

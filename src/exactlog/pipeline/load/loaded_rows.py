@@ -1,0 +1,45 @@
+"""Keeps a load's rows from expiring in a new topic, and finds out whether they have expired in an existing one."""
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from exactlog.client.ports import EARLIEST, LATEST, Client
+from exactlog.client.transactions import SharedTransaction
+from exactlog.core.model.errors import NotFoundError
+from exactlog.core.model.ids import TimestampMs, TopicPartition
+from exactlog.pipeline.write.new_topics import try_creation
+
+_UNLIMITED: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
+
+
+async def create_if_missing(client: Client, *, topic: str, warn: Callable[[str], None]) -> None:
+    try:
+        await client.describe_topic(topic, configs="none")
+    except NotFoundError:
+        await try_creation(client.create_topic(topic, configs=_UNLIMITED), topic, warn)
+
+
+async def end_offsets(client: Client, topic: str, written_by: SharedTransaction | None) -> dict[int, int]:
+    """Return the ends of the partitions to which an open transaction has written, or without one, of all."""
+    partitions = [TopicPartition(topic, index) for index in range(await client.partition_count(topic))]
+    if written_by is not None:
+        producers = await client.describe_producers(partitions)
+        own_id = written_by.producer_id
+        partitions = [
+            name
+            for name in partitions
+            if any(each.producer_id == own_id and each.txn_start_offset is not None for each in producers[name])
+        ]
+    return await _offsets(client, partitions, LATEST)
+
+
+async def have_expired(client: Client, *, topic: str, ends: Mapping[int, int] | None) -> bool:
+    """Return whether all records before these offsets are deleted. Without offsets, the whole topic must be empty."""
+    ends = ends or await end_offsets(client, topic, None)
+    starts = await _offsets(client, [TopicPartition(topic, index) for index in ends], EARLIEST)
+    return all(starts[index] >= end for index, end in ends.items())
+
+
+async def _offsets(client: Client, partitions: list[TopicPartition], time_ms: TimestampMs) -> dict[int, int]:
+    listed = await client.list_offsets(dict.fromkeys(partitions, time_ms))
+    return {name.partition: found.offset or 0 for name, found in listed.items()}
