@@ -23,6 +23,9 @@ class Database(Protocol):
     def execute(self, statement: str, parameters: Sequence[str] = ()) -> Any:  # noqa: ANN401  the driver's cursor
         """Run a statement whose parameters are written as `?`, and return a cursor of tuples."""
 
+    def execute_all(self, statements: Sequence[str]) -> None:
+        """Run statements without parameters in the open transaction, in one round trip if the driver can."""
+
     def runner(self, name: str) -> HandlerRunner:
         """Return a new runner, in which all other methods must be called."""
 

@@ -114,6 +114,10 @@ class EngineDatabase(ABC):
         with self._connection.begin():
             return self._connection.exec_driver_sql(statement, tuple(parameters)).freeze()()
 
+    def execute_all(self, statements: Sequence[str]) -> None:
+        for statement in ["; ".join(statements)] if self._engine.driver.startswith("psycopg") else statements:
+            self.execute(statement)
+
     def runner(self, name: str) -> HandlerRunner:
         return HandlerThread(name)
 

@@ -66,6 +66,10 @@ class PostgresDatabase:
         cursor = self._connected().cursor(row_factory=psycopg.rows.tuple_row)
         return cursor.execute(statement.replace("?", "%s"), parameters or None)
 
+    def execute_all(self, statements: Sequence[str]) -> None:
+        """See `Database`."""
+        self._connected().execute("; ".join(statements), prepare=False)
+
     def runner(self, name: str) -> HandlerRunner:
         """See `Database`."""
         return HandlerThread(name)

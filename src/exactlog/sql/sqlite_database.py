@@ -59,6 +59,12 @@ class SqliteDatabase:
         cursor.row_factory = None  # a handler may have set one on the connection
         return cursor.execute(statement, parameters)
 
+    def execute_all(self, statements: Sequence[str]) -> None:
+        """See `Database`."""
+        connection = self._connected()
+        for statement in statements:
+            connection.execute(statement)
+
     def runner(self, name: str) -> HandlerRunner:
         """See `Database`."""
         return HandlerThread(name)

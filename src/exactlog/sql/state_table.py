@@ -9,6 +9,8 @@ from typing import Final
 
 from exactlog.sql.database import Database
 
+TABLE: Final = "exactlog_projections"
+"""Processors share this table, so that a migration that keeps it protects both."""
 MARKER_PREFIX: Final = "exactlog_has_run_"
 
 

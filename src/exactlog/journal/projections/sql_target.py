@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from hashlib import sha256
-from typing import Final, TypeVar
+from typing import TypeVar
 from uuid import uuid4
 
 from msgspec.structs import replace
@@ -37,14 +37,11 @@ from exactlog.sql.database import Database
 from exactlog.sql.errors import ContentionError, RejectedError
 from exactlog.sql.failures import blaming_handler, check_in_transaction, translating_errors
 from exactlog.sql.isolation import Turns
-from exactlog.sql.state_table import MARKER_PREFIX, StateTable
+from exactlog.sql.state_table import MARKER_PREFIX, TABLE, StateTable
 
 _log = logging.getLogger(__name__)
 
 Result = TypeVar("Result")
-
-
-TABLE: Final = "exactlog_projections"
 
 
 class SqlTarget:

@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING
 
-from exactlog.journal.projections.sql_target import TABLE
 from exactlog.journal.stores.alembic_filter import keep_store_tables
 from exactlog.sql.sqlalchemy_table import declare_table
+from exactlog.sql.state_table import TABLE
 
 if TYPE_CHECKING:
     from sqlalchemy import MetaData, Table
