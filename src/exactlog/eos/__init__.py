@@ -24,6 +24,7 @@ from exactlog.eos.errors import (
 )
 from exactlog.eos.processing.batch import ProcessorTransaction
 from exactlog.eos.processing.processor import Processor
+from exactlog.eos.processing.status import ProcessorStatus
 
 __all__ = [
     "AbortableError",
@@ -33,6 +34,7 @@ __all__ = [
     "InputLostError",
     "OutcomeUnknownError",
     "Processor",
+    "ProcessorStatus",
     "ProcessorTransaction",
     "RebalancedError",
     "RecordFailedError",

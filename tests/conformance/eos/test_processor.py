@@ -12,62 +12,16 @@ from itertools import count
 import pytest
 from confluent_kafka import Producer
 
-from exactlog.eos import FatalError, FencedError, Processor, RecordFailedError, transaction_sync
+from exactlog.eos import FatalError, FencedError, RecordFailedError, transaction_sync
 from exactlog.eos.processing import backlog, clients, loop
 from exactlog.errors import ConfigError
 from exactlog.testing import Broker
+from tests.conformance.eos import processors
+from tests.conformance.eos.processors import ORDERS, copy, fail_at_two, final_invoices, invoices, processor
 from tests.support.waiting import TIMEOUT_S, wait_until
 
-ORDERS = [b"0", b"1", b"2", b"3", b"4"]
-
-
-def copy(order, transaction):
-    transaction.send("invoices", order.value())
-
-
-def fail_at_two(order, transaction):
-    copy(order, transaction)
-    if order.value() == b"2":
-        raise ValueError("no price")
-
-
-@pytest.fixture
-def broker():
-    with Broker(config={"auto.create.topics.enable": False}) as broker:
-        for topic in ("orders", "invoices", "failed"):
-            broker.create_topic(topic, config={"max.message.bytes": 2_000})
-        for order in ORDERS:
-            broker.produce("orders", order, key="k", headers={"by": "ada"})
-        yield broker
-
-
-def processor(broker, handle=copy, config=(), **options):
-    settings = {**broker.client_config(), "log_level": 0, "fetch.wait.max.ms": 50, **dict(config)}
-    return Processor(settings, **{"group": "billing", "topics": ["orders"], "handle": handle, **options})
-
-
-@pytest.fixture
-def start(broker):
-    """Return a function that runs a processor in a thread, and returns its future."""
-    started = []
-
-    def run(*arguments, **options):
-        started.append(processor(broker, *arguments, **options))
-        return threads.submit(started[-1].run)
-
-    with ThreadPoolExecutor() as threads:
-        yield run
-        for each in started:
-            each.stop()
-
-
-def invoices(broker):
-    return [record.value for record in broker.records("invoices")]
-
-
-def final_invoices(broker):
-    broker.wait_until_consumed("billing", "orders", timeout_s=TIMEOUT_S)
-    return invoices(broker)
+broker = processors.broker
+start = processors.start
 
 
 @pytest.mark.parametrize(("size", "protocol"), [(1, "classic"), (2, "consumer"), (1_000, "classic")])

@@ -5,6 +5,7 @@ A value is text that is fed to a program once. The program must produce that val
 
 import asyncio
 import json
+import sqlite3
 import threading
 from concurrent.futures import Future
 from contextlib import ExitStack, closing, suppress
@@ -139,6 +140,30 @@ class ProcessorService(Service):
 
     def interrupt(self):
         self.processor.stop()
+
+
+class SqlProcessorService(ProcessorService):
+    """Its transactions hold only offsets."""
+
+    def set_up(self):
+        super().set_up()
+        self.path = self.folder / "rows.db"
+        self.query("PRAGMA journal_mode = WAL")
+        self.query("CREATE TABLE seen (value TEXT)")
+
+    def query(self, statement):
+        with closing(sqlite3.connect(self.path, timeout=TIMEOUT_S)) as db:
+            return [value for (value,) in db.execute(statement)]
+
+    def prepare(self):
+        options = {"group": self.name, "topics": [self.name], "database": f"sqlite:///{self.path}"}
+        self.processor = Processor(self.broker.client_config(), handle=self.handle, **options)
+
+    def handle(self, record, transaction):
+        transaction.db.execute("INSERT INTO seen VALUES (?)", [record.value().decode()])
+
+    def results(self):
+        return self.query("SELECT value FROM seen")
 
 
 class SyncBlocks(Service):
@@ -366,6 +391,8 @@ PROGRAMS = {
     "parquet-export": partial(Export, export_parquet),
     "upsert": partial(Export, partial(export_delta, upsert=True)),
     # The services come last, because they work in the background while the jobs above run.
+    "processor": ProcessorService,
+    "sql-processor": SqlProcessorService,
     "sync-blocks": SyncBlocks,
     "async-blocks": AsyncBlocks,
     "sql-projection": SqlProjection,

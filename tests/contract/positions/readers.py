@@ -5,7 +5,8 @@ A value is a letter and a number, such as `v3`. The number is its sequence numbe
 
 import asyncio
 import json
-from contextlib import suppress
+import sqlite3
+from contextlib import closing, suppress
 from functools import partial
 
 import pyarrow.parquet as pq
@@ -18,6 +19,7 @@ from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import NewEvent, new_append
 from exactlog.core.journal.payload import TextPayload
 from exactlog.core.wal.log_entry_format import LogKey, encode_log_key, encode_log_value
+from exactlog.eos import Processor
 from exactlog.errors import DataLossError, LogChangedError, StoreMismatch
 from exactlog.journal import Journals
 from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
@@ -354,6 +356,41 @@ class Receipts(Reader):
         self.keys = keys
 
 
+class Processing(Reader):
+    def __init__(self, log, name):
+        super().__init__(log, name)
+        self.output = f"{name}-output"
+        self.database = None
+        log.create([self.output])
+
+    def handle(self, record, transaction):
+        transaction.send(self.output, record.value())
+
+    def resume(self, *, accepts_loss=False):
+        config = self.log.broker.client_config() | {"log_level": 0, "fetch.wait.max.ms": 10}
+        processor = Processor(config, group=self.topic, topics=[self.topic], handle=self.handle, database=self.database)
+        processor.run(follow=False, accept_loss=accepts_loss)
+        self.log.run(lambda client: settled(client, [self.output]))
+        return self.log.values(self.output)
+
+
+class SqlProcessing(Processing):
+    def __init__(self, log, name):
+        super().__init__(log, name)
+        self.database = f"sqlite:///{self.state}"
+        with closing(sqlite3.connect(self.state)) as db:
+            db.execute("CREATE TABLE seen (value TEXT)")
+
+    def handle(self, record, transaction):
+        if record.value():
+            transaction.db.execute("INSERT INTO seen VALUES (?)", [record.value().decode()])
+
+    def resume(self, *, accepts_loss=False):
+        super().resume(accepts_loss=accepts_loss)
+        with closing(sqlite3.connect(self.state)) as db:
+            return [value for (value,) in db.execute("SELECT value FROM seen ORDER BY rowid")]
+
+
 READERS = {
     "stream-from-path": lambda log, name: Stream(log, name, "path"),
     "stream-from-broker": lambda log, name: Stream(log, name, "broker"),
@@ -368,6 +405,8 @@ READERS = {
     "subscription": Subscription,
     "sql-projection": SqlProjection,
     "topic-projection": TopicProjection,
+    "processor": Processing,
+    "sql-processor": SqlProcessing,
     "wal": Region,
     "event-stream": EventStream,
     "topic-cursor": TopicCursor,

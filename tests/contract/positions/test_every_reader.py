@@ -102,7 +102,8 @@ def test_removal_of_an_unread_tombstone_is_reported(scene):
     scene.log.compact(scene.topics, removes_tombstones=True)
     scene.write("v4")
 
-    scene.expect(DataLossError, accepted=["v4"], others={"wal": ["v1", "v2", "v3", "v4"]})
+    others = {name: ["v1", "v2", "v3", "v4"] for name in ("wal", "processor", "sql-processor")}
+    scene.expect(DataLossError, accepted=["v4"], others=others)
 
 
 @pytest.mark.slow
@@ -122,7 +123,9 @@ def test_recreated_topic_is_reported(scene):
     scene.log.recreate(scene.topics)
     scene.write(*new)
 
-    scene.expect(LogChangedError, accepted=new, others=dict.fromkeys(WRITERS, LogChangedError))
+    # A group's offsets are deleted with their topic, so a processor without a database starts at the oldest record.
+    others = dict.fromkeys(WRITERS, LogChangedError) | {"processor": ["v1", "v2", *new]}
+    scene.expect(LogChangedError, accepted=new, others=others)
 
 
 @pytest.mark.parametrize("how", ["back_up", pytest.param("copy", marks=pytest.mark.slow)])
@@ -134,8 +137,8 @@ def test_restore_that_loses_read_records_is_reported(scene, how):
     restore()
     scene.write(*new)
 
-    # A region's snapshots, the receipts and one projection are in the log, so they were rolled back with it.
-    rolled_back = dict.fromkeys(["wal", "topic-projection"], ["v1", "v2", *new])  # noqa: RUF024  never changed
+    # A region's snapshots, the receipts, a group's offsets and one projection are in the log, and were rolled back.
+    rolled_back = {name: ["v1", "v2", *new] for name in ("wal", "topic-projection", "processor")}
     scene.expect(LogChangedError, accepted=new, others=rolled_back | {"sink": LogChangedError})
 
 

@@ -27,8 +27,8 @@ class Backlog:
             if not names:
                 raise ConfigError(f"there is no topic {wanted}", hint="Check its name and your permissions.")
             for partition in ((name, index) for name in names for index in existing[name].partitions):
-                start, end = consumer.get_watermark_offsets(TopicPartition(*partition), _REQUEST_TIMEOUT_S)
-                if start < end:
+                _, end = consumer.get_watermark_offsets(TopicPartition(*partition), _REQUEST_TIMEOUT_S)
+                if end > 0:  # also if all records are deleted, because the group may not have read them
                     self._ends[partition] = end
 
     def is_consumed(self, consumer: Consumer, *, is_idle: bool) -> bool:

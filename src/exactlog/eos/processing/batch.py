@@ -3,12 +3,18 @@
 from collections.abc import Awaitable, Generator, Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
+from exactlog.core.group.share.dead_letter_format import without_redrive_header
+from exactlog.core.log.positions import ReadPosition
 from exactlog.core.model.errors import ConfigError
+from exactlog.eos.consumer_state import PartitionKey
+
+# ruff: noqa: ANN401  a Message's accessors are typed as optional, and each database has its own type of connection
 
 Data: TypeAlias = bytes | str | None
 Output: TypeAlias = tuple[str, Data, Data, int, int, list[tuple[str, Data]] | None]
 """A topic, value, key, partition, timestamp and headers. It is a plain tuple, because one is built for each record."""
 
+BATCH_BYTES_MAX: Final = 8 * 2**20
 ANY_PARTITION: Final = -1
 CURRENT_TIME: Final = 0
 _DATA_TYPES: Final[tuple[type, ...]] = (bytes, str, type(None))
@@ -25,12 +31,28 @@ SENT: Final = _Done()
 class ProcessorTransaction:
     """Collects the output of one call of a handler. The output is discarded if the handler raises an exception."""
 
-    __slots__ = ("_late_sends", "_outputs", "_size_bytes")
+    __slots__ = ("__weakref__", "_db", "_late_sends", "_outputs", "_size_bytes")
 
-    def __init__(self) -> None:
+    def __init__(self, db: Any = None) -> None:
+        self._db = db
         self._outputs: list[Output] = []
         self._size_bytes = 0
         self._late_sends: list[ConfigError] | None = None  # set when the handler has returned
+
+    @property
+    def db(self) -> Any:
+        """The connection to the processor's database, in an open transaction. Do not commit or roll back.
+
+        It is a `sqlite3` or psycopg connection for a URL, and a SQLAlchemy connection for an engine.
+
+        Raises:
+            ConfigError: the processor has no database, or the handler has already returned.
+        """
+        if self._db is None:
+            raise ConfigError("the processor has no database", hint="Pass database= to Processor.")
+        if self._late_sends is not None:
+            raise _late_use("use the database", self._late_sends)
+        return self._db
 
     def send(
         self,
@@ -49,12 +71,7 @@ class ProcessorTransaction:
             ConfigError: the handler has already returned. This also stops the processor.
         """
         if self._late_sends is not None:
-            error = ConfigError(
-                f"cannot send to {topic}, because the handler that got this transaction has returned",
-                hint="Wait for the handler's tasks and threads before it returns.",
-            )
-            self._late_sends.append(error)
-            raise error
+            raise _late_use(f"send to {topic}", self._late_sends)
         if not isinstance(value, _DATA_TYPES) or not isinstance(key, _DATA_TYPES):
             raise TypeError(
                 f"a record's value and key must be bytes, text or None, not {type(value).__name__} and "
@@ -62,7 +79,7 @@ class ProcessorTransaction:
             )
         pairs: Any = None
         if headers is not None:
-            pairs = list(headers.items() if isinstance(headers, Mapping) else headers)
+            pairs = without_redrive_header(headers.items() if isinstance(headers, Mapping) else headers)
         if partition is None:
             partition = ANY_PARTITION
         self._outputs.append((topic, value, key, partition, timestamp_ms or CURRENT_TIME, pairs))
@@ -71,5 +88,50 @@ class ProcessorTransaction:
         return SENT
 
 
-Handled: TypeAlias = tuple[Any, int, list[Output]]
-"""A consumed message, the offset to commit for it, and its output."""
+def _late_use(action: str, errors: list[ConfigError]) -> ConfigError:
+    error = ConfigError(
+        f"cannot {action}, because the handler that got this transaction has returned",
+        hint="Wait for the handler's tasks and threads before it returns.",
+    )
+    errors.append(error)
+    return error
+
+
+Handled: TypeAlias = tuple[Any, list[Output]]
+"""A consumed message or a `StoredRecord`, and its output."""
+
+
+class StoredRecord:
+    """Replaces the message of a record whose output was loaded from the database."""
+
+    def __init__(self, partition: PartitionKey, offset: int, epoch: int | None) -> None:
+        self._partition = partition
+        self._offset = offset
+        self._epoch = epoch
+
+    def topic(self) -> str:
+        return self._partition[0]
+
+    def partition(self) -> int:
+        return self._partition[1]
+
+    def offset(self) -> int:
+        return self._offset
+
+    def leader_epoch(self) -> int | None:
+        return self._epoch
+
+
+def partition_of(record: Any) -> PartitionKey:
+    return record.topic(), record.partition()
+
+
+def last_records(batch: Iterable[Handled]) -> dict[PartitionKey, Any]:
+    return {(record.topic(), record.partition()): record for record, _ in batch}
+
+
+def position_after(record: Any, earlier: ReadPosition) -> ReadPosition:
+    """Return the position after a record, given another position in the same log."""
+    offset = record.offset() + 1
+    compacted_end = earlier.compacted_end if earlier.compacted_end > offset else 0
+    return ReadPosition(offset, earlier.topic_id, record.leader_epoch(), compacted_end)

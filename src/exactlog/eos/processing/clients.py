@@ -10,21 +10,23 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Produ
 
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.confluent_client import MASKS_OF_FATAL_ERRORS, reported_error
-from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.errors import FatalError, FencedError, RetriableError, code_of
-from exactlog.eos.processing.batch import Handled
-from exactlog.eos.processing.settings import ClientSettings
+from exactlog.eos.processing.batch import Handled, Output
+from exactlog.eos.processing.settings import Job
 
 _logger = logging.getLogger("exactlog.eos")
 
 POLL_S: Final = 0.1
 _CONNECT_STEP_S: Final = 1.0
 _LEAVE_TIMEOUT_S: Final = 1.0
+_BATCH_BYTES_DEFAULT: Final = 1_000_000
+_FRAMING_BYTES_MAX: Final = 100
 
 # The errors have librdkafka's names. A leading underscore means that the client itself reports the error.
+_TOO_LARGE: Final = ("MSG_SIZE_TOO_LARGE", "RECORD_LIST_TOO_LARGE")
 _BAD_RECORD: Final = frozenset(
     {
-        *("MSG_SIZE_TOO_LARGE", "RECORD_LIST_TOO_LARGE", "INVALID_RECORD", "INVALID_MSG", "INVALID_TIMESTAMP"),
+        *(*_TOO_LARGE, "INVALID_RECORD", "INVALID_MSG", "INVALID_TIMESTAMP"),
         *("TOPIC_EXCEPTION", "_UNKNOWN_PARTITION", "_INVALID_ARG"),
     }
 )
@@ -35,7 +37,7 @@ _PERMANENT: Final = frozenset(
         *(f"{resource}_AUTHORIZATION_FAILED" for resource in ("TOPIC", "GROUP", "CLUSTER", "TRANSACTIONAL_ID")),
         *("INVALID_TRANSACTION_TIMEOUT", "INVALID_SESSION_TIMEOUT", "INVALID_GROUP_ID", "INCONSISTENT_GROUP_PROTOCOL"),
         *("GROUP_MAX_SIZE_REACHED", "POLICY_VIOLATION", "UNSUPPORTED_VERSION", "UNSUPPORTED_COMPRESSION_TYPE"),
-        *("TOPIC_EXCEPTION", "_AUTO_OFFSET_RESET", "_BAD_COMPRESSION", "_BAD_MSG", "_NOT_IMPLEMENTED"),
+        *("TOPIC_EXCEPTION", "_BAD_COMPRESSION", "_BAD_MSG", "_NOT_IMPLEMENTED"),
     }
 )
 
@@ -48,26 +50,39 @@ class OutputRejectedError(AbortedError):
     """The client or the broker rejected a record of the output."""
 
 
+class DatabaseOutageError(Exception):
+    """The processor's database is unavailable. The last transaction there may or may not be committed."""
+
+
+def restart(reason: str) -> KafkaException:
+    """Return the exception that makes a run replace its clients, and continue from the stored positions."""
+    return KafkaException(KafkaError(KafkaError._FAIL, reason))  # noqa: SLF001  a public client-side code
+
+
 class Clients:
     """A producer and a consumer. After a `KafkaException`, only the group's offsets show which input is committed."""
 
-    def __init__(self, settings: ClientSettings) -> None:
-        self.committed_offsets: dict[PartitionKey, int] = {}
-        self._settings = settings
+    def __init__(self, job: Job) -> None:
+        self._job = job
+        self._settings = settings = job.settings
+        self.is_classic = str(settings.consumer.get("group.protocol", "classic")).lower() == "classic"
         self._timeout_s = settings.producer["transaction.timeout.ms"] / 1000
         self._reports = _Reports(settings.producer.get("error_cb"))
-        callbacks = {"error_cb": self._reports.on_error, "on_delivery": self._reports.on_delivery}
+        self._callbacks = {"error_cb": self._reports.on_error, "on_delivery": self._reports.on_delivery}
         try:
-            self._producer: Any = Producer(settings.producer | callbacks)
+            self._producer: Any = Producer(settings.producer | self._callbacks)
             self.consumer: Any = Consumer(settings.consumer)
         except KafkaException as error:
             raise ConfigError(f"confluent-kafka rejects the settings: {error.args[0].str()}") from error
 
-    def initialize(self, *, timeout_s: float | None, is_stopping: Callable[[], bool]) -> None:
-        """Fence the previous producer and end its transaction. Without a timeout, outlast any connection error."""
+    def initialize(self, *, timeout_s: float | None) -> bool:
+        """Fence the previous producer and end its transaction. Return False if the processor was stopped first.
+
+        Without a timeout, outlast any connection error.
+        """
         began = monotonic()
         servers = self._settings.producer.get("bootstrap.servers")
-        while not is_stopping():
+        while not self._job.is_stopping:
             try:
                 self._producer.init_transactions(_CONNECT_STEP_S)
             except KafkaException as error:
@@ -76,7 +91,9 @@ class Clients:
                 self.serve_callbacks()
                 reason = self._reports.connection_error or error.args[0]
             else:
-                return
+                self._job.waits.end("broker")
+                return True
+            self._job.waits.begin("broker", f"the broker at {servers}: {reason.str()}", is_logged=timeout_s is None)
             if timeout_s is not None and reason.name() == "_AUTHENTICATION":
                 raise FatalError(f"cannot log in to {servers}: {reason.str()}", hint="Check the SASL settings.")
             if timeout_s is not None and monotonic() - began > timeout_s:
@@ -84,6 +101,7 @@ class Clients:
                     f"cannot start transactions on {servers} within {timeout_s:g} s: {reason.str()}",
                     hint="Check that the broker runs, and check bootstrap.servers and the security settings.",
                 )
+        return False
 
     def reported_error(self, error: Exception) -> KafkaError | None:
         """Return the clients' error behind an exception, or None if it does not come from them."""
@@ -93,7 +111,14 @@ class Clients:
     def serve_callbacks(self) -> None:
         self._producer.poll(0)
 
-    def commit(self, batch: Sequence[Handled]) -> None:
+    def assign(self, partitions: list[TopicPartition]) -> None:
+        """Accept the partitions of a rebalance."""
+        if self.is_classic and "cooperative" not in self._settings.consumer.get("partition.assignment.strategy", ""):
+            self.consumer.assign(partitions)
+        else:
+            self.consumer.incremental_assign(partitions)
+
+    def commit(self, batch: Sequence[Handled], offsets: list[TopicPartition]) -> None:
         """Commit a batch's output and offsets in one transaction. Raises `AbortedError` or `KafkaException`."""
         membership = self.consumer.consumer_group_metadata()
         # An expelled consumer forgets its member id, and a coordinator does not check offsets that come without one.
@@ -102,25 +127,28 @@ class Clients:
         self._reports.undelivered = None
         self._producer.begin_transaction()
         try:
-            self._produce(batch)  # first, so that the client's threads send while the offsets are computed
-            next_offsets = {(record.topic(), record.partition()): offset for record, offset, _ in batch}
-            offsets = [TopicPartition(*partition, offset) for partition, offset in next_offsets.items()]
+            self._produce(batch)
             self._producer.send_offsets_to_transaction(offsets, membership, self._timeout_s)
-            self._producer.flush(self._timeout_s)
-            if self._reports.undelivered is not None:
-                raise KafkaException(self._reports.undelivered[1])
+            self._flush()
         except KafkaException as error:
             if error.args[0].retriable():
                 raise  # the call timed out and is still in progress, so librdkafka would reject an abort
             self._producer.abort_transaction(self._timeout_s)
-            raise self._reason_for_abort(error.args[0]) from error
+            raise self._reason_for_abort(error.args[0], batch) from error
         # No error of the commit is taken as an abort, because an earlier attempt of it may have succeeded.
         self._producer.commit_transaction(self._timeout_s)
-        self.committed_offsets |= next_offsets
+
+    def _flush(self) -> None:
+        """Wait for the deliveries, but only until one fails, because later records then stay queued until the abort."""
+        deadline = monotonic() + self._timeout_s
+        while self._producer.flush(POLL_S) and self._reports.undelivered is None and monotonic() < deadline:
+            pass
+        if self._reports.undelivered is not None:
+            raise KafkaException(self._reports.undelivered[1])
 
     def _produce(self, batch: Sequence[Handled]) -> None:
         # No local variable refers to the producer, because a traceback would then keep it connected after `close`.
-        for _, _, outputs in batch:
+        for _, outputs in batch:
             for topic, value, key, partition, timestamp_ms, headers in outputs:
                 while True:
                     try:
@@ -142,21 +170,48 @@ class Clients:
         self.serve_callbacks()  # an earlier record's error is the cause of this one
         invalid = KafkaError(KafkaError._INVALID_ARG, str(error))  # noqa: SLF001  a public client-side code
         reported = error.args[0] if isinstance(error, KafkaException) else invalid
-        self._reports.undelivered = self._reports.undelivered or (topic, reported)
+        self._reports.note(topic, reported)
         raise KafkaException(reported) from error
 
-    def _reason_for_abort(self, error: KafkaError) -> Exception:
-        if self._reports.undelivered is None:
+    def _reason_for_abort(self, error: KafkaError, batch: Sequence[Handled]) -> Exception:
+        if error.name() == "INVALID_PRODUCER_ID_MAPPING":  # an idle id has expired, and librdkafka requests no new one
+            self._replace_producer()
+        if self._reports.undelivered is None or self._reports.undelivered[1].name().startswith("_PURGE"):
             raise_if_permanent(error, "cannot commit offsets")
             return AbortedError(error.str())
         topic, error = self._reports.undelivered
         problem = f"cannot send to {topic}: {error.str()}"
+        if error.name() in _TOO_LARGE and self._shrink_batches(topic, batch):
+            return AbortedError(f"{problem}; the producer now sends smaller batches")
+        if error.name() == "_UNKNOWN_PARTITION":
+            self._producer.list_topics(topic, self._timeout_s)  # the retry then knows a partition that was just added
         if error.name() in _BAD_RECORD:
             return OutputRejectedError(problem)
         if error.name() in _MISSING_TOPIC:
             return FatalError(problem, kafka_error=code_of(error.code()), hint="Create the topic.")
         raise_if_permanent(error, f"cannot send to {topic}")
         return AbortedError(problem)
+
+    def _shrink_batches(self, topic: str | None, batch: Sequence[Handled]) -> bool:
+        """Replace the producer with one that has a lower `batch.size`, unless that cannot help.
+
+        A topic's limit applies to a record batch, and librdkafka does not split one. Once no batch can be larger than
+        the largest record, that record is the cause. This needs no permission to read the topic's settings.
+        """
+        settings = self._settings.producer
+        sizes = [_payload_bytes(output) for _, outputs in batch for output in outputs if output[0] == topic]
+        limit = int(settings.get("batch.size", _BATCH_BYTES_DEFAULT))
+        if len(sizes) <= 1 or limit <= max(*sizes, 1):
+            return False
+        rejected_bytes = min(limit, sum(sizes) + _FRAMING_BYTES_MAX * len(sizes))
+        settings["batch.size"] = max(*sizes, rejected_bytes // 4, 1)
+        self._replace_producer()
+        return True
+
+    def _replace_producer(self) -> None:
+        """Replace only the producer, which keeps the batch. No transaction may be open."""
+        self._producer = Producer(self._settings.producer | self._callbacks)
+        self.initialize(timeout_s=None)
 
     def check_consumer_error(self, error: KafkaError) -> None:
         """Return only if the consumer may continue. After some errors, librdkafka would skip a batch."""
@@ -221,8 +276,18 @@ class _Reports:
             self._users_callback(error)
 
     def on_delivery(self, error: KafkaError, message: Message) -> None:
-        if self.undelivered is None and not error.name().startswith("_PURGE"):  # an abort purges the other records
-            self.undelivered = (message.topic(), error)
+        self.note(message.topic(), error)
+
+    def note(self, topic: str | None, error: KafkaError) -> None:
+        """Keep the first cause. A rejection also fails the other records, whose reports can arrive before its own."""
+        if self.undelivered is None or self.undelivered[1].name().startswith(("_PURGE", "_STATE")):
+            self.undelivered = (topic, error)
+
+
+def _payload_bytes(output: Output) -> int:
+    _, value, key, _, _, headers = output
+    parts = [value, key, *(part for header in headers or () for part in header)]
+    return sum(len(part) for part in parts if isinstance(part, bytes | str))
 
 
 def raise_if_permanent(error: KafkaError, doing: str) -> None:

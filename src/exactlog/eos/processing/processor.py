@@ -1,30 +1,32 @@
-"""The public `Processor`: its arguments, async handlers and signals."""
+"""The public `Processor`: its arguments, its event loop and its status."""
 
 import asyncio
 import inspect
-import re
-import signal
+import logging
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
 from importlib import import_module
-from types import FrameType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
-from exactlog.core.model.errors import ConfigError
+from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.core.model.flags import check_flags
 from exactlog.eos.blocks import uninterrupted
-from exactlog.eos.processing.batch import SENT, ProcessorTransaction
-from exactlog.eos.processing.settings import Job, client_settings, selects
+from exactlog.eos.processing.batch import ProcessorTransaction
+from exactlog.eos.processing.settings import NAME, Job, Wait, client_settings, selects
+from exactlog.eos.processing.sigterm import stopping_on_sigterm
+from exactlog.eos.processing.status import ProcessorStatus, Waits
 from exactlog.extras import naming_missing_extra
 
 if TYPE_CHECKING:
     from confluent_kafka import Message
+    from sqlalchemy import Engine
+    from sqlalchemy.ext.asyncio import AsyncEngine
 
-_NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")  # Kafka's rule for topics and static members
+_logger = logging.getLogger("exactlog.eos")
 
 
 class Processor:
@@ -42,8 +44,12 @@ class Processor:
         name: identifies this processor across restarts, so that it replaces a crashed predecessor without waiting for
             a timeout. Each running processor of a group needs its own.
         dead_letter_topic: receives a record that keeps failing. Without it, such a record stops the processor.
+            A missing topic is created with unlimited retention.
         retries: how often a failed record is tried again. The pause starts at 100 ms and doubles up to 3 s.
         batch_records_max: the most input records in one transaction.
+        wait_on: the exception types that mean an outage. Their record is retried for as long as it takes.
+        database: a SQLite or PostgreSQL URL, or a SQLAlchemy `Engine` or `AsyncEngine`. The handler's writes through
+            `transaction.db` take effect exactly once, like its output.
 
     Raises:
         ConfigError: an argument is invalid, or a setting could lose or duplicate records.
@@ -60,6 +66,8 @@ class Processor:
         dead_letter_topic: str | None = None,
         retries: int = 2,
         batch_records_max: int = 1_000,
+        wait_on: type[BaseException] | Iterable[type[BaseException]] = (),
+        database: "str | Engine | AsyncEngine | None" = None,
     ) -> None:
         with naming_missing_extra():
             _, librdkafka = import_module("confluent_kafka").libversion()
@@ -71,7 +79,7 @@ class Processor:
                 f"retries must be at least 0 and batch_records_max at least 1, not {retries} and {batch_records_max}"
             )
         for argument, value in (("name", name), ("dead_letter_topic", dead_letter_topic)):
-            if value is not None and not _NAME.fullmatch(value):
+            if value is not None and not NAME.fullmatch(value):
                 raise ConfigError(
                     f"{argument}={value!r} must have 1 to 249 letters, digits, dots, dashes or underscores"
                 )
@@ -80,6 +88,9 @@ class Processor:
                 f"the dead-letter topic {dead_letter_topic} is also an input, so a failure would never end"
             )
         _check_handler(handle)
+        if database is not None:
+            _check_database(database, handle)
+        self._error: BaseException | None = None
         self._running = threading.Lock()
         self._job = Job(
             settings=client_settings(config, group=group, name=name, librdkafka=librdkafka),
@@ -90,32 +101,39 @@ class Processor:
             dead_letter_topic=dead_letter_topic,
             retries=retries,
             batch_records_max=batch_records_max,
+            wait_on=_exception_types(wait_on),
+            database=database,
+            waits=Waits(group),
         )
 
-    def run(self, *, follow: bool = True) -> None:
+    def run(self, *, follow: bool = True, accept_loss: bool = False) -> None:
         """Process records until `stop` is called or, in the main thread, until SIGTERM.
 
         An async handler runs on an event loop that lasts for this call.
 
         Args:
             follow: if false, return once the group has committed all records that the topics have now.
+            accept_loss: for this run, log a `DataLossError` or `LogChangedError` and continue. With a database, also
+                drop stored output that the broker rejects.
 
         Raises:
+            DataLossError: records were deleted before the group had read them.
+            LogChangedError: the log was recreated or restored, or the database and the group's offsets disagree.
             RecordFailedError: a record kept failing, and could not be sent to a dead-letter topic.
             FencedError: another processor with the same name has taken over.
             FatalError: the broker rejects the login, a permission or a setting, or an output topic does not exist.
             RetriableError: the broker could not be reached in the first 30 seconds.
         """
-        check_flags(follow=follow)
-        with self._one_run(), closing(asyncio.Runner(loop_factory=asyncio.new_event_loop)) as runner:
+        check_flags(follow=follow, accept_loss=accept_loss)
+        runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
 
-            def wait(result: Awaitable[object], transaction: ProcessorTransaction) -> None:
-                if _has_running_loop():
-                    if inspect.iscoroutine(result):
-                        result.close()
-                    raise _BlockedLoop
-                runner.get_loop().run_until_complete(_awaited(result, transaction))
+        def wait(work: Coroutine[Any, Any, object]) -> object:
+            if _has_running_loop():
+                work.close()
+                raise _BlockedLoop
+            return runner.get_loop().run_until_complete(work)
 
+        with self._one_run(accept_loss=accept_loss, is_guest=False), closing(runner):
             try:
                 self._run(wait, follow=follow)
             except _BlockedLoop:
@@ -124,15 +142,21 @@ class Processor:
                     hint="Use `await processor.run_async()`.",
                 ) from None
 
-    async def run_async(self, *, follow: bool = True) -> None:
-        """Like `run`, but in a thread, with an async handler on the caller's event loop. Cancelling acts as `stop`."""
-        check_flags(follow=follow)
+    async def run_async(self, *, follow: bool = True, accept_loss: bool = False) -> None:
+        """Like `run`, but in a thread, with an async handler on the caller's event loop. Cancelling acts as `stop`.
+
+        If SIGTERM has its default action, and the process still lives 10 seconds after it, the signal is raised again.
+        """
+        check_flags(follow=follow, accept_loss=accept_loss)
         loop = asyncio.get_running_loop()
 
-        def wait(result: Awaitable[object], transaction: ProcessorTransaction) -> None:
-            asyncio.run_coroutine_threadsafe(_awaited(result, transaction), loop).result()
+        def wait(work: Coroutine[Any, Any, object]) -> object:
+            return asyncio.run_coroutine_threadsafe(work, loop).result()
 
-        with self._one_run(), ThreadPoolExecutor(1, "exactlog-processor") as thread:
+        with (
+            self._one_run(accept_loss=accept_loss, is_guest=True),
+            ThreadPoolExecutor(1, "exactlog-processor") as thread,
+        ):
             run = partial(self._run, wait, follow=follow)
             running = loop.run_in_executor(thread, copy_context().run, run)
             await uninterrupted(running, on_cancel=self.stop)
@@ -141,24 +165,38 @@ class Processor:
         """Make `run` commit the handled records and return. Any thread may call it, even just before `run` begins."""
         self._job.is_stopping = True
 
-    def _run(self, wait: Callable[[Awaitable[object], ProcessorTransaction], None], *, follow: bool) -> None:
-        from exactlog.eos.processing.loop import Loop  # noqa: PLC0415  imports confluent-kafka
+    def status(self) -> ProcessorStatus:
+        """Return the processor's state, for a health check. It never blocks, and any thread may call it."""
+        return ProcessorStatus(
+            is_running=self._running.locked(), waiting_for=self._job.waits.oldest(), error=self._error
+        )
 
-        def finish(result: object, transaction: ProcessorTransaction) -> None:
-            if result is not SENT and inspect.isawaitable(result):
-                wait(result, transaction)
+    def _run(self, wait: Wait, *, follow: bool) -> None:
+        from exactlog.eos.processing.run import run  # noqa: PLC0415  imports confluent-kafka
 
-        Loop(self._job, finish, follow=follow).run()
+        run(self._job, wait, follow=follow)
 
     @contextmanager
-    def _one_run(self) -> Iterator[None]:
+    def _one_run(self, *, accept_loss: bool, is_guest: bool) -> Iterator[None]:
         if not self._running.acquire(blocking=False):
             raise ConfigError("the processor is already running", hint="Create one Processor for each thread.")
+        job = self._job
+        job.accepts_loss = accept_loss
+        self._error = None
         try:
-            with _on_sigterm(self.stop):
+            _logger.info("The processor of group %s starts on %s.", job.group, ", ".join(job.topics))
+            with stopping_on_sigterm(self.stop, is_guest=is_guest):
                 yield
+        except Exception as error:
+            self._error = error
+            # The exception of a background task may never be retrieved.
+            _logger.error("The processor of group %s has failed: %s", job.group, error, exc_info=is_guest)
+            raise
         finally:
-            self._job.is_stopping = False
+            if self._error is None:
+                _logger.info("The processor of group %s has stopped.", job.group)
+            job.waits.clear()
+            job.is_stopping = False
             self._running.release()
 
 
@@ -186,40 +224,22 @@ def _has_running_loop() -> bool:
     return True
 
 
-async def _awaited(result: Awaitable[object], transaction: ProcessorTransaction) -> None:
-    """Await a handler, and then the tasks that it gave its transaction to, because they may still send.
-
-    Other new tasks, such as those of a connection pool, may run forever.
-    """
-    earlier = asyncio.all_tasks()
-    await result
-    while senders := [task for task in asyncio.all_tasks() - earlier if _may_send(task, transaction)]:
-        await asyncio.gather(*senders)
-
-
-def _may_send(task: asyncio.Task[Any], transaction: ProcessorTransaction) -> bool:
-    frame = getattr(task.get_coro(), "cr_frame", None)
-    if frame is None or task.cancelling():
-        return False
-    return any(value is transaction for value in frame.f_locals.values())
+def _exception_types(wait_on: object) -> tuple[type[BaseException], ...]:
+    types = tuple(wait_on) if isinstance(wait_on, Iterable) else (wait_on,)
+    if not all(isinstance(each, type) and issubclass(each, BaseException) for each in types):
+        raise ConfigError(
+            f"wait_on must hold exception types, not {wait_on!r:.80}",
+            hint="For example, pass wait_on=(ConnectionError, TimeoutError).",
+        )
+    return types
 
 
-@contextmanager
-def _on_sigterm(stop: Callable[[], None]) -> Iterator[None]:
-    """Call `stop` on SIGTERM, and then the application's own signal handler, if it has one."""
-    if threading.current_thread() is not threading.main_thread():
-        yield
-        return
-    previous = signal.getsignal(signal.SIGTERM)
+def _check_database(database: object, handle: Callable[..., object]) -> None:
+    from exactlog.sql import locations  # noqa: PLC0415  imports the database drivers
 
-    def on_signal(number: int, frame: FrameType | None) -> None:
-        stop()
-        if callable(previous):
-            previous(number, frame)
-
-    signal.signal(signal.SIGTERM, on_signal)
     try:
-        yield
-    finally:
-        if signal.getsignal(signal.SIGTERM) is on_signal:
-            signal.signal(signal.SIGTERM, previous or signal.SIG_DFL)
+        locations.database_at(database)
+        if locations.is_async_engine(database):
+            locations.check_are_async(handle=handle)
+    except ExactlogError as error:
+        raise ConfigError(str(error), hint=error.hint) from error

@@ -1,14 +1,19 @@
-"""Derives the settings of a processor's two clients from the user's, and rejects unsafe ones."""
+"""Derives the settings of a processor's clients from the user's, and rejects unsafe ones."""
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 from uuid import uuid4
 
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.processing.batch import ProcessorTransaction
+from exactlog.eos.processing.status import Waits
 
+Wait: TypeAlias = Callable[[Coroutine[Any, Any, Any]], Any]
+"""Runs a coroutine on the handlers' event loop, and returns its result."""
+
+NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")  # Kafka's rule for topics and static members
 _TRUE: Final = ("true", "t", "1")
 _FALSE: Final = ("false", "f", "0")
 _EARLIEST: Final = ("earliest", "smallest", "beginning")
@@ -39,6 +44,9 @@ _PRODUCER_PREFIXES: Final = (
 )
 _TRANSACTION_TIMEOUT_MS: Final = 10_000
 """A crashed processor's transaction blocks readers for this long. The handler's time does not count."""
+_RECORD_BYTES_MAX: Final = 100 * 2**20 - 2**16
+"""The output topic sets the real limit. A broker closes the connection after a request of 100 MiB, without an error."""
+_NOT_FOR_ADMIN: Final = (*_CONSUMER_PREFIXES, *_PRODUCER_PREFIXES, "error_cb", "statistics.", "stats_cb")
 _BOUNDED_BY_TRANSACTION: Final = ("delivery.timeout.ms", "message.timeout.ms", "socket.timeout.ms")
 _FIRST_WITH_RECOVERY_STRATEGY: Final = 0x020A0000  # librdkafka 2.10
 
@@ -46,11 +54,12 @@ _FIRST_WITH_RECOVERY_STRATEGY: Final = 0x020A0000  # librdkafka 2.10
 class ClientSettings(NamedTuple):
     producer: dict[str, Any]
     consumer: dict[str, Any]
+    admin: dict[str, Any]
 
 
 @dataclass(kw_only=True)
 class Job:
-    """A processor's checked arguments, and its stop flag. The flag takes no lock, because signal handlers set it."""
+    """A processor's checked arguments, and the state of its run. Signal handlers set the stop flag without a lock."""
 
     settings: ClientSettings
     group: str
@@ -60,6 +69,10 @@ class Job:
     dead_letter_topic: str | None
     retries: int
     batch_records_max: int
+    wait_on: tuple[type[BaseException], ...]
+    database: object
+    waits: Waits
+    accepts_loss: bool = False
     is_stopping: bool = False
 
 
@@ -69,7 +82,7 @@ def selects(subscription: str, topic: str) -> bool:
 
 
 def client_settings(config: Mapping[str, Any], *, group: str, name: str | None, librdkafka: int) -> ClientSettings:
-    """Return the settings of both clients, for this version of librdkafka. Raises `ConfigError`."""
+    """Return the settings of the clients, for this version of librdkafka. Raises `ConfigError`."""
     _check(config, group)
     common: dict[str, Any] = {"reconnect.backoff.max.ms": max(1_000, int(config.get("reconnect.backoff.ms", 0)))}
     if librdkafka >= _FIRST_WITH_RECOVERY_STRATEGY:
@@ -78,6 +91,7 @@ def client_settings(config: Mapping[str, Any], *, group: str, name: str | None, 
     timeout_ms = int(config.get("transaction.timeout.ms", max(_TRANSACTION_TIMEOUT_MS, *timeouts_ms)))
     producer = {
         **common,
+        "message.max.bytes": _RECORD_BYTES_MAX,
         "topic.metadata.propagation.max.ms": timeout_ms // 2,  # a missing topic is reported as such, not as a timeout
         **{key: value for key, value in config.items() if not key.startswith(_CONSUMER_PREFIXES)},
         "transaction.timeout.ms": timeout_ms,
@@ -89,12 +103,12 @@ def client_settings(config: Mapping[str, Any], *, group: str, name: str | None, 
         producer.setdefault("linger.ms", 1)
     consumer = {
         **common,
-        "auto.offset.reset": "earliest",
         "queued.min.messages": 20_000,
         "fetch.queue.backoff.ms": 10,  # by default, a full queue pauses fetching for a second
         "topic.metadata.refresh.interval.ms": 10_000,
         **{key: value for key, value in config.items() if not key.startswith(_PRODUCER_PREFIXES)},
         "group.id": group,
+        "auto.offset.reset": "error",  # the processor chooses every start itself
         "enable.auto.commit": False,
         "enable.partition.eof": True,
         "isolation.level": "read_committed",
@@ -105,7 +119,8 @@ def client_settings(config: Mapping[str, Any], *, group: str, name: str | None, 
         consumer.setdefault("heartbeat.interval.ms", 500)
         if name is not None:
             consumer["group.instance.id"] = name
-    return ClientSettings(producer, consumer)
+    admin = common | {key: value for key, value in config.items() if not key.startswith(_NOT_FOR_ADMIN)}
+    return ClientSettings(producer, consumer, admin)
 
 
 def _check(config: Mapping[str, Any], group: str) -> None:

@@ -1,0 +1,112 @@
+"""A processor's requests about topics. They use confluent-kafka, so they work with every login that it supports."""
+
+import logging
+from collections.abc import Collection, Mapping
+from concurrent.futures import Future, wait
+from typing import Any, Final
+from uuid import UUID
+
+from confluent_kafka import KafkaException, TopicCollection, TopicPartition
+from confluent_kafka.admin import AdminClient, ConfigResource, OffsetSpec  # type: ignore[attr-defined]
+from confluent_kafka.cimpl import NewTopic
+
+from exactlog.core.log.positions import PartitionHistory
+from exactlog.eos.consumer_state import PartitionKey
+
+# ruff: noqa: ANN401  the client's results are not typed
+
+_logger = logging.getLogger("exactlog.eos")
+
+TIMEOUT_S: Final = 5.0
+_CREATE_TIMEOUT_S: Final = 30.0
+_KEEP_EVERYTHING: Final = {"retention.ms": "-1", "retention.bytes": "-1", "cleanup.policy": "delete"}
+
+
+class Admin:
+    """A client that connects on first use, and again after `close`. Its requests raise `KafkaException`."""
+
+    def __init__(self, settings: Mapping[str, Any]) -> None:
+        self._settings = settings
+        self._client: Any = None
+
+    def prepare_dead_letter_topic(self, topic: str) -> None:
+        """Create the topic with unlimited retention, or warn if its letters can expire."""
+        if not self._exists(topic):
+            try:
+                new = NewTopic(topic, num_partitions=-1, config=dict(_KEEP_EVERYTHING))
+                self._result(self._connected().create_topics([new], request_timeout=_CREATE_TIMEOUT_S)[topic])
+            except KafkaException as error:
+                if error.args[0].name() != "TOPIC_ALREADY_EXISTS":
+                    _logger.warning(
+                        "The processor cannot create the dead-letter topic %s with unlimited retention, so its letters "
+                        "may expire. Create it with retention.ms=-1. The error was: %s",
+                        *(topic, error.args[0].str()),
+                    )
+                    return
+            else:
+                _logger.info("The processor created the dead-letter topic %s with unlimited retention.", topic)
+                return
+        configs = self.configs(topic)
+        if limits := [key for key, kept in _KEEP_EVERYTHING.items() if configs.get(key, kept) != kept]:
+            _logger.warning(
+                "The dead-letter topic %s has limited retention (%s). To keep its letters, run "
+                "`exactlog topic alter %s %s`.",
+                *(topic, ", ".join(f"{key}={configs[key]}" for key in limits)),
+                *(topic, " ".join(f"-c {key}={_KEEP_EVERYTHING[key]}" for key in limits)),
+            )
+
+    def configs(self, topic: str) -> dict[str, str]:
+        """Return a topic's settings, or none if they cannot be read. A processor does not need that permission."""
+        resource = ConfigResource("topic", topic)
+        try:
+            entries = self._result(self._connected().describe_configs([resource], request_timeout=TIMEOUT_S)[resource])
+        except KafkaException as error:
+            _logger.info("The processor cannot read the settings of topic %s: %s", topic, error.args[0].str())
+            return {}
+        return {name: entry.value for name, entry in entries.items()}
+
+    def describe(self, topic: str) -> Any:
+        requests = self._connected().describe_topics(TopicCollection([topic]), request_timeout=TIMEOUT_S)
+        return self._result(requests[topic])
+
+    def ranges(self, partitions: Collection[PartitionKey]) -> dict[PartitionKey, PartitionHistory]:
+        """Return histories that have only the topic's id and the range of offsets."""
+        ids = {topic: _uuid(self.describe(topic).topic_id) for topic in {topic for topic, _ in partitions}}
+        starts = self._offsets(partitions, OffsetSpec.earliest())  # type: ignore[no-untyped-call]
+        ends = self._offsets(partitions, OffsetSpec.latest())  # type: ignore[no-untyped-call]
+        return {
+            each: PartitionHistory(topic_id=ids[each[0]], start_offset=starts[each], end_offset=ends[each])
+            for each in partitions
+        }
+
+    def close(self) -> None:
+        self._client = None
+
+    def _exists(self, topic: str) -> bool:
+        try:
+            self.describe(topic)
+        except KafkaException:  # the attempt to create it reports any lasting error
+            return False
+        return True
+
+    def _offsets(self, partitions: Collection[PartitionKey], which: object) -> dict[PartitionKey, int]:
+        wanted = {TopicPartition(*partition): which for partition in partitions}
+        requests = self._connected().list_offsets(wanted, request_timeout=TIMEOUT_S)
+        return {(each.topic, each.partition): self._result(request).offset for each, request in requests.items()}
+
+    def _connected(self) -> Any:
+        if self._client is None:
+            self._client = AdminClient(dict(self._settings))
+        return self._client
+
+    def _result(self, request: Future[Any]) -> Any:
+        while True:
+            self._client.poll(0)  # serves the callbacks for logs and tokens
+            if wait([request], 0.1).done:
+                return request.result()
+
+
+def _uuid(topic_id: Any) -> str | None:
+    high = topic_id.get_most_significant_bits() % 2**64
+    low = topic_id.get_least_significant_bits() % 2**64
+    return str(UUID(int=high << 64 | low)) if high or low else None

@@ -1,0 +1,91 @@
+"""Calls the handler for a list of records."""
+
+import inspect
+import weakref
+from asyncio import CancelledError
+from collections.abc import Awaitable, Callable, Sequence
+from time import monotonic
+from typing import Any, NamedTuple
+
+from exactlog.core.group.share.dead_letter_format import is_redriven_for_another_group
+from exactlog.core.model.errors import ConfigError
+from exactlog.eos.processing.batch import BATCH_BYTES_MAX, SENT, Handled, Output, ProcessorTransaction
+from exactlog.eos.processing.handler_tasks import complete
+from exactlog.eos.processing.settings import Job, Wait
+
+# ruff: noqa: SLF001  the transaction's fields are hidden from users
+
+
+class Outcome(NamedTuple):
+    """The first records of a list with their output, and the error of the next record if it failed."""
+
+    handled: list[Handled]
+    error: BaseException | None = None
+
+
+class Calls:
+    """The handler calls of one run.
+
+    Attributes:
+        late_sends: the errors of transactions that were used after a successful call.
+    """
+
+    def __init__(self, job: Job, wait: Wait) -> None:
+        self.late_sends: list[ConfigError] = []
+        self._job = job
+        self._wait = wait
+
+    def handle(
+        self,
+        records: Sequence[Any],
+        seconds: float,
+        db: object = None,
+        after_each: Callable[[list[Output]], None] | None = None,
+    ) -> Outcome:
+        """Handle at least one record, and more until one fails, the time is up or the output is large."""
+        job = self._job
+        deadline = monotonic() + seconds
+        handled: list[Handled] = []
+        size_bytes = 0
+        transaction: ProcessorTransaction | None
+        for record in records:
+            try:
+                headers = record.headers()
+            except (SystemError, UnicodeDecodeError):  # confluent-kafka cannot return a name that is not UTF-8
+                record.set_headers(headers := [])
+            if headers and is_redriven_for_another_group(headers, group_id=job.group, topic=record.topic()):
+                handled.append((record, []))
+                continue
+            transaction = ProcessorTransaction(db)
+            outputs = transaction._outputs
+            try:
+                result = job.handle(record, transaction)
+                if result is None or result is SENT or not inspect.isawaitable(result):
+                    size_bytes += transaction._size_bytes
+                    transaction._late_sends = self.late_sends
+                else:
+                    reference = weakref.ref(transaction)
+                    transaction = None  # from here on, only the user's code keeps it alive
+                    self._finish(result, reference)
+                    size_bytes += sum(len(output[1] or b"") for output in outputs)
+                if after_each is not None:
+                    after_each(outputs)
+            except (Exception, CancelledError) as error:  # noqa: BLE001  the user's code
+                if transaction is not None:
+                    transaction._late_sends = []  # nothing is lost, because this call's output is discarded
+                return Outcome(handled, error)
+            handled.append((record, outputs))
+            if size_bytes >= BATCH_BYTES_MAX or job.is_stopping or monotonic() >= deadline:
+                break
+        return Outcome(handled)
+
+    def _finish(self, result: Awaitable[object], reference: Callable[[], ProcessorTransaction | None]) -> None:
+        late_sends: list[ConfigError] = []
+        try:
+            self._wait(complete(result, reference, self._job))
+            late_sends = self.late_sends
+        finally:
+            if inspect.iscoroutine(result) and inspect.getcoroutinestate(result) == inspect.CORO_CREATED:
+                result.close()
+            if (transaction := reference()) is not None:
+                transaction._late_sends = late_sends

@@ -1,0 +1,58 @@
+"""Describes a record's failure: in the log, in an error, or in a dead letter."""
+
+from typing import Any, Final
+
+from exactlog.core.group.share.dead_letter_format import processor_letter_headers
+from exactlog.eos.errors import RecordFailedError
+from exactlog.eos.processing.batch import ANY_PARTITION, CURRENT_TIME, Output
+from exactlog.eos.processing.settings import Job
+
+# ruff: noqa: ANN401  a Message's accessors are typed as optional
+
+_REASON_CHARACTERS_MAX: Final = 1_000
+LETTER_HINT: Final = "Make the dead-letter topic accept it."
+
+
+class DeadLetterOutput(list[Output]):
+    """The output of a record that failed."""
+
+
+def dead_letter(job: Job, record: Any, error: BaseException) -> DeadLetterOutput:
+    """Return a failed record's letter. Raises `RecordFailedError` if the processor has no dead-letter topic."""
+    if job.dead_letter_topic is None:
+        raise record_failed(record, error, "Fix the handler, or pass dead_letter_topic= to continue.") from error
+    headers = processor_letter_headers(
+        record.headers() or (),
+        group_id=job.group,
+        topic=record.topic(),
+        partition=record.partition(),
+        offset=record.offset(),
+        message=reason_of(error),
+    )
+    return DeadLetterOutput(
+        [(job.dead_letter_topic, record.value(), record.key(), ANY_PARTITION, CURRENT_TIME, [*headers])]
+    )
+
+
+def is_awaited(job: Job, error: BaseException) -> bool:
+    """Return whether `wait_on` covers an error, or any error in a group."""
+    if isinstance(error, BaseExceptionGroup):
+        return error.subgroup(job.wait_on) is not None
+    return isinstance(error, job.wait_on)
+
+
+def describe(record: Any) -> str:
+    return f"the record at offset {record.offset()} of {record.topic()}-{record.partition()}"
+
+
+def reason_of(error: BaseException) -> str:
+    if isinstance(error, BaseExceptionGroup):  # a TaskGroup's own message names no cause
+        return "; ".join(map(reason_of, error.exceptions))[:_REASON_CHARACTERS_MAX]
+    return f"{type(error).__name__}: {error}"[:_REASON_CHARACTERS_MAX]
+
+
+def record_failed(record: Any, error: BaseException, hint: str) -> RecordFailedError:
+    message = f"cannot process {describe(record)}: {reason_of(error)}"
+    return RecordFailedError(
+        message, topic=record.topic(), partition=record.partition(), offset=record.offset(), hint=hint
+    )

@@ -1,0 +1,93 @@
+"""Fetches the histories against which a processor checks its positions.
+
+confluent-kafka cannot list leader epochs or deleted markers, so exactlog's own client does. With a login that only
+confluent-kafka supports, such as Kerberos, a history has only the topic's id and its range of offsets.
+"""
+
+import asyncio
+import logging
+import re
+from collections.abc import Collection, Mapping
+from concurrent.futures import wait
+from typing import Any, TypeAlias
+
+from confluent_kafka import KafkaException
+
+from exactlog.client.adapters import ClientUrlError, connect
+from exactlog.client.blocking_loop import BlockingLoop
+from exactlog.client.ports import AuthenticationError, Client, ClientSettings
+from exactlog.core.log.positions import PartitionHistory
+from exactlog.core.model.errors import ConfigError, KafkaError, NotFoundError, UnavailableError, UnsupportedError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.eos.consumer_state import PartitionKey
+from exactlog.eos.processing.admin import TIMEOUT_S, Admin
+from exactlog.eos.processing.clients import POLL_S
+from exactlog.eos.processing.settings import Job
+
+_logger = logging.getLogger("exactlog.eos")
+
+_Results: TypeAlias = Mapping[PartitionKey, PartitionHistory | str]
+
+
+class Histories:
+    """The source of histories for one run."""
+
+    def __init__(self, job: Job, admin: Admin) -> None:
+        self._job = job
+        self._admin = admin
+        self._loop = BlockingLoop("exactlog-processor-checks", closed=RuntimeError)
+        self._client: Client | None = None
+        self._has_login = True
+
+    def fetch(self, partitions: Collection[PartitionKey]) -> _Results:
+        """Return each partition's history, or the reason why it is unavailable. A stop ends the wait."""
+        if self._has_login:
+            request = self._loop.submit(self._describe(list(partitions)))
+            while not wait([request], POLL_S).done:
+                if self._job.is_stopping:
+                    request.cancel()
+                    return {}
+            try:
+                return request.result()
+            except (ConfigError, ClientUrlError, AuthenticationError, UnsupportedError) as error:
+                self._has_login = False
+                _logger.info("The processor checks only the ids and offset ranges of its topics: %s", error)
+        try:
+            return self._admin.ranges(partitions)
+        except KafkaException as error:
+            return dict.fromkeys(partitions, error.args[0].str())
+
+    def close(self) -> None:
+        self._loop.cancel_all()
+        if self._client is not None:
+            self._loop.wait(self._client.close())
+        self._loop.close()
+
+    async def _describe(self, partitions: list[PartitionKey]) -> _Results:
+        if self._client is None:
+            self._client = _connect(self._job.settings.admin)
+        try:
+            found = await self._client.describe_histories([TopicPartition(*each) for each in partitions])
+        except (UnavailableError, NotFoundError, KafkaError) as error:
+            if len(partitions) == 1:
+                return {partitions[0]: str(error)}
+            # One offline partition must not stop the others.
+            parts = await asyncio.gather(*(self._describe([each]) for each in partitions))
+            return {partition: result for part in parts for partition, result in part.items()}
+        return {(topic, index): history for (topic, index), history in found.items()}
+
+
+def _connect(config: Mapping[str, Any]) -> Client:
+    protocol = str(config.get("security.protocol", "")).upper()
+    prefixes = ["security.protocol"]
+    if protocol.endswith("SSL"):
+        prefixes += ["ssl.", "enable.ssl."]
+    if protocol.startswith("SASL"):
+        prefixes += ["sasl.", "https."]
+    properties = {key: value for key, value in config.items() if key.startswith(tuple(prefixes)) and value is not None}
+    servers = str(config.get("bootstrap.servers") or config["metadata.broker.list"])
+    addresses = [each.rpartition("://")[2] for each in re.findall(r"[^,\s]+", servers)]
+    settings = ClientSettings(
+        client_id=str(config.get("client.id", "exactlog")), deadline_ms=int(TIMEOUT_S * 1000), properties=properties
+    )
+    return connect(f"kafka://{','.join(addresses)}", settings)

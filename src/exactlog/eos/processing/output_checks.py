@@ -1,0 +1,118 @@
+"""Rejects output that the client or the broker would reject, while the record's rows can still be rolled back."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from operator import index
+from time import monotonic, time
+from typing import Any, Final, NamedTuple, cast
+
+from confluent_kafka import KafkaException
+
+from exactlog.core.record.batch_builder import NewRecord, build_batch
+from exactlog.eos.processing.admin import Admin
+from exactlog.eos.processing.batch import ANY_PARTITION, Data, Output
+from exactlog.eos.processing.clients import OutputRejectedError
+from exactlog.eos.processing.settings import NAME, Job
+
+_RULES_AGE_S_MAX: Final = 60.0
+_UNLIMITED: Final = 2**63 - 1
+_FRAMING_BYTES_MAX: Final = 100
+_HEADER_FRAMING_BYTES_MAX: Final = 10
+_CLIENT_FRAMING_BYTES: Final = 36  # librdkafka adds this to a record's size
+
+
+class _Rules(NamedTuple):
+    partition_count: int
+    batch_bytes_max: int
+    needs_key: bool
+    past_ms_max: int
+    future_ms_max: int
+    expires_at: float
+
+
+class OutputChecks:
+    """Checks output against its topic's settings. `blocking` calls a function that waits for the broker."""
+
+    def __init__(self, job: Job, admin: Admin, blocking: Callable[[Callable[[], Any]], Any]) -> None:
+        producer = job.settings.producer
+        self._admin = admin
+        self._blocking = blocking
+        self._client_bytes_max = int(producer["message.max.bytes"]) - _CLIENT_FRAMING_BYTES
+        self._is_compressed = producer.get("compression.type", producer.get("compression.codec", "none")) != "none"
+        self._rules: dict[str, _Rules] = {}
+
+    def forget_old_rules(self) -> None:
+        self._rules = {topic: rules for topic, rules in self._rules.items() if monotonic() < rules.expires_at}
+
+    def check(self, outputs: Sequence[Output]) -> None:
+        """Raise `OutputRejectedError` if a record is certain to be rejected."""
+        for output in outputs:
+            topic = output[0]
+            try:
+                rules = self._rules.get(topic)
+                if rules is not None and not self._problem(output, rules):
+                    continue
+                # Only current settings may reject a record.
+                rules = self._rules[topic] = self._blocking(partial(self._load, topic))
+                problem = self._problem(output, rules)
+            except (TypeError, ValueError) as error:
+                problem = str(error)
+            if problem:
+                raise OutputRejectedError(f"cannot send to {topic}: {problem}")
+
+    def _problem(self, output: Output, rules: _Rules) -> str:
+        _, value, key, partition, timestamp_ms, headers = output
+        if not ANY_PARTITION <= index(partition) < rules.partition_count:
+            return f"it has no partition {partition}"
+        if key is None and rules.needs_key:
+            return "it is compacted, and the record has no key"
+        if timestamp_ms and not -rules.past_ms_max <= index(timestamp_ms) - time() * 1000 <= rules.future_ms_max:
+            return f"it does not accept the timestamp {timestamp_ms}"
+        size = len(_encoded(value)) + len(_encoded(key))
+        framing = _FRAMING_BYTES_MAX
+        for header in cast("Sequence[object]", headers or ()):
+            if not isinstance(header, tuple) or not isinstance(header[0], str | bytes):
+                return "each header must be a tuple of a name and a value"
+            name, content = header
+            size += len(_encoded(name)) + len(_encoded(content))
+            framing += _HEADER_FRAMING_BYTES_MAX
+        if size > self._client_bytes_max:
+            return f"a record of {size} bytes is too large for the client's message.max.bytes"
+        if size + framing > rules.batch_bytes_max and _batch_bytes(output) > rules.batch_bytes_max:
+            return f"a record of {size} bytes is too large for its max.message.bytes={rules.batch_bytes_max}"
+        return ""
+
+    def _load(self, topic: str) -> _Rules:
+        if not NAME.fullmatch(topic):
+            raise ValueError("it is not a valid topic name")
+        try:
+            partition_count = len(self._admin.describe(topic).partitions)
+        except KafkaException:  # the producer creates the topic, or reports the error
+            return _Rules(2**31, _UNLIMITED, False, _UNLIMITED, _UNLIMITED, expires_at=0.0)  # noqa: FBT003
+        configs = self._admin.configs(topic)
+        times = {} if configs.get("message.timestamp.type") == "LogAppendTime" else configs
+        return _Rules(
+            partition_count,
+            batch_bytes_max=_UNLIMITED if self._is_compressed else int(configs.get("max.message.bytes", _UNLIMITED)),
+            needs_key="compact" in configs.get("cleanup.policy", ""),
+            past_ms_max=int(times.get("message.timestamp.before.max.ms", _UNLIMITED)),
+            future_ms_max=int(times.get("message.timestamp.after.max.ms", _UNLIMITED)),
+            expires_at=monotonic() + _RULES_AGE_S_MAX,
+        )
+
+
+def _encoded(data: Data) -> bytes:
+    if isinstance(data, bytes):
+        return data
+    if isinstance(data, str):
+        return data.encode()
+    if data is None:
+        return b""
+    raise TypeError(f"a header's value must be bytes, text or None, not {type(data).__name__}")
+
+
+def _batch_bytes(output: Output) -> int:
+    """Return the size of a batch that has only this record."""
+    _, value, key, _, _, headers = output
+    pairs = tuple((_encoded(name).decode(), _encoded(content)) for name, content in headers or ())
+    return len(build_batch([NewRecord(_encoded(value), _encoded(key), pairs)]))

@@ -1,0 +1,108 @@
+"""A processor's stored progress: the metadata of its offsets, and its rows in a database.
+
+See docs/formats/processor_format.md.
+"""
+
+import re
+import zlib
+from typing import Final, NamedTuple, TypeAlias
+
+import msgspec
+
+from exactlog.core.log.positions import ORIGIN_PATTERN, ReadPosition, parse_origin, print_origin
+from exactlog.core.model.errors import DecodeError
+from exactlog.eos.processing.batch import Output
+
+_VERSION: Final = 1
+_METADATA: Final = re.compile(
+    rf"exactlog\.processor/{_VERSION} (?P<cluster>\w+) (?P<offset>\d+)(?P<origin>{ORIGIN_PATTERN})(?P<database> db)?"
+)
+
+Unsent: TypeAlias = list[tuple[int, list[Output]]]
+"""The offsets of input records in ascending order, each with its output."""
+
+
+class GroupOffset(NamedTuple):
+    """A committed offset, with the facts in its metadata."""
+
+    position: ReadPosition
+    has_database: bool = False
+
+
+def encode_metadata(offset: GroupOffset, *, cluster_id: str) -> str:
+    text = f"exactlog.processor/{_VERSION} {_digest(cluster_id)} {_cursor(offset.position)}"
+    return f"{text} db" if offset.has_database else text
+
+
+def decode_metadata(offset: int, metadata: str | None, *, cluster_id: str) -> GroupOffset:
+    """Return a plain offset if another tool wrote the metadata, or copied it to another offset or cluster."""
+    found = _METADATA.fullmatch(metadata or "")
+    if found is None or (found["cluster"], found["offset"]) != (_digest(cluster_id), str(offset)):
+        return GroupOffset(ReadPosition(offset))
+    return GroupOffset(parse_origin(found["origin"], offset=offset), bool(found["database"]))
+
+
+def print_group_offset(offset: GroupOffset | None) -> str:
+    """Return the value of `Progress.replaces` for a group's offset."""
+    return "none" if offset is None else _cursor(offset.position)
+
+
+def _cursor(position: ReadPosition) -> str:
+    return f"{position.offset}{print_origin(position)}"
+
+
+def _digest(cluster_id: str) -> str:
+    return f"{zlib.crc32(cluster_id.encode()):08x}"
+
+
+class Progress(NamedTuple):
+    """A database's progress in one partition.
+
+    Attributes:
+        position: the database has the rows of all records before it.
+        sent: the output of all records before this offset is committed in the log.
+        unsent: the output of the records from `sent` up to `position`.
+        replaces: the group's offset when the database was added or a loss was accepted. The group may still have it,
+            because the database commits first. It is empty once the group has committed.
+    """
+
+    position: ReadPosition
+    sent: int
+    unsent: Unsent
+    replaces: str = ""
+
+
+class _Row(msgspec.Struct):
+    version: int
+    position: ReadPosition
+    sent: int
+    unsent: bytes
+    replaces: str
+
+
+def encode_progress(progress: Progress) -> str:
+    unsent = msgspec.msgpack.encode(progress.unsent, enc_hook=_plain)
+    return msgspec.json.encode(_Row(_VERSION, progress.position, progress.sent, unsent, progress.replaces)).decode()
+
+
+def _plain(value: str | bytes | int) -> str | bytes | int:
+    """Convert a value whose type only derives from a built-in one, such as NumPy's."""
+    if isinstance(value, str):
+        return str.__str__(value)
+    return bytes(memoryview(value)) if isinstance(value, bytes) else int(value)
+
+
+def decode_progress(text: str) -> Progress:
+    """Decode a row's value. Raises `DecodeError`."""
+    hint = "Upgrade exactlog if a newer release has used this database."
+    try:
+        row = msgspec.json.decode(text, type=_Row)
+        if row.version != _VERSION:
+            raise DecodeError(f"the processor's progress in the database has version {row.version}", hint=hint)
+        unsent = [
+            (offset, [(*fields, headers and list(map(tuple, headers))) for *fields, headers in outputs])
+            for offset, outputs in msgspec.msgpack.decode(row.unsent)
+        ]
+    except msgspec.DecodeError as error:
+        raise DecodeError(f"the processor's progress in the database is malformed: {error}", hint=hint) from error
+    return Progress(row.position, row.sent, unsent, row.replaces)

@@ -1,0 +1,68 @@
+"""One run of a processor. It replaces the clients and their loop after every error with an unknown outcome."""
+
+import logging
+from contextlib import ExitStack, closing
+from typing import Final
+
+from confluent_kafka import KafkaError
+
+from exactlog.eos.processing.admin import Admin
+from exactlog.eos.processing.backlog import Backlog
+from exactlog.eos.processing.calls import Calls
+from exactlog.eos.processing.clients import Clients, raise_if_permanent
+from exactlog.eos.processing.histories import Histories
+from exactlog.eos.processing.loop import Loop, RunState
+from exactlog.eos.processing.positions import Positions
+from exactlog.eos.processing.settings import Job, Wait
+
+_logger = logging.getLogger("exactlog.eos")
+
+CONNECT_TIMEOUT_S: Final = 30.0
+
+
+def run(job: Job, wait: Wait, *, follow: bool) -> None:
+    with ExitStack() as stack:
+        admin = stack.enter_context(closing(Admin(job.settings.admin)))
+        histories = stack.enter_context(closing(Histories(job, admin)))
+        if job.database is None:
+            state = RunState(job, Positions(job, histories, None), Calls(job, wait))
+        else:
+            from exactlog.eos.processing.sql_calls import SqlCalls  # noqa: PLC0415  imports the database drivers
+
+            sql = SqlCalls(job, admin, wait)
+            stack.callback(sql.progress.close)
+            state = RunState(job, Positions(job, histories, sql.progress), sql, sql)
+        _run_loops(state, admin, follow=follow)
+
+
+def _run_loops(state: RunState, admin: Admin, *, follow: bool) -> None:
+    job = state.job
+    has_connected = False  # then the settings work, so a later failure to connect is an outage
+    while not job.is_stopping:
+        with closing(Clients(job)) as clients:
+            try:
+                if not clients.initialize(timeout_s=None if has_connected else CONNECT_TIMEOUT_S):
+                    return
+                if not has_connected and job.dead_letter_topic is not None:
+                    with closing(admin):
+                        admin.prepare_dead_letter_topic(job.dead_letter_topic)
+                has_connected = True
+                if not follow and state.backlog is None:
+                    state.backlog = Backlog(clients.consumer, job.topics)
+                job.waits.clear()
+                Loop(state, clients).run()
+            except Exception as error:
+                if (reported := clients.reported_error(error)) is None:
+                    raise
+                _check_can_restart(job, clients, reported)
+            else:
+                return
+        state.positions.discard()
+        state.back_off()
+
+
+def _check_can_restart(job: Job, clients: Clients, error: KafkaError) -> None:
+    raise_if_permanent(error, f"group {job.group} cannot process {', '.join(job.topics)}")
+    if job.is_named:
+        clients.check_not_replaced(error)
+    _logger.warning("The processor restarts from the offsets of group %s: %s", job.group, error.str())

@@ -1,0 +1,66 @@
+"""Stops the running processors on SIGTERM, without taking the signal away from the application."""
+
+import os
+import signal
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from types import FrameType
+from typing import Final
+
+GRACE_S: Final = 10.0
+
+
+class _Handler:
+    """The signal handler. Overlapping runs share one, so they can end in any order.
+
+    Attributes:
+        runs: the stop function of each run, and whether the run shares the process with other work.
+    """
+
+    def __init__(self) -> None:
+        self.previous = signal.getsignal(signal.SIGTERM) or signal.SIG_DFL
+        self.runs: dict[Callable[[], None], bool] = {}
+        self._is_overdue = False
+
+    def __call__(self, number: int, frame: FrameType | None) -> None:
+        for stop in self.runs:
+            stop()
+        if callable(self.previous):
+            self.previous(number, frame)
+        elif self.previous == signal.SIG_DFL and self.is_installed():
+            if self._is_overdue or not self.runs:
+                signal.signal(number, signal.SIG_DFL)
+                signal.raise_signal(number)
+            elif any(self.runs.values()):
+                timer = threading.Timer(GRACE_S, self._raise_again)
+                timer.daemon = True
+                timer.start()
+
+    def is_installed(self) -> bool:
+        return signal.getsignal(signal.SIGTERM) is self
+
+    def _raise_again(self) -> None:
+        self._is_overdue = True
+        os.kill(os.getpid(), signal.SIGTERM)
+
+
+@contextmanager
+def stopping_on_sigterm(stop: Callable[[], None], *, is_guest: bool) -> Iterator[None]:
+    """Call `stop` on SIGTERM, and then the application's own signal handler, if it has one.
+
+    Without such a handler, the signal would have ended the process. A guest therefore raises it again after a while.
+    """
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    current = signal.getsignal(signal.SIGTERM)
+    handler = current if isinstance(current, _Handler) else _Handler()
+    handler.runs[stop] = is_guest
+    signal.signal(signal.SIGTERM, handler)
+    try:
+        yield
+    finally:
+        if len(handler.runs) == 1 and handler.is_installed():
+            signal.signal(signal.SIGTERM, handler.previous)
+        del handler.runs[stop]

@@ -1,0 +1,100 @@
+"""Calls the handler inside a SQL transaction, which commits the rows, the positions and the output together."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from operator import call
+from typing import Any, Final, cast
+
+from exactlog.eos.processing.admin import Admin
+from exactlog.eos.processing.batch import Output, partition_of
+from exactlog.eos.processing.calls import Calls, Outcome
+from exactlog.eos.processing.clients import OutputRejectedError
+from exactlog.eos.processing.failures import LETTER_HINT, record_failed
+from exactlog.eos.processing.output_checks import OutputChecks
+from exactlog.eos.processing.settings import Job, Wait
+from exactlog.eos.processing.sql_progress import SqlProgress
+from exactlog.sql.errors import RejectedError
+from exactlog.sql.locations import database_at, is_async_engine
+from exactlog.sql.postgres_rules import LIMITS
+
+_SAVEPOINT: Final = "SAVEPOINT exactlog_record"
+_NEXT_SAVEPOINT: Final = (f"RELEASE {_SAVEPOINT}", _SAVEPOINT)
+
+
+class SqlCalls:
+    """Replaces `Calls` for a processor with a database. No transaction stays open between two calls of its methods."""
+
+    def __init__(self, job: Job, admin: Admin, wait: Wait) -> None:
+        self._database = database_at(job.database)
+        enter: Callable[[Callable[[], Any]], Any] = call
+        blocking: Callable[[Callable[[], Any]], Any] = call
+        finish = wait
+        if is_async_engine(job.database):
+            from sqlalchemy.util import await_only, greenlet_spawn  # noqa: PLC0415  optional dependency
+
+            # The same blocking code runs in a greenlet on the event loop, and suspends it for each statement.
+            enter = lambda work: wait(greenlet_spawn(work))  # noqa: E731
+            blocking = lambda work: await_only(asyncio.to_thread(work))  # noqa: E731
+            finish = lambda work: await_only(asyncio.create_task(work))  # noqa: E731  each call gets its own context
+        self.progress = SqlProgress(self._database, job.group, enter)
+        self._calls = Calls(job, finish)
+        self.late_sends = self._calls.late_sends
+        self._checks = OutputChecks(job, admin, blocking)
+        self._attempted = Outcome([])
+
+    def handle(self, records: Sequence[Any], seconds: float) -> Outcome:
+        """Handle records as `Calls.handle` does, and commit them in the database. Raises `DatabaseOutageError`."""
+        self._checks.forget_old_rules()
+        try:
+            return self.progress.run(partial(self._commit, records, seconds))
+        except RejectedError as rejected:
+            cause = rejected.cause
+        # The whole transaction was rolled back, so the good records must be handled again.
+        handled, error = self._attempted
+        if error is None:  # the commit failed on a deferred constraint, and halving finds the record
+            return self.handle(records[: len(handled) // 2], seconds) if len(handled) > 1 else Outcome([], cause)
+        again = self.handle(records[: len(handled)], seconds) if handled else Outcome([])
+        return Outcome(again.handled, cause) if len(again.handled) == len(handled) else again
+
+    def commit_letter(self, record: object, letter: list[Output]) -> None:
+        """Move the position past a failed record, with its dead letter as the output."""
+        try:
+            self.progress.run(partial(self._checks.check, letter))
+        except OutputRejectedError as error:
+            raise record_failed(record, error, LETTER_HINT) from error
+        self.progress.save(self.progress.after([(record, letter)]))
+
+    def _commit(self, records: Sequence[Any], seconds: float) -> Outcome:
+        with self.progress.transaction(set(map(partition_of, records))) as changes:
+            with self._database.lent() as connection:
+                self._database.execute(_SAVEPOINT)
+                outcome = self._attempted = self._calls.handle(records, seconds, connection, self._keep)
+                if outcome.error is not None:
+                    self._roll_back(cast("Exception", outcome.error), is_first=not outcome.handled)
+                self._database.execute(f"RELEASE {_SAVEPOINT}")
+            if self.late_sends:
+                raise self.late_sends[0]
+            changes.update(self.progress.after(outcome.handled))
+        return outcome
+
+    def _keep(self, outputs: list[Output]) -> None:
+        """Complete a record. This fails if the handler has ended the transaction, or left it aborted."""
+        self._checks.check(outputs)
+        self._database.execute_all(_NEXT_SAVEPOINT)
+
+    def _roll_back(self, error: Exception, *, is_first: bool) -> None:
+        """Remove a failed record's rows. Raise `RejectedError` to roll back the whole transaction instead."""
+        database = self._database
+        is_limit = database.sqlstate(error) in LIMITS
+        if not is_limit and (database.is_outage(error) or database.is_denied(error)):
+            raise error
+        try:
+            database.execute(f"ROLLBACK TO {_SAVEPOINT}")
+        except Exception as second:
+            # The handler may have hidden a lost connection behind an error of its own.
+            if not is_limit and database.is_outage(second):
+                raise
+            raise RejectedError(error) from second
+        if is_first:  # there is nothing to commit, and `lent` explains an error that a forbidden commit has caused
+            raise RejectedError(error)

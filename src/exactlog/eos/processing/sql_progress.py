@@ -1,0 +1,143 @@
+"""Keeps a processor's positions and unsent output in its database.
+
+Every transaction holds the group's lock alone, so several workers give the result of one, whatever their handlers read.
+Under that lock, a worker compares its partitions' rows with the values that it last saw. A difference means that
+another worker has advanced, that a commit with an unknown outcome succeeded, or that the database was restored. The
+worker then starts again from the stored state, before any handler runs.
+"""
+
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from time import monotonic
+from typing import Any, Final, TypeVar, cast
+
+from exactlog.core.journal.errors import Retriable
+from exactlog.core.log.positions import ReadPosition
+from exactlog.eos.consumer_state import PartitionKey
+from exactlog.eos.processing.batch import Handled, StoredRecord, last_records, position_after
+from exactlog.eos.processing.clients import DatabaseOutageError, restart
+from exactlog.eos.processing.processor_format import Progress, decode_progress, encode_progress
+from exactlog.sql.database import Database
+from exactlog.sql.failures import translating_errors
+from exactlog.sql.state_table import TABLE, StateTable
+
+Result = TypeVar("Result")
+
+_CLEAN_INTERVAL_S: Final = 1.0
+
+
+class SqlProgress:
+    """The progress of the partitions that a worker reads. `enter` calls a function that uses the connection."""
+
+    def __init__(self, database: Database, group: str, enter: Callable[[Callable[[], Any]], Any]) -> None:
+        self.label = database.label
+        self._database = database
+        self._group = group
+        self._name = f"processor:{group}"  # a projection's name has no colon
+        self._table = StateTable(database, table=TABLE, name=self._name)
+        self._enter = enter
+        self._rows: dict[PartitionKey, str | None] = {}
+        self._progress: dict[PartitionKey, Progress] = {}
+        self._outdated: set[PartitionKey] = set()  # their rows predate the group's last commit
+        self._clean_at = 0.0
+        self._is_cleaning_urgent = False
+
+    def run(self, work: Callable[[], Result]) -> Result:
+        """Call a function that uses the connection, which is closed after any error. Raises `DatabaseOutageError`."""
+
+        def translated() -> Result:
+            with translating_errors(self._database, owner=f"group {self._group}", table=TABLE):
+                return work()
+
+        try:
+            return cast("Result", self._enter(translated))
+        except Retriable as error:
+            raise DatabaseOutageError(str(error)) from error
+
+    @contextmanager
+    def transaction(self, partitions: Collection[PartitionKey]) -> Iterator[dict[PartitionKey, Progress]]:
+        """Within `run`, open a transaction. It stores the progress that the caller puts into the yielded dictionary."""
+        changes: dict[PartitionKey, Progress] = {}
+        with self._database.transaction(self._name, is_exclusive=True):
+            if not self._table.exists() or any(self._table.get(_key(each)) != self._rows[each] for each in partitions):
+                raise restart(f"its positions in {self.label} have changed")
+            yield changes
+            rows = {each: encode_progress(progress) for each, progress in changes.items()}
+            for partition, row in rows.items():
+                if row != self._rows[partition]:
+                    self._table.put(_key(partition), row)
+        self._rows |= rows
+        self._progress |= changes
+        self._outdated -= changes.keys()
+        self._clean_at = monotonic() + _CLEAN_INTERVAL_S
+
+    def load(self, partitions: Collection[PartitionKey]) -> dict[PartitionKey, Progress]:
+        def read() -> dict[PartitionKey, str | None]:
+            with self._database.transaction("", is_exclusive=True):  # the lock that projections take for this
+                if not self._table.exists():
+                    self._table.create()
+            with self._database.transaction(self._name, is_exclusive=True):
+                return {each: self._table.get(_key(each)) for each in partitions}
+
+        rows = self.run(read)
+        self._rows |= rows
+        return {each: decode_progress(row) for each, row in rows.items() if row is not None}
+
+    def save(self, progress: Mapping[PartitionKey, Progress]) -> None:
+        def write() -> None:
+            with self.transaction(progress) as changes:
+                changes.update(progress)
+
+        self.run(write)
+
+    def move(self, positions: Mapping[PartitionKey, ReadPosition]) -> None:
+        """Store positions that were reached without a record."""
+        self.save({each: self._progress[each]._replace(position=position) for each, position in positions.items()})
+
+    def after(self, handled: Sequence[Handled]) -> dict[PartitionKey, Progress]:
+        """Return the progress that includes some further records."""
+        changes = {}
+        for partition, record in last_records(handled).items():
+            old = self._progress[partition]
+            changes[partition] = old._replace(position=position_after(record, old.position), unsent=list(old.unsent))
+        for record, outputs in handled:
+            if outputs:
+                changes[record.topic(), record.partition()].unsent.append((record.offset(), outputs))
+        return changes
+
+    def unsent(self, partition: PartitionKey) -> list[Handled]:
+        """Return the stored output as a batch that ends at the stored position. It needs no input from the log."""
+        position, _, unsent, _ = self._progress[partition]
+        if not unsent:
+            return []
+        outputs = dict(unsent)
+        last = (StoredRecord(partition, position.offset - 1, position.epoch), outputs.pop(position.offset - 1, []))
+        return [*((StoredRecord(partition, offset, None), each) for offset, each in outputs.items()), last]
+
+    def note_committed(self, positions: Mapping[PartitionKey, ReadPosition]) -> None:
+        """Forget the output that the log has committed. The next write of each row removes it from the database."""
+        for partition, committed in positions.items():
+            old = self._progress[partition]
+            unsent = [each for each in old.unsent if each[0] >= committed.offset]
+            self._progress[partition] = Progress(old.position, committed.offset, unsent)
+            self._outdated.add(partition)
+            # While a row has `replaces`, a reset of the group to that offset would not be noticed.
+            self._is_cleaning_urgent |= bool(old.replaces)
+
+    def clean(self, *, is_forced: bool) -> None:
+        """Rewrite the outdated rows once no batch has been written for a moment."""
+        if self._outdated and (is_forced or self._is_cleaning_urgent or monotonic() >= self._clean_at):
+            self.save({each: self._progress[each] for each in self._outdated})
+            self._is_cleaning_urgent = False
+
+    def discard(self, partition: PartitionKey) -> None:
+        self._rows.pop(partition, None)
+        self._progress.pop(partition, None)
+        self._outdated.discard(partition)
+
+    def close(self) -> None:
+        self._enter(self._database.close)
+
+
+def _key(partition: PartitionKey) -> str:
+    return f"{partition[0]}/{partition[1]}"

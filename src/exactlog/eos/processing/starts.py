@@ -1,0 +1,122 @@
+"""Decides where a processor starts in a partition, from the group's offset, the database and the log."""
+
+import logging
+import shlex
+
+from exactlog.core.log.positions import LogChange, PartitionHistory, ReadPosition, check_continuity, check_position
+from exactlog.core.model.errors import DataLossError, ExactlogError, LogChangedError
+from exactlog.eos.consumer_state import PartitionKey
+from exactlog.eos.processing.processor_format import GroupOffset, Progress, Unsent, print_group_offset
+from exactlog.eos.processing.settings import Job
+
+_logger = logging.getLogger("exactlog.eos")
+
+
+class Start:
+    """The decision for one partition. Its methods raise `DataLossError` or `LogChangedError` for an unaccepted loss."""
+
+    def __init__(self, job: Job, partition: PartitionKey, history: PartitionHistory) -> None:
+        self._job = job
+        self._topic, self._index = partition
+        self._name = f"{self._topic}-{self._index}"
+        self._history = history
+
+    def check_same_log(self, position: ReadPosition) -> bool:
+        """Return whether the log still is the one that was read up to a position."""
+        change = check_continuity(position, self._history)
+        if change is not None:
+            self._report_change(change)
+        return change is None
+
+    def without_database(self, group: GroupOffset | None) -> ReadPosition:
+        if group is not None and group.has_database:
+            self._report(
+                "the group has a database, but this processor has none, so its rows would be missing",
+                "Pass database=. To continue without it, run once with accept_loss=True.",
+            )
+        return self._checked(group and group.position)
+
+    def with_database(self, label: str, group: GroupOffset | None, stored: Progress | None) -> Progress:
+        position, unsent = self._reconcile(label, group, stored)
+        position = self._checked(position)
+        unsent = [each for each in unsent if each[0] < position.offset]
+        if group is not None and group.has_database and group.position == position:
+            return Progress(position, position.offset, [])
+        return Progress(position, unsent[0][0] if unsent else position.offset, unsent, print_group_offset(group))
+
+    def _reconcile(
+        self, label: str, group: GroupOffset | None, stored: Progress | None
+    ) -> tuple[ReadPosition | None, Unsent]:
+        """Return the position to check, and the output to send first.
+
+        The database commits first, so the group's offset is normally from `stored.sent` up to `stored.position`.
+        """
+        lacking_rows = (
+            "Check that all workers use the same database, and that migrations keep its table of positions. To "
+            "continue without the missing rows, run once with accept_loss=True."
+        )
+        if stored is None:
+            if group is not None and group.has_database:
+                self._report(
+                    f"the group has committed offset {group.position.offset} with a database, but {label} has no "
+                    "position, so it is empty or is another one",
+                    lacking_rows,
+                )
+            return group and group.position, []
+        if stored.replaces == print_group_offset(group):
+            return stored.position, stored.unsent
+        reached = f"{label} is at offset {stored.position.offset}"
+        if group is None:
+            if check_continuity(stored.position, self._history) is None:  # otherwise that change is the cause
+                self._report(
+                    f"the group's offset was deleted, has expired or was lost in a restore, and {reached}",
+                    "To continue at the database's offset, run once with accept_loss=True.",
+                )
+            return stored.position, []
+        offset = group.position.offset
+        if not group.has_database:
+            self._report(
+                f"the group was reset to offset {offset}, or has run without the database, and {reached}",
+                f"To continue at offset {offset}, run once with accept_loss=True. The handler then writes the rows of "
+                "all later records, even if the database has them.",
+            )
+            return group.position, []
+        if offset > stored.position.offset or group.position.topic_id != stored.position.topic_id:
+            self._report(
+                f"the database went back: the group has committed offset {offset}, but {reached}", lacking_rows
+            )
+            return group.position, []
+        if offset < stored.sent:
+            self._report(
+                f"the log went back: the group had committed offset {stored.sent}, and now has offset {offset}",
+                "To keep the database's rows and continue without their lost output, run once with accept_loss=True.",
+            )
+        return stored.position, [each for each in stored.unsent if each[0] >= offset]
+
+    def _checked(self, position: ReadPosition | None) -> ReadPosition:
+        history = self._history
+        if position is None:
+            _logger.info(
+                "Group %s has no offset in %s, and starts at its oldest record, offset %d.",
+                *(self._job.group, self._name, history.start_offset),
+            )
+            return history.begin(history.start_offset)
+        if (change := check_position(position, history, needs_tombstones=False)) is not None:
+            self._report_change(change)
+            return change.resume
+        return history.advance(position, max(position.offset, history.start_offset))
+
+    def _report_change(self, change: LogChange) -> None:
+        hint = "To accept the loss and continue, run once with accept_loss=True"
+        if change.kind.is_other_log:
+            self._report(change.reason, f"{hint}.")
+            return
+        if self._job.database is None:
+            target = f"{shlex.quote(self._job.group)} {self._topic}:{self._index}"
+            hint += f", or run `exactlog group reset-offsets {target} --to start`"
+        self._report(change.reason, f"{hint}.", DataLossError)
+
+    def _report(self, reason: str, hint: str, error: type[ExactlogError] = LogChangedError) -> None:
+        if not self._job.accepts_loss:
+            raise error(f"group {self._job.group} cannot continue in {self._name}: {reason}", hint=hint)
+        _logger.warning("Group %s accepts a loss in %s: %s.", self._job.group, self._name, reason)

@@ -1,0 +1,54 @@
+"""The state of a processor, for health checks and for its log."""
+
+import logging
+from collections.abc import Hashable
+from dataclasses import dataclass
+from time import monotonic
+from typing import Final
+
+_logger = logging.getLogger("exactlog.eos")
+
+LOG_INTERVAL_S: Final = 30.0
+
+
+@dataclass(frozen=True, kw_only=True)
+class ProcessorStatus:
+    """The result of `Processor.status`.
+
+    Attributes:
+        is_running: whether a run is in progress. A processor that waits is still running.
+        waiting_for: describes the outage or the retry that delays it, or is None.
+        error: the exception that ended the last run, or None.
+    """
+
+    is_running: bool
+    waiting_for: str | None
+    error: BaseException | None
+
+
+class Waits:
+    """The current reasons for delay, each under a key. Only the run changes them, and any thread may read them."""
+
+    def __init__(self, group: str) -> None:
+        self._group = group
+        self._reasons: dict[Hashable, str] = {}
+        self._next_log = 0.0
+
+    def begin(self, key: Hashable, reason: str, *, is_logged: bool = True) -> None:
+        """Start or continue a wait. All waits share one log line in each interval, because an outage causes many."""
+        self._reasons[key] = reason
+        if is_logged and monotonic() >= self._next_log:
+            self._next_log = monotonic() + LOG_INTERVAL_S
+            _logger.warning("The processor of group %s waits for %s", self._group, reason)
+
+    def end(self, key: Hashable) -> None:
+        if self._reasons.pop(key, None) and not self._reasons and self._next_log:
+            self._next_log = 0.0
+            _logger.info("The processor of group %s no longer waits.", self._group)
+
+    def clear(self) -> None:
+        self._reasons.clear()
+        self._next_log = 0.0
+
+    def oldest(self) -> str | None:
+        return next(iter(self._reasons.copy().values()), None)

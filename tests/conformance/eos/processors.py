@@ -1,0 +1,82 @@
+"""Five orders, and processors that bill them."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from exactlog.client import TopicPartition
+from exactlog.eos import Processor
+from exactlog.testing import Broker
+from tests.http.support import with_client
+from tests.support.waiting import TIMEOUT_S
+
+ORDERS = [b"0", b"1", b"2", b"3", b"4"]
+
+
+def copy(order, transaction):
+    transaction.send("invoices", order.value())
+
+
+def fail_at_two(order, transaction):
+    copy(order, transaction)
+    if order.value() == b"2":
+        raise ValueError("no price")
+
+
+@pytest.fixture
+def broker():
+    with Broker(config={"auto.create.topics.enable": False}) as broker:
+        for topic in ("orders", "invoices", "failed"):
+            broker.create_topic(topic, config={"max.message.bytes": 2_000})
+        for order in ORDERS:
+            broker.produce("orders", order, key="k", headers={"by": "ada"})
+        yield broker
+
+
+def processor(broker, handle=copy, config=(), **options):
+    settings = {**broker.client_config(), "log_level": 0, "fetch.wait.max.ms": 50, **dict(config)}
+    return Processor(settings, **{"group": "billing", "topics": ["orders"], "handle": handle, **options})
+
+
+@pytest.fixture
+def start(broker):
+    """Return a function that runs a processor in a thread, and returns its future with the processor's `status`."""
+    started = []
+
+    def run(*arguments, **options):
+        started.append(processor(broker, *arguments, **options))
+        running = threads.submit(started[-1].run)
+        running.status = started[-1].status
+        return running
+
+    with ThreadPoolExecutor() as threads:
+        yield run
+        for each in started:
+            each.stop()
+
+
+def invoices(broker):
+    return [record.value for record in broker.records("invoices")]
+
+
+def final_invoices(broker):
+    broker.wait_until_consumed("billing", "orders", timeout_s=TIMEOUT_S)
+    return invoices(broker)
+
+
+def trim(broker, offset):
+    with_client(broker.bootstrap_servers, lambda client: client.delete_records({TopicPartition("orders", 0): offset}))
+
+
+def reset_group(broker, offset):
+    offsets = {TopicPartition("orders", 0): offset}
+    with_client(broker.bootstrap_servers, lambda client: client.commit_offsets("billing", offsets))
+
+
+def group_offsets(broker, topic="orders"):
+    offsets = with_client(broker.bootstrap_servers, lambda client: client.list_committed_offsets("billing"))
+    return {each.partition: found.offset for each, found in offsets.items() if each.topic == topic}
+
+
+def configure(broker, topic, configs):
+    with_client(broker.bootstrap_servers, lambda client: client.alter_topic_configs(topic, configs))

@@ -1,0 +1,137 @@
+"""A processor in an asyncio application: its status, its handlers' tasks and SIGTERM."""
+
+import asyncio
+import logging
+import signal
+import subprocess
+import sys
+from contextvars import ContextVar
+from threading import get_ident
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from exactlog.eos import ProcessorStatus, RecordFailedError
+from exactlog.eos.processing import handler_tasks
+from exactlog.eos.processing.sigterm import stopping_on_sigterm
+from tests.conformance.eos import processors
+from tests.conformance.eos.processors import ORDERS, copy, fail_at_two, invoices, processor
+from tests.support.waiting import TIMEOUT_S
+
+broker = processors.broker
+current = ContextVar("current")
+
+APPLICATION = """
+import asyncio, signal, sys
+from exactlog.eos import Processor
+from exactlog.eos.processing import sigterm
+
+sigterm.GRACE_S = 3
+
+async def bill(order, transaction):
+    signal.raise_signal(signal.SIGTERM)
+    transaction.send("invoices", order.value())
+
+async def main():
+    if sys.argv[2] == "own":
+        signal.signal(signal.SIGTERM, lambda *_: None)
+    await Processor({"bootstrap.servers": sys.argv[1]}, group="billing", topics=["orders"], handle=bill).run_async()
+    await asyncio.sleep(5)
+
+asyncio.run(main())
+"""
+
+
+async def test_status_and_log_show_the_start_and_the_error(broker, caplog):
+    caplog.set_level(logging.INFO, "exactlog.eos")
+    seen = set()
+
+    async def handle(order, transaction):
+        seen.add(billing.status())
+        fail_at_two(order, transaction)
+
+    billing = processor(broker, handle, retries=0)
+    with pytest.raises(RecordFailedError) as caught:
+        await billing.run_async()
+
+    assert seen == {ProcessorStatus(is_running=True, waiting_for=None, error=None)}
+    assert billing.status() == ProcessorStatus(is_running=False, waiting_for=None, error=caught.value)
+    assert "starts on orders" in caplog.text
+    assert "has failed: cannot process" in caplog.text
+
+
+async def test_sending_tasks_are_awaited_without_listing_the_hosts_tasks(broker, monkeypatch):
+    tasks = []
+
+    async def later(order, holder=None):
+        await asyncio.sleep(0.01)
+        copy(order, current.get() if holder is None else holder.transaction)
+
+    async def handle(order, transaction):
+        if order.offset() % 2:
+            current.set(transaction)
+            tasks.append(asyncio.create_task(later(order)))
+        else:
+            sending = later(order, SimpleNamespace(transaction=transaction))
+            tasks.append(asyncio.create_task(asyncio.wait_for(sending, TIMEOUT_S)))
+
+    listing_threads = set()
+    all_tasks = asyncio.all_tasks
+    monkeypatch.setattr(asyncio, "all_tasks", lambda *loop: listing_threads.add(get_ident()) or all_tasks(*loop))
+
+    await processor(broker, handle).run_async(follow=False)
+
+    assert get_ident() not in listing_threads
+    assert invoices(broker) == ORDERS
+    assert asyncio.get_running_loop().get_task_factory() is None
+
+
+def test_reference_beside_an_endless_task_neither_hangs_nor_fails(broker, monkeypatch):
+    monkeypatch.setattr(handler_tasks, "GRACE_S", 0.05)
+
+    class Service:
+        def __init__(self):
+            self.tasks = []
+            self.audit = Mock()
+
+        async def keep_alive(self):
+            await asyncio.Event().wait()
+
+        async def fail(self):
+            raise ConnectionError
+
+        async def handle(self, order, transaction):
+            self.last = transaction
+            self.audit(transaction)
+            current.set(transaction)
+            self.tasks += map(asyncio.create_task, [self.keep_alive(), self.fail()])
+            self.tasks[-1].add_done_callback(asyncio.Task.exception)
+            copy(order, transaction)
+
+    processor(broker, Service().handle, retries=0).run(follow=False)
+
+    assert invoices(broker) == ORDERS
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("handler", "status"), [("default", -signal.SIGTERM), ("own", 0)])
+def test_sigterm_is_raised_again_only_if_it_had_its_default_action(broker, handler, status):
+    command = [sys.executable, "-c", APPLICATION, broker.bootstrap_servers, handler]
+
+    assert subprocess.run(command, check=False, timeout=TIMEOUT_S).returncode == status
+    assert invoices(broker) == ORDERS[:1]
+
+
+def test_overlapping_runs_restore_the_signal_in_any_order():
+    before = signal.getsignal(signal.SIGTERM)
+    stops = [Mock(), Mock()]
+    runs = [stopping_on_sigterm(stop, is_guest=False) for stop in stops]
+    for run in runs:
+        run.__enter__()
+    signal.raise_signal(signal.SIGTERM)
+    for run in runs:
+        run.__exit__(None, None, None)
+
+    assert [stop.call_count for stop in stops] == [1, 1]
+    assert signal.getsignal(signal.SIGTERM) == before

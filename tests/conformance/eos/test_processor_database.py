@@ -1,0 +1,319 @@
+"""`Processor(database=...)`. `test_processor_database_kills.py` has several workers and real crashes."""
+
+import asyncio
+import shutil
+import sqlite3
+from contextlib import closing
+
+import pytest
+import sqlalchemy as sql
+from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+
+from exactlog.core.log.positions import ReadPosition
+from exactlog.eos import FatalError, RecordFailedError
+from exactlog.eos.processing.processor_format import (
+    GroupOffset,
+    Progress,
+    decode_metadata,
+    decode_progress,
+    encode_metadata,
+    encode_progress,
+)
+from exactlog.errors import ConfigError, DecodeError, LogChangedError
+from exactlog.sql import sqlite_database
+from tests.conformance.eos import processors
+from tests.conformance.eos.processors import ORDERS, configure, copy, final_invoices, invoices, processor
+from tests.contract.positions.logs import ChangingLog
+from tests.support.waiting import TIMEOUT_S, wait_until
+
+pytestmark = pytest.mark.xdist_group("processor-database")
+
+broker = processors.broker
+start = processors.start
+
+ALL = [0, 1, 2, 3, 4]
+BOTH = ["sqlite", pytest.param("postgresql", marks=pytest.mark.peer)]
+
+
+class Books:
+    """A database with one row for each billed order."""
+
+    def __init__(self, url):
+        self.url = url
+        self.engine = sql.create_engine(url.replace("postgresql:", "postgresql+psycopg:"), poolclass=sql.NullPool)
+        self.path = self.engine.url.database
+        self.calls = []
+        self.execute("CREATE TABLE billed (id INTEGER)")
+
+    def execute(self, statement):
+        with self.engine.begin() as connection:
+            result = connection.exec_driver_sql(statement)
+            return list(result.scalars()) if result.returns_rows else None
+
+    def rows(self):
+        return self.execute("SELECT id FROM billed ORDER BY id")
+
+    def bill(self, order, transaction):
+        self.calls.append(int(order.value()))
+        copy(order, transaction)
+        execute = getattr(transaction.db, "exec_driver_sql", transaction.db.execute)
+        return execute(f"INSERT INTO billed VALUES ({self.calls[-1]})")
+
+    def run(self, broker, handle=None, *, accept_loss=False, **options):
+        billing = processor(broker, handle or self.bill, **{"database": self.url, "retries": 0, **options})
+        billing.run(follow=False, accept_loss=accept_loss)
+
+
+@pytest.fixture
+def books(request, tmp_path):
+    if getattr(request, "param", "sqlite") == "sqlite":
+        return Books(f"sqlite:///{tmp_path}/books.db")
+    return Books(request.getfixturevalue("postgresql").create_database())
+
+
+def assert_only_order_two_failed(broker, books):
+    assert books.rows() == [0, 1, 3, 4]
+    assert invoices(broker) == [b"0", b"1", b"3", b"4"]
+    assert [letter.value for letter in broker.records("failed")] == [b"2"]
+
+
+@pytest.mark.parametrize(
+    ("books", "driver"),
+    [
+        *(("sqlite", each) for each in ("url", "engine", "aiosqlite")),
+        *(pytest.param("postgresql", each, marks=pytest.mark.peer) for each in ("url", "engine", "asyncpg", "psycopg")),
+    ],
+    indirect=["books"],
+)
+@pytest.mark.parametrize("is_guest", [True, pytest.param(False, marks=pytest.mark.slow)])
+def test_failed_record_leaves_no_rows_and_repeats_no_neighbour(broker, books, driver, is_guest):
+    database = {"url": books.url, "engine": books.engine}.get(driver)
+    database = database or create_async_engine(books.url.replace(":", f"+{driver}:", 1))
+
+    async def handle(order, transaction):
+        if asyncio.iscoroutine(result := books.bill(order, transaction)):
+            await result
+        assert order.offset() != 2
+
+    billing = processor(broker, handle, database=database, dead_letter_topic="failed", retries=1)
+    asyncio.run(billing.run_async(follow=False)) if is_guest else billing.run(follow=False)
+
+    assert_only_order_two_failed(broker, books)
+    assert books.calls == [0, 1, 2, 2, 3, 4]
+
+
+@pytest.mark.parametrize("size", [2, 1_000])
+def test_stored_output_is_sent_without_the_handler_or_its_input(broker, books, size):
+    def handle(order, transaction):
+        books.bill(order, transaction)
+        transaction.send("failed", key="é", headers={"a": b"\xff", "b": None}, timestamp_ms=1_000)
+
+    with broker.faults.fail("Produce", "TOPIC_AUTHORIZATION_FAILED"), pytest.raises(FatalError):
+        books.run(broker, handle)
+    assert books.rows()
+    assert invoices(broker) == []
+    processors.trim(broker, len(books.rows()))
+
+    books.run(broker, handle, batch_records_max=size)
+
+    assert books.rows() == books.calls == ALL
+    assert invoices(broker) == ORDERS
+    fields = [(each.key, each.headers, each.timestamp_ms) for each in broker.records("failed")]
+    assert fields == [("é".encode(), (("a", b"\xff"), ("b", None)), 1_000)] * 5
+    [row] = books.execute("SELECT value FROM exactlog_projections")
+    assert decode_progress(row).unsent == []
+
+
+@pytest.mark.parametrize("how", ["fail", "fail_after"])
+def test_commit_with_an_unknown_outcome_doubles_nothing(broker, books, how):
+    getattr(broker.faults, how)("EndTxn", "PRODUCER_FENCED", times=1)
+
+    books.run(broker, batch_records_max=2)
+
+    assert books.rows() == books.calls == ALL
+    assert invoices(broker) == ORDERS
+
+
+def test_expelled_worker_does_not_handle_its_polled_records(broker, books, start):
+    with broker.faults.fail("Heartbeat", "COORDINATOR_LOAD_IN_PROGRESS"):  # it does not learn that it was expelled
+        errors = [TimeoutError]
+
+        def handle(order, transaction):
+            if errors:
+                raise errors[0]
+            books.bill(order, transaction)
+
+        config = {"session.timeout.ms": 200_000}
+        running = start(handle, config, database=books.url, wait_on=TimeoutError)
+        wait_until(lambda: running.status().waiting_for and processors.group_offsets(broker))
+        broker.clock.advance_ms(300_000)
+        books.run(broker, config=config)
+        errors.clear()
+        broker.produce("orders", "5")
+
+        assert final_invoices(broker) == [*ORDERS, b"5"]
+    assert books.rows() == books.calls == [*ALL, 5]
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(
+    "bad", [{"value": bytes(1_950)}, {"key": None}, {"partition": 1}, {"headers": {"n": 1}}, {"topic": "a b"}], ids=min
+)
+def test_bad_output_is_rejected_before_its_rows_commit(broker, books, bad):
+    broker.create_topic("totals", config={"cleanup.policy": "compact", "max.message.bytes": 2_000})
+
+    def handle(order, transaction):
+        books.bill(order, transaction)
+        if order.offset() in {2, 4}:
+            good = {"topic": "totals", "key": "k", "value": bytes(1_929)}  # a batch of exactly 2,000 bytes
+            transaction.send(**good | (bad if order.offset() == 2 else {}))
+
+    books.run(broker, handle, dead_letter_topic="failed")
+
+    assert_only_order_two_failed(broker, books)
+
+
+@pytest.mark.parametrize("is_dropped", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_output_that_is_rejected_after_the_sql_commit_stops_the_processor(broker, books, is_dropped):
+    def handle(order, transaction):
+        books.bill(order, transaction)
+        if order.offset() == 2:
+            configure(broker, "invoices", {"max.message.bytes": "500"})
+            transaction.send("invoices", bytes(1_000))
+
+    with pytest.raises(RecordFailedError) as caught:
+        books.run(broker, handle, dead_letter_topic="failed")
+    assert (caught.value.offset, broker.records("failed")) == (2, [])
+    if not is_dropped:
+        configure(broker, "invoices", {"max.message.bytes": "2000"})
+
+    books.run(broker, accept_loss=is_dropped)
+
+    assert books.rows() == books.calls == ALL
+    assert invoices(broker) == [b"0", b"1", *([] if is_dropped else [b"2", bytes(1_000)]), b"3", b"4"]
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Customer(Base):
+    __tablename__ = "customers"
+    id: Mapped[int] = mapped_column(primary_key=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("books", BOTH, indirect=True)
+@pytest.mark.parametrize("mistake", ["COMMIT", "ROLLBACK", "INSERT INTO deferred VALUES (9)", "session"])
+def test_record_that_ends_the_whole_transaction_fails_alone(broker, books, mistake):
+    Base.metadata.create_all(books.engine)
+    books.execute("INSERT INTO customers VALUES (2)")
+    books.execute("CREATE TABLE deferred (id INTEGER REFERENCES customers DEFERRABLE INITIALLY DEFERRED)")
+
+    def handle(order, transaction):
+        books.bill(order, transaction)
+        if mistake == "session":
+            with Session(transaction.db) as session, session.begin():
+                session.add(Customer(id=order.offset()))
+        elif order.offset() == 2:
+            transaction.db.execute(mistake)
+
+    books.run(broker, handle, database=books.engine if mistake == "session" else books.url, dead_letter_topic="failed")
+
+    assert_only_order_two_failed(broker, books)
+
+
+@pytest.mark.parametrize("is_at_start", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_locked_database_is_waited_out(broker, books, start, monkeypatch, is_at_start):
+    monkeypatch.setattr(sqlite_database, "_BUSY_TIMEOUT_S", 0.01)
+    with closing(sqlite3.connect(books.path, timeout=TIMEOUT_S)) as other:
+        if is_at_start:
+            other.execute("BEGIN IMMEDIATE")
+        running = start(books.bill, database=books.url, retries=0)
+        if not is_at_start:
+            assert final_invoices(broker) == ORDERS
+            other.execute("BEGIN IMMEDIATE")
+        broker.produce("orders", "5")
+        wait_until(lambda: "locked" in str(running.status().waiting_for))
+
+    assert final_invoices(broker) == [*ORDERS, b"5"]
+    assert books.rows() == [*ALL, 5]
+    wait_until(lambda: running.status().waiting_for is None)
+
+
+def test_group_that_gains_a_database_continues_and_then_needs_it(broker, books):
+    processor(broker).run(follow=False)
+    books.run(broker)
+    broker.produce("orders", "5")
+
+    with pytest.raises(LogChangedError, match="has none"):
+        processor(broker).run(follow=False)
+    books.run(broker)
+
+    assert books.rows() == [5]
+    assert invoices(broker) == [*ORDERS, b"5"]
+
+
+@pytest.mark.parametrize(
+    ("change", "rows"), [("is empty", [*ALL, 5, 6]), ("went back", [*ALL, 6]), ("was reset", [*ALL, 5, 5, 6])]
+)
+def test_database_that_disagrees_with_the_group_stops_it_until_accepted(broker, books, tmp_path, change, rows):
+    books.run(broker)
+    shutil.copy(books.path, tmp_path / "copy")
+    broker.produce("orders", "5")
+    books.run(broker)
+    broker.produce("orders", "6")
+    {
+        "is empty": lambda: books.execute("DROP TABLE exactlog_projections"),
+        "went back": lambda: shutil.copy(tmp_path / "copy", books.path),
+        "was reset": lambda: processors.reset_group(broker, 5),
+    }[change]()
+
+    for _ in range(2):
+        with pytest.raises(LogChangedError, match=change):
+            books.run(broker)
+    books.run(broker, accept_loss=True)
+    books.run(broker)
+
+    assert books.rows() == rows
+
+
+@pytest.mark.slow
+def test_restore_that_loses_only_output_stops_it_and_doubles_no_row(books, tmp_path):
+    with closing(ChangingLog(tmp_path)) as log:
+        log.broker.produce("orders", "0")
+        books.run(log.broker)
+        log.broker.produce("orders", "1")
+        restore = log.back_up()
+        books.run(log.broker)
+        restore()
+        log.broker.produce("orders", "2")
+
+        with pytest.raises(LogChangedError, match="log went back"):
+            books.run(log.broker)
+        books.run(log.broker, accept_loss=True)
+
+        assert (books.rows(), invoices(log.broker)) == ([0, 1, 2], [b"0", b"2"])
+
+
+def test_unusable_database_argument_is_rejected(exactlog_broker):
+    for database in ("mysql://shop", "sqlite:///:memory:", 7, create_async_engine("sqlite+aiosqlite:///unused.db")):
+        with pytest.raises(ConfigError):
+            processor(exactlog_broker, database=database)
+
+
+def test_stored_formats_of_version_1_do_not_change():
+    position = ReadPosition(8, "00000000-0000-0000-0000-000000000001", 3)
+    offset = GroupOffset(position, has_database=True)
+    progress = Progress(position, 7, [(7, [("i", b"v", "k", -1, 0, [("h", None)])])])
+    metadata = "exactlog.processor/1 352441c2 8@00000000000000000000000000000001.3 db"
+    row = (
+        '{"version":1,"position":{"offset":8,"topic_id":"00000000-0000-0000-0000-000000000001","epoch":3},'
+        '"sent":7,"unsent":"kZIHkZahacQBdqFr/wCRkqFowA==","replaces":""}'
+    )
+
+    assert (encode_metadata(offset, cluster_id="abc"), encode_progress(progress)) == (metadata, row)
+    assert (decode_metadata(8, metadata, cluster_id="abc"), decode_progress(row)) == (offset, progress)
+    with pytest.raises(DecodeError):
+        decode_progress(row.replace('"version":1', '"version":2'))

@@ -1,0 +1,146 @@
+"""A processor's positions. tests/contract/positions has the changes of a log between two runs."""
+
+import logging
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+from confluent_kafka import Consumer, TopicPartition
+
+from exactlog.client import NewRecord
+from exactlog.core.log.positions import ReadPosition
+from exactlog.eos.processing import histories
+from exactlog.eos.processing.processor_format import GroupOffset, encode_metadata
+from exactlog.errors import DataLossError, LogChangedError
+from exactlog.testing import Broker
+from tests.conformance.eos import processors
+from tests.conformance.eos.processors import ORDERS, final_invoices, invoices, processor, reset_group, trim
+from tests.contract.positions.logs import ChangingLog
+from tests.support.waiting import TIMEOUT_S, wait_until
+
+broker = processors.broker
+start = processors.start
+
+
+@pytest.fixture
+def log(tmp_path):
+    with closing(ChangingLog(tmp_path)) as log:
+        log.create(["orders", "invoices"])
+        log.broker.produce("orders", "0", key="k")
+        yield log
+
+
+def test_new_group_starts_at_the_oldest_record_and_logs_it(broker, caplog):
+    caplog.set_level(logging.INFO, "exactlog.eos")
+    trim(broker, 2)
+
+    processor(broker, config={"auto.offset.reset": "error"}).run(follow=False)
+
+    assert invoices(broker) == ORDERS[2:]
+    assert "oldest record, offset 2" in caplog.text
+
+
+def test_deletion_under_a_running_processor_stops_it_until_a_reset(broker, start):
+    with broker.faults.fail("Fetch", "NOT_LEADER_OR_FOLLOWER", topic="orders"):
+        running = start()
+        wait_until(lambda: processors.group_offsets(broker) == {0: 0})
+        trim(broker, 5)
+
+    assert isinstance(running.exception(TIMEOUT_S), DataLossError)
+    with pytest.raises(DataLossError):
+        processor(broker).run(follow=False)
+    reset_group(broker, 5)
+    broker.produce("orders", "5")
+    processor(broker).run(follow=False)
+    assert invoices(broker) == [b"5"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["recreate", "restore"])
+@pytest.mark.parametrize("accept_loss", [False, True])
+def test_changed_log_stops_a_running_processor_unless_accepted(log, how, accept_loss):
+    change = log.back_up() if how == "restore" else lambda: log.recreate(["orders"])
+    log.broker.produce("orders", "1")
+    billing = processor(log.broker)
+    with ThreadPoolExecutor() as threads:
+        running = threads.submit(billing.run, accept_loss=accept_loss)
+        try:
+            assert final_invoices(log.broker) == ORDERS[:2]
+            time.sleep(0.5)  # the processor becomes idle
+            change()
+            log.transact({"orders": [NewRecord(b"a"), NewRecord(b"b"), NewRecord(b"c")]})
+            if accept_loss:
+                expected = [*ORDERS[: 1 if how == "restore" else 2], b"a", b"b", b"c"]
+                wait_until(lambda: invoices(log.broker) == expected, describe=lambda: invoices(log.broker))
+            else:
+                assert isinstance(running.exception(TIMEOUT_S), LogChangedError)
+        finally:
+            billing.stop()
+
+
+@pytest.mark.slow
+def test_removed_tombstone_is_one_warning(log, caplog):
+    processor(log.broker).run(follow=False)
+    log.transact({"orders": [NewRecord(None, b"k"), NewRecord(b"1", b"other")]})
+    log.compact(["orders"], removes_tombstones=True)
+
+    processor(log.broker).run(follow=False)
+
+    assert invoices(log.broker) == ORDERS[:2]
+    assert caplog.text.count("removed tombstones between") == 1
+
+
+def test_offset_that_a_mirror_copied_with_its_metadata_is_plain(broker):
+    foreign = GroupOffset(ReadPosition(3, "0" * 31 + "1", 7))
+    offset = TopicPartition("orders", 0, 3, encode_metadata(foreign, cluster_id="another"))
+    with closing(Consumer(broker.client_config() | {"group.id": "billing"})) as tool:
+        tool.commit(offsets=[offset], asynchronous=False)
+
+    processor(broker).run(follow=False)
+
+    assert invoices(broker) == ORDERS[3:]
+
+
+@pytest.mark.slow
+def test_login_that_only_confluent_kafka_supports_still_finds_a_loss(caplog):
+    caplog.set_level(logging.INFO, "exactlog.eos")
+    with Broker(security=True) as broker:
+        broker.produce("orders", "0")
+        processor(broker).run(follow=False)
+        assert "only the ids" not in caplog.text
+        billing = processor(broker, config={"ssl.cipher.suites": "HIGH"})
+        broker.produce("orders", "1")
+        billing.run(follow=False)
+        assert "only the ids" in caplog.text
+        assert invoices(broker) == ORDERS[:2]
+        broker.produce("orders", "2")
+        broker.clock.advance_ms(8 * 86_400_000)
+
+        with pytest.raises(DataLossError):
+            billing.run(follow=False)
+
+
+@pytest.mark.slow
+def test_unavailable_partition_delays_only_its_own_records(broker, start, monkeypatch):
+    monkeypatch.setattr(histories, "TIMEOUT_S", 1)
+    broker.create_topic("refunds")
+    broker.produce("refunds", "refund")
+
+    with broker.faults.fail("ListOffsets", "KAFKA_STORAGE_ERROR", topic="refunds"):
+        running = start(topics=["orders", "refunds"])
+        assert final_invoices(broker) == ORDERS
+        assert "refunds-0" in running.status().waiting_for
+
+    wait_until(lambda: invoices(broker) == [*ORDERS, b"refund"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_run_that_gets_no_partition_still_ends(broker, start, protocol):
+    start(config={"group.protocol": protocol})
+    assert final_invoices(broker) == ORDERS
+
+    processor(broker, config={"group.protocol": protocol}).run(follow=False)
+
+    assert invoices(broker) == ORDERS
