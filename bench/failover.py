@@ -17,9 +17,14 @@ from bench.baseline import PEER, baseline_checkout
 from bench.cluster import three_members
 from bench.loads import TIMEOUT_S, Transactions, alter_config, create_topic, loadgen, on
 from bench.rows import VALUE, Figures, MeasurementError, Row, Run, Session
+from bench.stalls import connect, frame, receive
 from demo.served_cluster import ServedCluster
 from exactlog.broker.coordinator.groups import READER_GRACE_MS
+from exactlog.core.codec.message_codec import decode
 from exactlog.core.codec.message_schema import Message
+from exactlog.core.model.ids import TimestampMs
+from exactlog.core.protocol.api_keys import APIS
+from exactlog.core.protocol.headers import decode_response_header, response_header_version
 from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest
 from exactlog.core.protocol.messages.offset_commit import (
     OffsetCommitRequest,
@@ -27,7 +32,7 @@ from exactlog.core.protocol.messages.offset_commit import (
     OffsetCommitRequestTopic,
 )
 from exactlog.core.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from tests.support.raw_client import ConnectionClosed, RawClient, batch_of
+from exactlog.core.record.batch_builder import NewRecord, build_batch
 
 TOPIC: Final = "orders"
 PARTITIONS: Final = 2_000
@@ -37,13 +42,13 @@ TRANSACTIONS_PER_HOUR: Final = 1_800
 WITH_DETECTION: Final = "with_detection"
 _VERSION_PER_WRITE: Final = "delta.publish.before.ack"
 _RETRY_S: Final = 0.01
-_BATCH: Final = batch_of(bytes(100), timestamp_ms=int(time.time() * 1000))
+_BATCH: Final = build_batch([NewRecord(bytes(100), timestamp_ms=TimestampMs(int(time.time() * 1000)))])
 
 
 def _retry(attempt: Callable[[], bool], *, pause_s: float = _RETRY_S) -> None:
     deadline = time.monotonic() + TIMEOUT_S
     while time.monotonic() < deadline:
-        with suppress(ConnectionError, ConnectionClosed):
+        with suppress(ConnectionError):
             if attempt():
                 return
         time.sleep(pause_s)
@@ -55,9 +60,11 @@ def _ask(cluster: ServedCluster, request: Message, version: int, *, times: int =
     leader = cluster.leader
     if leader is None:
         raise ConnectionRefusedError
-    with RawClient(cluster.members[leader].port) as client:
-        client.send_all(*[(request, version)] * times)
-        return [client.receive() for _ in range(times)]
+    with connect(cluster.members[leader].port) as link:
+        link.sendall(frame(request, version) * times)
+        responses = [receive(link) for _ in range(times)]
+    _, start = decode_response_header(responses[0], header_version=response_header_version(request.api_key, version))
+    return [decode(APIS[request.api_key].response, version, each, start) for each in responses]
 
 
 def _write(cluster: ServedCluster, partitions: Iterable[int]) -> None:
