@@ -13,10 +13,11 @@ from tests.peers.toolchain import PROJECT
 
 
 def guide_settings(connector: str, *, port: int, bootstrap: str) -> dict[str, str]:
-    """Return the settings of docs/mirror.md for `postgresql` or `mysql`, with the addresses and login of a test."""
+    """Return the settings of docs/mirror.md for a database, with the addresses and login of a test."""
     page = (PROJECT / "docs/mirror.md").read_text().replace("127.0.0.1:9092", bootstrap)
     common, *others = re.findall(r"```properties\n(.*?)```", page, re.DOTALL)
-    (own,) = (block for block in others if f"connector.{connector}." in block)
+    names = ("mysql", "mariadb") if connector == "mariadb" else (connector,)
+    own = "".join(block for name in names for block in others if f"connector.{name}." in block)
     settings = dict(line.split("=", 1) for line in (common + own).splitlines())
     return settings | {"database.port": str(port), "database.user": USER, "database.password": PASSWORD}
 
@@ -34,6 +35,8 @@ class Debezium(JavaServer):
         self._bootstrap = bootstrap
 
     def jars(self) -> Path:
+        if "mariadb" in self._connector["connector.class"]:
+            return jars_of_pom("debezium-mariadb", Path(__file__).with_name("debezium_mariadb_pom.xml"))
         return jars_of_pom("debezium-connectors", Path(__file__).with_name("debezium_pom.xml"))
 
     def start(self, jars: Path, folder: Path) -> None:

@@ -5,8 +5,6 @@ import re
 import time
 from collections import Counter
 from contextlib import ExitStack
-from datetime import UTC, datetime
-from decimal import Decimal
 from functools import partial
 from typing import NamedTuple
 
@@ -39,11 +37,12 @@ class Case(NamedTuple):
 
 TIME = "'2025-01-02 03:04:05'"
 COMMON = {
-    "a_single_row": Case("int", "1", "ALTER TABLE {} RENAME COLUMN c TO d", "", is_followed=False, row_count=1),
+    "a_single_row": Case("int", "1", "ALTER TABLE {} RENAME COLUMN c TO d", "2", is_followed=False, row_count=1),
     "filled": Case("int", "1", "ALTER TABLE {} ADD d varchar(9) NOT NULL DEFAULT 'basic'", "2, 'gold'"),
     "flagged": Case("int", "1", "ALTER TABLE {} ADD d boolean NOT NULL DEFAULT false", "2, false"),
     "nulls": Case("int DEFAULT 5", "NULL", "ALTER TABLE {} ADD d int", "NULL, 1"),
     "wide": Case("decimal(65, 30)", "0", "DELETE FROM {} WHERE id = 1", "12345678901234567890.1"),
+    "documents": Case("json", """'{"b": [1, 2], "a": "x"}'""", "DELETE FROM {} WHERE id = 1", "NULL"),
     "truncated": Case("int", "1", "TRUNCATE {}", "2"),
     "renamed": Case("int NOT NULL DEFAULT 7", "1", "ALTER TABLE {} RENAME COLUMN c TO d", "2", is_followed=False),
     "stamped": Case(
@@ -72,14 +71,15 @@ CASES = {
         "rounded": Case("decimal(9, 4)", "1.2345", "ALTER TABLE {} MODIFY c decimal(9, 2)", "1", is_followed=False),
     },
 }
+CASES["mariadb"] = CASES["mysql"]
 
 
 def start_database(stack, name):
     """Return the server's port, the schema of its tables, and a cursor."""
-    if name == "mysql":
+    if name != "postgresql":
         import pymysql
 
-        port = stack.enter_context(running_mysql())
+        port = stack.enter_context(running_mysql(is_mariadb=name == "mariadb"))
         login = {"user": OWNER, "password": PASSWORD, "database": "shop"}
         connection = pymysql.connect(host="127.0.0.1", port=port, autocommit=True, **login)
         return port, "shop", stack.enter_context(connection).cursor()
@@ -101,21 +101,14 @@ def row_counts(cursor, names):
     return counts
 
 
-def comparable(cell):
-    if isinstance(cell, datetime) and cell.tzinfo:
-        return cell.astimezone(UTC).replace(tzinfo=None)
-    return Decimal(cell) if isinstance(cell, str) and re.fullmatch(r"[0-9.]+", cell) else cell
+def differences(cursor, name, mirror):
+    """Compare a table with the guide's recipe."""
+    recipe = {}
+    exec(re.search(r"```python\n(.*?)```", (PROJECT / "docs/mirror.md").read_text(), re.DOTALL)[1], recipe)
+    return recipe["differences"](cursor, f"SELECT * FROM {name}", mirror.rows())
 
 
-def is_equal(cursor, name, kind):
-    cursor.execute(f"SELECT * FROM {name}")
-    columns = [each[0].lower() for each in cursor.description]
-    mirrored = (row.values() for row in kind.rows().select(columns).to_pylist())
-    source, mirror = (Counter(tuple(map(comparable, row)) for row in rows) for rows in (cursor.fetchall(), mirrored))
-    return source == mirror
-
-
-@pytest.mark.parametrize(("database", "kind"), [("postgresql", "iceberg"), ("mysql", "delta")])
+@pytest.mark.parametrize(("database", "kind"), [("postgresql", "iceberg"), ("mysql", "delta"), ("mariadb", "delta")])
 def test_each_table_equals_its_source_or_is_reported_through_migrations_and_a_snapshot(database, kind, tmp_path):
     cases = COMMON | CASES[database]
     page = (PROJECT / "docs/mirror.md").read_text()
@@ -132,15 +125,15 @@ def test_each_table_equals_its_source_or_is_reported_through_migrations_and_a_sn
         for name in counts:
             wait_until(partial(has_arrived, name), timeout_s=400)
 
-    def differing_tables(**options):
+    def differing_tables(unseen=frozenset(), **options):
         options |= {"kind": kind, "flatten": True, "upsert": True, "unwrap": "debezium", "target": tmp_path}
         report = export_topics(SparkInProcess(), bootstrap=broker.bootstrap_servers, pattern=pattern, **options)
         tables = {table.topic.rpartition(".")[2]: table for table in report.tables}
         assert [table for table in report.tables if table.error or table.corrupt] == []
         assert tables.keys() == read.keys()
-        differing = {name for name, table in tables.items() if not is_equal(cursor, name, KINDS[kind](table.target))}
+        differing = {name for name in tables if differences(cursor, name, mirrors[name]) != ([], [])}
         reported = {name for name, table in tables.items() if table.may_differ}
-        assert differing <= reported
+        assert differing - reported == unseen
         return reported
 
     with ExitStack() as stack, skip_without_peer():
@@ -150,8 +143,10 @@ def test_each_table_equals_its_source_or_is_reported_through_migrations_and_a_sn
             cursor.execute(f"CREATE TABLE {name} (id int PRIMARY KEY, c {case.type})")
             for number in range(case.row_count):
                 cursor.execute(f"INSERT INTO {name} VALUES ({number}, {case.old})")
+        cursor.execute("ALTER TABLE flagged ADD FOREIGN KEY (id) REFERENCES filled (id) ON DELETE CASCADE")
         broker = stack.enter_context(Broker())
         read = row_counts(cursor, [*cases, "keyless"])
+        mirrors = {name: KINDS[kind](tmp_path / f"db.{schema}.{name}") for name in read}
         for name in read:
             broker.create_topic(f"db.{schema}.{name}", 3 if name == "renamed" else 1)
         settings = guide_settings(database, port=port, bootstrap=broker.bootstrap_servers)
@@ -161,9 +156,11 @@ def test_each_table_equals_its_source_or_is_reported_through_migrations_and_a_sn
 
         for name, case in cases.items():
             cursor.execute(case.migration.format(name))
-            cursor.execute(f"INSERT INTO {name} VALUES (9, {case.new})" if case.new else f"UPDATE {name} SET d = 2")
+            cursor.execute(f"INSERT INTO {name} VALUES (9, {case.new})")
         wait_for("cu", dict.fromkeys(cases, 1))
         assert differing_tables() == {name for name, case in cases.items() if not case.is_followed}
+        cursor.execute("DELETE FROM a_single_row WHERE id = 9")
+        wait_for("d", {"a_single_row": 1})
 
         def take_snapshot(*names):
             collections = json.dumps([f"{schema}.{name}" for name in names])
@@ -172,6 +169,12 @@ def test_each_table_equals_its_source_or_is_reported_through_migrations_and_a_sn
             wait_for("r", read)
 
         take_snapshot(*read)
-        assert differing_tables() == {"keyless", "a_single_row"}  # The only row of the first table is not marked last.
-        take_snapshot("a_single_row")
+        assert differing_tables() == {"keyless"}
         assert differing_tables(remove_stale_rows=True) == set()
+        assert str(mirrors["to_boolean"].rows()["c"].type) == "bool"
+
+        cursor.execute("DELETE FROM filled WHERE id = 9")
+        unseen = set() if database == "postgresql" else {"flagged"}
+        wait_for("d", dict.fromkeys({"filled", "flagged"} - unseen, 1))
+        assert differing_tables(unseen) == set()
+        assert differences(cursor, "flagged", mirrors["flagged"]) == ([], [(9, 2, False)] if unseen else [])
