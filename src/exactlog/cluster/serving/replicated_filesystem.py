@@ -79,6 +79,7 @@ class ReplicatedFilesystem:
                 queued = [each.change for each in self._queue.changes]
             if queued or changes:
                 self._commit([*queued, *changes])
+            if queued:
                 with self._queuing:
                     self._queue = ChangeQueue(self._queue.changes[len(queued) :])
 
