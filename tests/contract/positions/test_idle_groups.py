@@ -1,4 +1,4 @@
-"""What the broker keeps of an idle consumer group, and how it reports expired offsets and deleted input."""
+"""The offsets of idle consumer groups, and the reports of expired offsets and deleted input."""
 
 import json
 from contextlib import closing
