@@ -16,7 +16,7 @@ from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 
 
 class RedrivePlan(Struct, frozen=True, kw_only=True):
-    """What a redrive covers. The ends are fixed in advance, so a job that fails again waits for the next redrive.
+    """The scope of a redrive. The ends are fixed in advance, so a job that fails again waits for the next redrive.
 
     Attributes:
         topic: the dead-letter topic.
