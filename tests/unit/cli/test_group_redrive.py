@@ -5,6 +5,7 @@ from functools import partial
 import pytest
 
 from exactlog.core.record.batch_builder import build_batch
+from exactlog.eos import Processor
 from exactlog.testing import Broker
 from tests.http.support import commit_offset
 from tests.support.broker_fixtures import NO_RETENTION
@@ -45,6 +46,27 @@ def test_letters_return_to_their_partitions_once(exactlog_broker, add_letter, re
     assert counts(redrive("--dry-run")) == counts(redrive()) == [2, 0, 0]
     assert counts(redrive()) == counts(redrive("--from", "start")) == [0, 0, 0]
     assert sorted((each.partition, each.value) for each in exactlog_broker.records("orders")) == [(0, b"c"), (1, b"a")]
+
+
+def test_redriven_order_is_billed_once_and_not_shipped_again(exactlog_broker, redrive, values):
+    def process(group, failing=None):
+        def handle(order, transaction):
+            if order.value() == failing:
+                raise ValueError("no price")
+            transaction.send(group, order.value(), headers=order.headers())
+
+        options = {"group": group, "topics": ["orders"], "retries": 0, "dead_letter_topic": "failed"}
+        Processor(exactlog_broker.client_config(), handle=handle, **options).run(follow=False)
+
+    for value in "ab":
+        exactlog_broker.produce("orders", value, partition=0)
+    process("billing", failing=b"a")
+
+    assert counts(redrive()) == [1, 0, 0]
+
+    process("billing")
+    process("shipping")
+    assert (values("billing"), values("shipping")) == (b"ba", b"ab")
 
 
 def test_letter_topic_must_be_named_and_exist(run, redrive):
