@@ -1,11 +1,14 @@
-"""A service that writes exactly one invoice for each order.
+"""A service that writes exactly one invoice for each order, and keeps each customer's total in SQLite.
 
-Start a worker with `python billing.py HOST:PORT`, and run the tests with `pytest` in this directory.
+An order's key is its customer. Start a worker with `python billing.py HOST:PORT`. The variable BILLING_DB names the
+database file. Run the tests with `pytest` in this directory.
 """
 
 import json
 import os
+import sqlite3
 import sys
+from contextlib import closing
 from typing import Any
 
 from confluent_kafka import KafkaError, KafkaException, Message
@@ -15,15 +18,19 @@ from confluent_kafka.cimpl import NewTopic
 from exactlog.eos import Processor, ProcessorTransaction
 
 TOPICS = ("orders", "invoices", "orders.failed")
+CREATE_TOTALS = "CREATE TABLE IF NOT EXISTS totals (customer BLOB PRIMARY KEY, cents INTEGER NOT NULL)"
+ADD_TO_TOTAL = "INSERT INTO totals VALUES (?, ?) ON CONFLICT (customer) DO UPDATE SET cents = cents + excluded.cents"
 
 
 def bill(order: Message, transaction: ProcessorTransaction) -> None:
     fields = json.loads(order.value() or b"")
     invoice = {"cents": fields["quantity"] * fields["unit_cents"]}
     transaction.send("invoices", json.dumps(invoice), key=order.key())
+    transaction.db.execute(ADD_TO_TOTAL, [order.key(), invoice["cents"]])
 
 
 def create_worker(kafka: dict[str, Any], name: str | None = None) -> Processor:
+    query(CREATE_TOTALS)
     return Processor(
         kafka,
         group="billing",
@@ -31,7 +38,21 @@ def create_worker(kafka: dict[str, Any], name: str | None = None) -> Processor:
         handle=bill,
         name=name,
         dead_letter_topic="orders.failed",
+        database=f"sqlite:///{database_path()}",
     )
+
+
+def database_path() -> str:
+    return os.environ.get("BILLING_DB", "billing.db")
+
+
+def query(statement: str) -> list[Any]:
+    with closing(sqlite3.connect(database_path())) as db:
+        return db.execute(statement).fetchall()
+
+
+def totals() -> dict[bytes, int]:
+    return dict(query("SELECT customer, cents FROM totals"))
 
 
 def create_topics(kafka: dict[str, Any]) -> None:

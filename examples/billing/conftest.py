@@ -5,6 +5,11 @@ import pytest
 from billing import create_topics, create_worker
 
 
+@pytest.fixture(autouse=True)
+def database(tmp_path, monkeypatch):
+    monkeypatch.setenv("BILLING_DB", str(tmp_path / "billing.db"))
+
+
 @pytest.fixture
 def broker(exactlog_broker):
     exactlog_broker.reset()

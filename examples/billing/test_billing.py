@@ -30,6 +30,7 @@ def test_each_order_is_billed_once(exactlog_sweep):
     exactlog_sweep.run(command, group="billing", topics=["orders"])
 
     assert sorted(invoice.key for invoice in broker.records("invoices")) == [b"a", b"b", b"c"]
+    assert billing.totals() == {b"a": 750, b"b": 750, b"c": 750}
 
 
 def test_unreadable_order_becomes_a_dead_letter(broker, start_worker):

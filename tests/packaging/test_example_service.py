@@ -31,6 +31,8 @@ def run_example(folder, loop, *arguments):
         service = (folder / "billing.py").read_text()
         replacement = f"from billing_loops import {loop} as Processor\nTOPICS ="
         (folder / "billing.py").write_text(service.replace("TOPICS =", replacement))
+        for path in folder.glob("*billing.py"):  # these loops have no database
+            path.write_text(re.sub(r".*(transaction\.db|billing\.totals).*\n", "", path.read_text()))
     plugins = ("-p", "exactlog.testing.pytest_plugin", "-p", "xdist.plugin")
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     command = [sys.executable, "-m", "pytest", "-v", *plugins, *arguments]
