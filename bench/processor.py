@@ -4,7 +4,9 @@ import json
 import re
 import subprocess
 import sys
+from collections.abc import Callable
 from functools import cache
+from tempfile import TemporaryDirectory
 from typing import Final
 
 from confluent_kafka import Producer
@@ -13,6 +15,7 @@ from bench.loads import TIMEOUT_S, client_settings, create_topic, delete_topic, 
 from bench.rows import VALUE, Figures, MeasurementError, Row, Run, Session, Side
 from bench.systems import shared_broker
 from tests.peers import PROJECT
+from tests.peers.postgresql import PostgreSQL
 
 _ORDER: Final = json.dumps({"quantity": 3, "unit_cents": 250, "note": "x" * 50})
 
@@ -30,15 +33,33 @@ def _backlog(session: Session, count: int) -> str:
     return topic
 
 
-def _copying(loop: str, *, times: int = 1) -> Side:
+@cache
+def _server(session: Session) -> PostgreSQL:
+    return session.enter_context(PostgreSQL(is_durable=True))
+
+
+def _postgresql(session: Session) -> str:
+    return _server(session).create_database()
+
+
+def _sqlite(session: Session) -> str:
+    return f"sqlite:///{session.enter_context(TemporaryDirectory())}/billing.db"
+
+
+def _copying(
+    loop: str, *, times: int = 1, orders: int = 100_000, database: Callable[[Session], str] | None = None
+) -> Side:
     def prepare(session: Session) -> Run:
         address = shared_broker(session).address
-        count = times * session.size(100_000, quick=3_000)
+        count = times * session.size(orders, quick=3_000)
         source = _backlog(session, count)
 
         def run(_seconds: float) -> Figures:
             target = create_topic(address)
-            figures: Figures = json.loads(_python("bench.processor_worker", loop, address, source, target, str(count)))
+            worker = (
+                ["bench.processor_worker"] if database is None else ["bench.sql_processor_worker", database(session)]
+            )
+            figures: Figures = json.loads(_python(*worker, loop, address, source, target, str(count)))
             if end_offset(address, target) < count:
                 raise MeasurementError("some orders have no invoice")
             delete_topic(address, target)
@@ -69,6 +90,8 @@ def _python(module: str, *arguments: str) -> str:
 
 
 _PROCESSOR: Final = _copying("processor")
+_WITH_SQLITE: Final = _copying("processor", database=_sqlite)
+_WITH_SQLITE_TENFOLD: Final = _copying("processor", times=10, database=_sqlite)
 ROWS: Final = (
     Row(
         "processor",
@@ -86,6 +109,38 @@ ROWS: Final = (
         _PROCESSOR,
         "A tenth of the backlog",
         figures=("peak_mb", "peak_mb"),
+    ),
+    Row(
+        "processor-postgresql",
+        "Bill orders with Processor, and write a row and a total for each to PostgreSQL",
+        "records/s",
+        _copying("processor", orders=20_000, database=_postgresql),
+        _copying("by-hand", orders=20_000, database=_postgresql),
+        "An at-least-once loop",
+    ),
+    Row(
+        "processor-sqlite",
+        "Bill orders with Processor, and write a row and a total for each to SQLite",
+        "records/s",
+        _WITH_SQLITE,
+        _copying("by-hand", database=_sqlite),
+        "An at-least-once loop",
+    ),
+    *(
+        Row(
+            f"processor-sql-{name}",
+            f"{work} of Processor with SQLite, with a backlog of 1,000,000 orders",
+            unit,
+            _WITH_SQLITE_TENFOLD,
+            _WITH_SQLITE,
+            "A tenth of the backlog",
+            figures=(figure, figure),
+            rounds_max=1,
+        )
+        for name, work, unit, figure in [
+            ("memory", "Peak memory", "MB", "peak_mb"),
+            ("state", "Largest stored state", "kB", "state_kb"),
+        ]
     ),
     Row("sweep", "The slowest case of a fault sweep, with a session timeout of 10 s", "s", _slowest_case, rounds_max=1),
 )

@@ -1,4 +1,4 @@
-"""Copies a backlog in transactions, with `Processor` or by hand, and prints the rate and the peak memory as JSON."""
+"""Bills a backlog, with `Processor` or by hand, and prints the rate and the peak memory as JSON."""
 
 import json
 import re
@@ -65,9 +65,13 @@ def main() -> None:
     loop, address, source, target, count = sys.argv[1:]
     copy = with_processor if loop == "processor" else by_hand
     seconds = copy({"bootstrap.servers": address, **SETTINGS}, source, target, int(count))
+    report(int(count), seconds)
+
+
+def report(count: int, seconds: float, **figures: float) -> None:
     # getrusage would include the peak of the parent process.
     [peak_kib] = re.findall(r"VmHWM:\s*(\d+)", Path("/proc/self/status").read_text())
-    print(json.dumps({"value": (int(count) - BATCH_RECORDS) / seconds, "peak_mb": int(peak_kib) * 1024 / 1e6}))
+    print(json.dumps({"value": (count - BATCH_RECORDS) / seconds, "peak_mb": int(peak_kib) * 1024 / 1e6, **figures}))
 
 
 if __name__ == "__main__":
