@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.contract.positions.idle_time import COLUMNS, program_pauses, running_scene
+from tests.contract.positions.idle_time import COLUMNS, program_pauses, program_pauses_with_unread_input, running_scene
 from tests.contract.positions.programs import PROGRAMS
 
 pytestmark = [pytest.mark.slow, pytest.mark.quick]
@@ -21,3 +21,12 @@ def test_contract_fails_if_transactional_offsets_expire(tmp_path):
         pytest.raises(AssertionError, match="'first-0', 'first-0'"),
     ):
         program_pauses(scene, 8)
+
+
+def test_contract_fails_if_the_processor_skips_deleted_input(tmp_path, monkeypatch):
+    monkeypatch.setattr("exactlog.eos.processing.starts.check_position", lambda *_, **__: None)
+    with (
+        running_scene({"processor": PROGRAMS["processor"]}, tmp_path) as scene,
+        pytest.raises(AssertionError, match="'last-1']}"),
+    ):
+        program_pauses_with_unread_input(scene, 8)
