@@ -20,7 +20,7 @@ import pyarrow.compute as pc
 from confluent_kafka import Producer
 from deltalake import DeltaTable
 from pyspark.sql import DataFrame
-from pyspark.sql.streaming import DataStreamWriter
+from pyspark.sql.streaming.readwriter import DataStreamWriter
 
 from bench.loads import create_topic
 from bench.rows import VALUE, Figures, MeasurementError, Row, Run, Session, Side, seconds_of

@@ -39,7 +39,7 @@ from exactlog.pipeline.write.batch_record import (
 )
 from exactlog.pipeline.write.checkpoint_files import CheckpointFiles, checkpoint_of_query
 from exactlog.pipeline.write.client_thread import ClientThread
-from exactlog.pipeline.write.job_turns import FENCED_REPEATS_MAX, pause, wait_for_turn
+from exactlog.pipeline.write.job_turns import pause, wait_for_turn
 from exactlog.pipeline.write.micro_batch_frames import claim_topics
 from exactlog.pipeline.write.record_input import check_input_schema, with_registered_schema
 from exactlog.pipeline.write.sink_transaction import (
@@ -76,6 +76,7 @@ _log = logging.getLogger(__name__)
 
 _REPEATS_MAX: Final = 3
 """How often a batch is repeated after a lost task. Spark retries a task as often."""
+_FENCED_REPEATS_MAX: Final = 10
 _LOST_TASK: Final = (ExecutorLostError, RetriedTaskError, SharedPartitionError, UnlikeReportError)
 """Each partition has one task here, so a second writer can only be that task in a stage that Spark has rerun."""
 
@@ -335,7 +336,7 @@ class _Attempts:
                     return self._attempt(checked, is_shuffled=is_shuffled)
                 except (FencedError, TransactionEndedError) as error:  # Halfway, a takeover looks like an abort.
                     fencings += 1
-                    if self._batch.is_streamed or fencings > FENCED_REPEATS_MAX:
+                    if self._batch.is_streamed or fencings > _FENCED_REPEATS_MAX:
                         raise
                     self._log_repeat(error)
                     self._compute()

@@ -23,7 +23,6 @@ from exactlog.pipeline.write.sink_transaction import SinkTransaction, begin, dri
 from exactlog.pipeline.write.write_options import WriteOptions
 
 STALLED_S: Final = 30.0
-FENCED_REPEATS_MAX: Final = 10
 _POLL_S: Final = 0.4
 _SETTLE_S: Final = 0.2
 _QUIET_S: Final = 5.0
@@ -77,18 +76,17 @@ def begin_in_turn(options: WriteOptions, warn: Callable[[str], None]) -> SinkTra
     group_id = options.group_id
     assert group_id is not None, "only the runs of a txnAppId take turns"
     with driver_client(options) as thread:
-        # Spark does not tell this process whether it runs in a `foreachBatch`, but the job's record does.
+        # This process cannot see whether it runs in a `foreachBatch`, but the job's record names a stream.
         records = parse_records(thread.run(lambda client: client.list_committed_offsets(group_id)))
         if options.txn_query is not None or any(each.query is not None for each in records.values()):
             return begin(options, group_id, thread)
-        for _ in range(FENCED_REPEATS_MAX):
+        while True:
             wait_for_turn(thread, options, warn)
             transaction = begin(options, group_id, thread)
             time.sleep(_SETTLE_S)  # Another run may have seen the id free at the same moment.
             current = thread.run(lambda client: client.describe_transaction(group_id))
             if current.producer_epoch == transaction.shared.producer_epoch:
-                break
-        return transaction
+                return transaction
 
 
 async def _holder(client: Client, *, options: WriteOptions) -> _Holder | None:
