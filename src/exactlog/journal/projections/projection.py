@@ -260,6 +260,7 @@ class Projection:
     async def status(self) -> list[PartitionStatus]:
         """Return the stored position, the lag and the failed events of each partition. No worker needs to run."""
         async with self._target() as target, self._parts.brokers() as client:
+            await target.wait_for_commits()
             entries = await target.entries()
             if HEADER_KEY in entries:
                 checked_header(entries[HEADER_KEY], name=self._definition.name, topic=self._definition.topic)

@@ -34,6 +34,7 @@ class SetAsideRetry:
     async def run(self) -> list[FailedEvent]:
         """Try each event in a transaction of its own, and return those that stay set aside."""
         name = self._definition.name
+        await self._target.wait_for_commits()
         entries = await self._target.entries()
         if HEADER_KEY in entries:
             checked_header(entries[HEADER_KEY], name=name, topic=self._definition.topic)

@@ -109,6 +109,9 @@ class SqlTarget:
         """See `Target`. The view is emptied in the same transaction."""
         await self._run(partial(self._rebuild, new))
 
+    async def wait_for_commits(self) -> None:
+        """Do nothing, because a commit is visible immediately."""
+
     async def entries(self) -> dict[str, str]:
         """See `Target`."""
         return await self._run(lambda: self._state.entries() if self._state.exists() else {})

@@ -89,6 +89,9 @@ class Target(Protocol):
     async def rebuild(self, new: Header) -> None:
         """Delete the positions and the set-aside events, and end all claims."""
 
+    async def wait_for_commits(self) -> None:
+        """Wait briefly until `entries` includes the commits that have been acknowledged."""
+
     async def entries(self) -> dict[str, str]:
         """Return the stored entries by key, without creating anything."""
 

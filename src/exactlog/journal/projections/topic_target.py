@@ -50,6 +50,8 @@ from exactlog.sql.failures import is_outage
 from exactlog.sql.runner import HandlerThread
 
 _RETRY: Final = "retry"
+_MARKER_WAIT_MS: Final = 2_000
+"""The longest wait for a commit marker. A killed worker's transaction stays open for much longer."""
 _CONFIGS: Final = {"cleanup.policy": "compact", "segment.bytes": str(1024 * 1024)}
 """Small segments are compacted soon, so that a worker reads few outdated positions when it takes a partition."""
 
@@ -131,6 +133,13 @@ class TopicTarget:
             await self._client.fence_producers(self._id(writer), timeout_ms=self._parts.settings.transaction_timeout_ms)
         for partition in partitions_of(await self._read(await self._parts.log.end(self._positions))):
             await self._clear(partition)
+
+    async def wait_for_commits(self) -> None:
+        """See `Target`. A broker may acknowledge a commit before it has written the markers."""
+        if await self._exists():
+            log = self._parts.log
+            end = await log.end(self._positions)
+            await log.transactions.becomes_stable(self._positions, end, wait_ms=_MARKER_WAIT_MS)
 
     async def entries(self) -> dict[str, str]:
         """See `Target`. It does not wait for the open transaction of a worker that was killed."""

@@ -4,6 +4,8 @@ from operator import add
 
 import pytest
 
+from exactlog.client import NewRecord
+from exactlog.core.journal.projection_format import set_aside_key
 from exactlog.journal import NO_STREAM, Appended, JournalInputError, Journals, ProjectionFailed
 from exactlog.journal.projections import partition_worker
 
@@ -126,3 +128,22 @@ async def test_update_without_await_fails_the_block_and_the_handler(journals, jo
     for update in forgotten:
         update.close()
     assert await payee.pointer() is None
+
+
+async def test_status_waits_for_a_pending_marker_in_the_positions(journals, journal, topic, monkeypatch):
+    async def commit_and_check(*arguments):
+        monkeypatch.undo()
+        await producer.commit()
+        return await transactions.is_stable(*arguments)
+
+    await journal.append([1])
+    saga = journals.projection(topic, topic, lambda *_: 1 / 0, on_error="set_aside", attempts=1)
+    await saga.run(follow=False)
+    (failed,) = (await saga.status())[0].set_aside
+    producer = journals.parts.client.transactional_producer(topic)
+    await producer.init()
+    await producer.begin()
+    await producer.produce(f"__projection-{topic}", [NewRecord(None, set_aside_key(failed).encode())], partition=0)
+    transactions = journals.parts.log.transactions
+    monkeypatch.setattr(transactions, "is_stable", commit_and_check)
+    assert not (await saga.status())[0].set_aside
