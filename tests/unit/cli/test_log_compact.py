@@ -1,9 +1,11 @@
 """`exactlog log compact`: its options, its output, and the files that it must not change."""
 
 import os
+import shutil
 
 import pytest
 
+from exactlog.cli.main import main
 from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
@@ -28,20 +30,25 @@ COLUMNS = {
 }
 
 
-@pytest.fixture
-def data_dir(tmp_path, run):
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
     """The data directory of a stopped broker, with two compacted topics and one that is not compacted."""
-    root = tmp_path / "data"
+    root = tmp_path_factory.mktemp("original")
     with Broker(root) as broker, RawClient(broker.port) as raw:
         for name in ("keyed", "other"):
             raw.create_topic(name, cleanup_policy="compact", segment_bytes=200)
             for number in range(12):
-                key, value = f"k{number % 2}", b"%d\n" % number
-                assert run("produce", name, "-k", key, "-b", broker.bootstrap_servers, stdin=value).code == 0
+                key, value = f"k{number % 2}", str(number)
+                assert main(["produce", name, value, "-k", key, "-b", broker.bootstrap_servers]) == 0
         raw.create_topic("plain", segment_bytes=200)
         for number in range(5):
             BrokerWriter(broker, "plain").plain(b"%0100d" % number)
     return root
+
+
+@pytest.fixture
+def data_dir(original, tmp_path):
+    return shutil.copytree(original, tmp_path / "data")
 
 
 def names_in(directory):

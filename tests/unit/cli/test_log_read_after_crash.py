@@ -1,5 +1,6 @@
 """`exactlog log read` saves the acknowledged records that a killed broker has not published as a version."""
 
+import asyncio
 import json
 import shutil
 
@@ -17,9 +18,18 @@ from tests.unit.cli.test_log_repair_from import PARTITION, lose_commits
 pytestmark = pytest.mark.same_on_either
 
 
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
+    return asyncio.run(crash(tmp_path_factory.mktemp("original")))
+
+
 @pytest.fixture
-async def data(tmp_path):
-    """The files of a broker that died with a committed, an aborted and an open transaction."""
+def data(original, tmp_path):
+    return shutil.copytree(original, tmp_path / "data")
+
+
+async def crash(tmp_path):
+    """Return the files of a broker that died with a committed, an aborted and an open transaction."""
     config = {"flush.mode": "commit", "commit.engine": "journal"}
     with Broker(data_dir=tmp_path / "live", config=config) as broker:
         broker.create_topic("orders")

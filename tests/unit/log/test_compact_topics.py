@@ -1,6 +1,7 @@
 """`compact_topics`: results, rejected arguments and locking."""
 
 import os
+import shutil
 
 import pytest
 
@@ -28,10 +29,10 @@ from tests.support.transactions import BrokerWriter
 NAME = "topic=keyed-part=0"
 
 
-@pytest.fixture
-def data_dir(tmp_path):
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
     """A data directory with a compacted topic of two partitions, an uncompacted topic and the internal topics."""
-    root = tmp_path / "data"
+    root = tmp_path_factory.mktemp("original")
     with Broker(root) as broker, RawClient(broker.port) as raw:
         keyed = raw.create_topic("keyed", partitions=2, cleanup_policy="compact", segment_bytes=300)
         raw.create_topic("plain")
@@ -40,6 +41,11 @@ def data_dir(tmp_path):
             raw.produce(keyed, build_batch([record]), partition=number % 2)
         BrokerWriter(broker, "plain").plain(b"a")
     return root
+
+
+@pytest.fixture
+def data_dir(original, tmp_path):
+    return shutil.copytree(original, tmp_path / "data")
 
 
 def test_compacted_topics_are_served_by_the_restarted_broker(data_dir):
