@@ -116,7 +116,7 @@ def test_kill_at_any_operation_leaves_the_old_or_the_new_log(log, expectation):
 
 
 @pytest.mark.slow
-@pytest.mark.sample(1)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("first", range(3))
 def test_power_cut_at_any_operation_leaves_the_old_or_the_new_log(log, expectation, first):
     for step in range(first, steps_of(log), 3):

@@ -202,7 +202,7 @@ def test_script_covers_segment_removal_and_open_and_aborted_transactions(mode):
     check(life.filesystem.after_kill(), life, is_promised=True)
 
 
-@pytest.mark.sample(1)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("mode", [FILES, JOURNAL], ids=NAMES[:2])
 @pytest.mark.parametrize("part", range(4))
 def test_transaction_state_recovers_from_a_crash_at_every_step(part, mode):

@@ -280,7 +280,7 @@ def check(written, target, damage, caplog):
         assert (target, damage) == ("last commit", "missing")
 
 
-@pytest.mark.sample(15)
+@pytest.mark.sample(40)
 @pytest.mark.parametrize("flush_mode", FlushMode)
 @pytest.mark.parametrize(
     ("layout", "target"),

@@ -49,7 +49,7 @@ def boot(tmp_path, monkeypatch):
 @pytest.mark.slow
 @pytest.mark.quick
 @pytest.mark.skipif(sys.platform != "linux", reason="the program replaces Linux's sync calls")
-@pytest.mark.sample(1)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("when", ["serving", "stopping"])
 def test_serve_exits_with_10_and_does_not_restart_until_the_operator_confirms(tmp_path, when):
     data, trigger = tmp_path / "data", tmp_path / "disk-fails"

@@ -48,7 +48,7 @@ def test_full_disk_blocks_writers_but_not_readers_and_loses_nothing(faulty):
     load.check_complete(consume(faulty.broker.bootstrap_servers, TOPIC, partitions=PARTITIONS))
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(6)
 @pytest.mark.parametrize("operation", ["sync_data", "sync", "sync_directory"])
 def test_failed_sync_stops_the_broker_and_loses_no_acknowledged_record(faulty, operation):
     load = start_load(faulty)

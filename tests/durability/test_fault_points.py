@@ -229,7 +229,7 @@ def die(directory, deaths, clients_of):
     return port, clients
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(6)
 @pytest.mark.quick
 @pytest.mark.slow
 @pytest.mark.parametrize("deaths", DEATHS, ids=lambda deaths: str(deaths[-1]))

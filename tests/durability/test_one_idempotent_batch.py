@@ -72,7 +72,7 @@ def steps(flush_mode, *, before):
     return attempt.filesystem.steps
 
 
-@pytest.mark.sample(4)
+@pytest.mark.sample(12)
 @pytest.mark.parametrize("before", [0, 2, 3, 4, 6, 7])
 @pytest.mark.parametrize("flush_mode", FlushMode)
 def test_producer_state_is_the_same_from_a_checkpoint_and_from_the_log(flush_mode, before):

@@ -26,7 +26,7 @@ def misfits(caplog):
     return [record for record in caplog.records if record.exc_info and isinstance(record.exc_info[1], TypeError)]
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(8)
 @pytest.mark.quick
 @pytest.mark.parametrize("name", MUTANTS)
 def test_checker_detects_the_mutant(name, path, monkeypatch, caplog):
