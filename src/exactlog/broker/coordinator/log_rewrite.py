@@ -12,8 +12,6 @@ from collections import defaultdict
 from itertools import islice
 from typing import Final
 
-from msgspec.structs import replace
-
 from exactlog.broker.coordinator.machine import Machine
 from exactlog.broker.coordinator.pending_records import DecidedRecord, encode_records
 from exactlog.core.model.decisions import CoordinatorRecord, ProducerIdentity
@@ -59,7 +57,8 @@ class LogRewrite:
         if self.is_finished:  # The header is on the very last record, because a crash can keep only some batches.
             header = (REWRITE_HEADER, encode_rewrite(CompletedRewrite(self.kept_from, self.live_bytes)))
             _, records = batches[-1]
-            records[-1] = replace(records[-1], headers=(header,))
+            last = records[-1]
+            records[-1] = DecidedRecord(last.value, last.key, last.timestamp_ms, last.decided, (header,))
         return batches
 
     def _next_live(self, now_ms: TimestampMs) -> list[DecidedRecord]:

@@ -451,8 +451,8 @@ class ShardRunner(Generic[AnyMachine]):
         """
         if self._log_bytes <= COORDINATOR_LOG_BYTES_MAX or self._rewrite is not None:
             return True
-        # A rewrite waits for three new bytes for each live one, so that it adds little to the writes. Once the log is
-        # so long that its load is the larger cost, it waits for only one.
+        # A rewrite waits for three new bytes for each live one, so that it adds little to the writes. In a long log it
+        # waits for only one, because the load is then the larger cost.
         is_long = self._log_bytes > _LONG_LOG_FACTOR * COORDINATOR_LOG_BYTES_MAX
         if self._log_bytes <= (2 if is_long else 4) * self._live_bytes:
             return True

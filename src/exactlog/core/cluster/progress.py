@@ -15,7 +15,7 @@ _REPEAT_S: Final = 2 * _BACKOFF_S_MAX
 
 
 class ProgressState(Enum):
-    """How far the leader has brought a follower. PROBING, REPLICATING and COPYING match the states of etcd's raft.
+    """A follower's stage of replication. PROBING, REPLICATING and COPYING match the states of etcd's raft.
 
     A follower normally passes through the first four in order, and returns to PROBING when its link for entries ends.
     The last two outlast the link, because reconnecting does not repair the follower.
@@ -45,7 +45,7 @@ class Progress(Struct, kw_only=True):
     fields only decide when the leader tries to change the set. The leader has one for itself, for `delay_s`.
 
     Attributes:
-        state: its place in replication. Its heartbeats, disk and speed are independent of that.
+        state: its stage of replication. Its heartbeats, disk and speed are independent of that.
         responded_at: when the last heartbeat that it returned was sent.
         lease_until: until when it has promised not to take over.
         has_hung_up: whether its last link for heartbeats has ended.
