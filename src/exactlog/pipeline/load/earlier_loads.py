@@ -54,7 +54,7 @@ async def earlier_loads(
     is_named_alone: bool,
     by_path: bool,
 ) -> EarlierLoads:
-    """Return the loads that count. One whose rows have expired does not, if the user asks to load that file again."""
+    """Return the earlier loads. Omit one whose rows have expired, if the user asks to load that file again."""
     history = await _history(client, topic=topic, file=file, hashes=hashes, by_path=by_path)
     parts = []
     if is_part and not is_new:

@@ -112,10 +112,7 @@ def load_records(
         by_path=by_path,
     )
     with ClientThread(connection, CONTACT_SETTINGS) as thread:
-        read_address = partial(read_loads, group_id=group_id, topic=topic)
-        at_address = thread.run(read_address)
-        earlier = thread.run(read_earlier)
-        known = earlier.load_of(hashes)
+        known = thread.run(read_earlier).load_of(hashes)
         # An unknown file is read first, so that an unreadable one creates no topic and fences no other attempt.
         is_empty = unread.is_empty if known is None else known.is_empty
         if known is None:
@@ -124,8 +121,7 @@ def load_records(
             _wait_while_written(connection, group_id)
         # This aborts the transaction of a killed load, and waits until the record of the address is final.
         transaction = begin(options, group_id)
-        if thread.run(read_address) != at_address:
-            earlier = thread.run(read_earlier)
+        earlier = thread.run(read_earlier)
     own = Loaded(hashes.contents, file.address, is_empty=is_empty, data=hashes.data)
     decision = decide(own, hashes, earlier.history, topic=topic, is_new=is_new, by_path=by_path)
     if directory is not None:

@@ -11,6 +11,8 @@ from exactlog.cli.main import main
 from exactlog.inputs.reader import InputReader
 from exactlog.pipeline import read_arrow
 from exactlog.testing import Broker, ErrorCode
+from tests.support.written_topics import committed_in
+from tests.support.wrong_clock import with_client
 
 DAY_MS = 86_400_000
 MORNING = datetime(2024, 1, 15, 8, 30, tzinfo=UTC)
@@ -35,6 +37,8 @@ class Landing:
         """Return the number of written records, or the error."""
         paths = [str(self.path / each) for each in sources]
         has_failed = main(["-b", self.broker.bootstrap_servers, "pipeline", "load", *paths, "t", "--json", *options])
+        if with_client(self.broker, lambda client: client.list_topics()):
+            committed_in(self.broker.bootstrap_servers, "t")  # This waits for the markers.
         report, self.messages = self._capsys.readouterr()
         return json.loads(self.messages.splitlines()[-1])["error"] if has_failed else json.loads(report)["records"]
 

@@ -69,7 +69,7 @@ def test_rows_past_retention_get_one_warning_whose_command_keeps_them():
         assert warning.startswith("4 row(s) ")
         assert main(shlex.split(re.search("`exactlog (.*)`", warning)[1])) == 0
         broker.clock.advance_ms(30 * 86_400_000)
-        assert len(broker.records("t")) == 6
+        assert len(broker.records("t", 6)) == 6
 
 
 @pytest.mark.parametrize("config", [{"retention.ms": -1}, {"message.timestamp.type": "LogAppendTime"}])
