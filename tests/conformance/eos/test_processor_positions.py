@@ -144,3 +144,18 @@ def test_run_that_gets_no_partition_still_ends(broker, start, protocol):
     processor(broker, config={"group.protocol": protocol}).run(follow=False)
 
     assert invoices(broker) == ORDERS
+
+
+def test_pattern_alone_selects_topics(broker):
+    processor(broker, topics=["^ord.*"]).run(follow=False)
+
+    assert invoices(broker) == ORDERS
+
+
+def test_callback_in_the_same_poll_as_an_assignment_does_not_abort_the_process(broker):
+    statistics = []
+
+    processor(broker, config={"statistics.interval.ms": 2, "stats_cb": statistics.append}).run(follow=False)
+
+    assert statistics
+    assert invoices(broker) == ORDERS

@@ -99,6 +99,7 @@ class Loop:
         self._database_retry_at = 0.0
 
     def run(self) -> None:
+        self._positions.identify_cluster(self._clients.consumer)
         self._clients.consumer.subscribe(
             list(self._job.topics), on_assign=self._assign, on_revoke=self._discard, on_lost=self._discard
         )

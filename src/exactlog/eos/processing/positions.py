@@ -51,9 +51,17 @@ class Positions:
         self._checked_at = 0.0
         self._check_duration_s = 0.0
 
+    def identify_cluster(self, consumer: Any) -> None:
+        """Read the cluster's id, before the consumer subscribes.
+
+        Inside a rebalance callback, `list_topics` clears confluent-kafka's state of the surrounding poll. The next
+        callback of that poll then aborts the process.
+        """
+        topic = next((each for each in self._job.topics if not each.startswith("^")), None)
+        self._cluster_id = consumer.list_topics(topic, 2 * TIMEOUT_S).cluster_id or ""
+
     def start(self, consumer: Any, partitions: Collection[PartitionKey]) -> dict[PartitionKey, int]:
         """Return the offsets at which to start, except for unavailable partitions. Raises `DatabaseOutageError`."""
-        self._cluster_id = consumer.list_topics(min(partitions)[0], 2 * TIMEOUT_S).cluster_id or ""
         groups = self._group_offsets(consumer, partitions)
         stored = {}
         if self._sql is not None:
