@@ -199,6 +199,17 @@ def test_read_as_of_a_time_includes_records_that_had_no_version_yet(monkeypatch)
     assert found == [["a"], ["a", "b"]]
 
 
+def test_read_continues_after_deleted_markers_and_aborted_records(broker, http, topic):
+    http.append(topic, "a")
+    transact(broker, topic, topic, "aborted", end="abort")
+    http.append(topic, "b")
+    with_client(broker.bootstrap_servers, lambda kafka: kafka.delete_records({client.TopicPartition(topic, 0): 3}))
+
+    assert http.values(topic, "from=1") == ["b"]
+    assert http.read(topic, "from=1&isolation=read_uncommitted").status == 410
+    assert "from offset 3" in http.read(topic, "from=0").json["hint"]
+
+
 def test_offsets_outside_the_log_are_errors(broker, http, topic):
     http.append(topic, "a", "b", "c")
     with_client(broker.bootstrap_servers, lambda kafka: kafka.delete_records({client.TopicPartition(topic, 0): 2}))

@@ -114,6 +114,8 @@ def as_problem(error: ExactlogError | OSError) -> ProblemError:
     members: dict[str, Any] = {"kafka_error": None if error.kafka_error is None else int(error.kafka_error)}
     if isinstance(error, OffsetOutOfRangeError):
         members["oldest_offset"] = error.oldest
+        if not error.hint and error.oldest_version is None:
+            error.hint = f"To skip the deleted records, read from offset {error.oldest}."
         if error.oldest_version is not None:
             members["oldest_version"] = error.oldest_version
     elif isinstance(error, VersionExpiredError):

@@ -90,6 +90,8 @@ def resolve_start(log: PartitionLog, start: str, isolation: Isolation) -> int:
     if int(start) > log.high_watermark:
         detail = f"offset {start} is past the end of {log.topic_partition}, which is offset {log.high_watermark}"
         raise ProblemError(404, "offset-out-of-range", detail, hint="Use from=end to wait for new records.")
+    if isolation == "read_committed" and log.table.deleted_records_end <= int(start):
+        return max(int(start), log.log_start_offset)  # Deleted markers and aborted records are not a loss.
     return int(start)
 
 
