@@ -302,3 +302,13 @@ def test_clock_of_a_test_broker_is_never_doubted(tmp_path):
         assert values_at(tmp_path, "orders", today_ms) == [b"today"]
         broker.clock.advance_ms(YEAR_MS)
         wait_until(lambda: not stored(broker))
+
+
+def test_each_jump_within_an_hour_is_logged(machine, tmp_path, caplog):
+    with machine.broker(tmp_path):
+        for error_ms in (DAY_MS, DAY_MS + YEAR_MS):
+            machine.error_ms = error_ms
+            machine.run_for(2 * MINUTE_MS)
+
+    jumps_s = [each.args[0] for each in caplog.records if "has jumped" in each.msg]
+    assert jumps_s == pytest.approx([DAY_MS / 1000, YEAR_MS / 1000], abs=30)

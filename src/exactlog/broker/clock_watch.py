@@ -18,7 +18,14 @@ from exactlog.broker.publish_batch import PublishBatch
 from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.deltalog.clock_notes import ClockFacts, note_times, note_write, since_pause
 from exactlog.core.deltalog.timestamps import parse_timestamp
-from exactlog.core.deltalog.wrong_times import SETTLE_AFTER_MS, Doubt, TimeRange, is_ahead, merge_ranges
+from exactlog.core.deltalog.wrong_times import (
+    CLOCK_TOLERANCE_MS,
+    SETTLE_AFTER_MS,
+    Doubt,
+    TimeRange,
+    is_ahead,
+    merge_ranges,
+)
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.metrics import Registry
 from exactlog.storage.commit_clock import CommitClock
@@ -51,7 +58,7 @@ class ClockWatch:
         self._started_at_ms = clock.monotonic_ms()
         self._right_until_ms = max(clock.now_ms(), commit_clock.latest_ms)
         self._step_count = clock.step_count if isinstance(clock, GuardedClock) else 0
-        self._was_in_doubt = False
+        self._last_jump_ms = 0
         self._has_started_behind = is_ahead(commit_clock.latest_ms, now_ms=clock.now_ms())
         self._behind_since_ms: int | None = None
         self._held: TimeRange | None = None
@@ -129,16 +136,16 @@ class ClockWatch:
 
     def _log_doubt(self, clock: GuardedClock) -> None:
         jump_ms = self.jump_ms()
-        if jump_ms and not self._was_in_doubt:
+        if jump_ms and abs(jump_ms - self._last_jump_ms) > CLOCK_TOLERANCE_MS:
             _logger.warning(
                 "the system clock has jumped by %+d s; stored times follow it %s, and deletion after an hour; %s",
-                round(jump_ms / 1000),
+                round((jump_ms - self._last_jump_ms) / 1000),
                 "after ten minutes" if clock.doubted_until_ms else "now, as after a pause of the machine",
                 _SEE_MANUAL,
             )
-        elif self._was_in_doubt and not jump_ms:
+        elif self._last_jump_ms and not jump_ms:
             _logger.warning("the broker trusts the system clock again")
-        self._was_in_doubt = bool(jump_ms)
+        self._last_jump_ms = jump_ms
 
     def _is_proven(self) -> bool:
         """Return whether the run is old enough to trust its clock. A jump soon after startup is often a correction."""
