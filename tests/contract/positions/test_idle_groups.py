@@ -124,6 +124,27 @@ def test_command_api_and_console_show_the_same_loss(broker, run, group, offset, 
     assert (b"Lost offsets: 2." in http.get(f"/group?id={group}").body) is bool(lost)
 
 
+def test_doctor_names_the_groups_with_a_loss(broker, run, tmp_path):
+    for group, offset in {"slow": 1, "done": 3, "exactlog-sink-a": 1}.items():
+        commit_offset(broker, group, "orders", offset)
+    trim(broker, 4)
+
+    rows = json.loads(run("doctor", "--data-dir", str(tmp_path), "--json").out)
+
+    assert [row["message"] for row in rows if row["check"] == "lost records"] == ["unread records of slow were deleted"]
+
+
+def test_reset_that_accepts_a_loss_warns_of_the_partitions_that_it_rewinds(broker, run):
+    broker.produce("refunds", "a")
+    for topic in ("orders", "refunds"):
+        commit_offset(broker, "billing", topic, 1)
+    trim(broker, 2)
+
+    assert (
+        "refunds:0 lost nothing" in run("group", "reset-offsets", "billing", "orders", "refunds", "--to", "start").err
+    )
+
+
 def test_command_that_describe_prints_accepts_the_loss(broker, run):
     commit_offset(broker, "billing", "orders", 1)
     trim(broker, 2)
@@ -149,7 +170,7 @@ def test_loss_counts_for_an_hour_although_the_consumer_moves_on(broker, caplog):
     assert recent_losses(broker) == 0
 
 
-def test_retention_stops_reporting_a_retired_group_and_an_abandoned_topic(broker, caplog):
+def test_retention_logs_only_the_first_loss_of_a_retired_group_and_raises_no_alert(broker, caplog):
     broker.create_topic("refunds")
     for group in ("retired", "moved-on"):
         commit_offset_in_transaction(broker, group, "orders", 1)
@@ -164,4 +185,5 @@ def test_retention_stops_reporting_a_retired_group_and_an_abandoned_topic(broker
     broker.produce("orders", "d")
     broker.clock.advance_ms(8 * DAY_MS)
 
-    assert wait_until(lambda: logged_losses(caplog)) == [("new", "offsets 4 to 4 of orders-0")]
+    assert [group for group, _ in wait_until(lambda: logged_losses(caplog))] == ["retired-when-done", "new"]
+    assert recent_losses(broker) == 1

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final
 
 from exactlog.broker.coordinator.shards import Shards
+from exactlog.core.group.activity import LONG_IDLE_MS
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
@@ -25,7 +26,7 @@ _LOGGED_PARTITIONS_MAX: Final = 20
 
 
 class GroupLosses:
-    """Logs each loss, and counts the groups that had one in the last hour. Used only on the event loop."""
+    """Logs each loss, and counts the active groups that had one in the last hour. Used only on the event loop."""
 
     def __init__(self, shards: Shards[GroupShard], clock: Clock, metrics: Registry) -> None:
         self._shards = shards
@@ -61,13 +62,14 @@ class GroupLosses:
             deleted, self._unchecked = self._unchecked, {}
             for runner in loaded.runners:
                 for group_ids in runner.machine.group_slices(offsets_max=_SLICE_OFFSETS_MAX):
-                    for group_id, losses in runner.machine.losses(group_ids, deleted, now_ms=self._clock.now_ms()):
-                        self._report(group_id, losses)
+                    for loss in runner.machine.losses(group_ids, deleted, now_ms=self._clock.now_ms()):
+                        self._report(*loss)
                     await sleep(0)
         self._forget_old()
 
-    def _report(self, group_id: str, losses: dict[TopicPartition, range]) -> None:
-        self._lost_at_ms[group_id] = self._clock.monotonic_ms()
+    def _report(self, group_id: str, losses: dict[TopicPartition, range], idle_ms: int) -> None:
+        if idle_ms < LONG_IDLE_MS:
+            self._lost_at_ms[group_id] = self._clock.monotonic_ms()
         listed = [f"offsets {offsets.start} to {offsets[-1]} of {key}" for key, offsets in losses.items()]
         if len(listed) > _LOGGED_PARTITIONS_MAX:
             listed[_LOGGED_PARTITIONS_MAX:] = [f"and more in {len(listed) - _LOGGED_PARTITIONS_MAX} partitions"]

@@ -13,7 +13,7 @@ from exactlog.cli.arguments.data_directory import DataDirectory
 from exactlog.cli.client import broker_url, client_settings, open_client
 from exactlog.cli.diagnostics.broker_checks import check_address, check_cluster
 from exactlog.cli.diagnostics.findings import Finding, Verdict, fail
-from exactlog.cli.diagnostics.group_checks import check_idle_groups
+from exactlog.cli.diagnostics.group_checks import check_groups
 from exactlog.cli.diagnostics.machine_checks import (
     check_certificates,
     check_clock,
@@ -103,7 +103,7 @@ async def _broker_findings(settings: Settings) -> list[Finding]:
         try:
             async with open_client(settings, default_ms=_TIMEOUT_MS) as client:
                 found += [finding async for finding in check_cluster(client, addresses)]
-                found += await check_idle_groups(client)
+                found += [finding async for finding in check_groups(client)]
         except ExactlogError as error:
             why = "every client requests this metadata first"
             found.append(fail("cluster", str(error), why=why, hint=error.hint or "Check the broker's log."))

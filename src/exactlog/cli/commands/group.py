@@ -13,7 +13,7 @@ from msgspec.structs import asdict
 from exactlog.cli.arguments.completion_names import complete_groups, complete_topics
 from exactlog.cli.arguments.configuration import split_setting
 from exactlog.cli.arguments.offsets import ends_of, find_partitions, reset_target
-from exactlog.cli.arguments.positions import Position, parse_position
+from exactlog.cli.arguments.positions import Position, Start, parse_position
 from exactlog.cli.arguments.targets import split_target
 from exactlog.cli.client import run_with_client
 from exactlog.cli.commands.group_copy import copy_offsets
@@ -117,6 +117,23 @@ def reset_offsets(settings: Settings, /, *, group_id: str, targets: tuple[str, .
     _explain_purpose(settings, group_id)
     rows = run_with_client(settings, work)
     write_rows(rows, columns=_RESET_COLUMNS, output=settings.output_of_list())
+    if isinstance(position, Start):
+        _warn_of_needless_rewinds(settings, rows)
+
+
+def _warn_of_needless_rewinds(settings: Settings, resets: Iterable[Row]) -> None:
+    """Warn if a reset to the start skips deleted records in some partitions, and repeats records in others."""
+    moves = {}
+    for row in resets:
+        old, new = row["committed_offset"], row["new_offset"]
+        if isinstance(old, int) and isinstance(new, int):
+            moves[f"{row['topic']}:{row['partition']}"] = new - old
+    rewound = [target for target, move in moves.items() if move < 0]
+    if rewound and max(moves.values()) > 0:
+        settings.say(
+            f"{', '.join(rewound)} lost nothing, and this reset makes the group read their records again. If you only "
+            "want to accept a loss, give them their earlier offsets before you start the group."
+        )
 
 
 @group.command()

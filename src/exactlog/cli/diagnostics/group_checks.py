@@ -1,29 +1,63 @@
-"""The `doctor` check of consumer groups."""
+"""The `doctor` checks of consumer groups."""
 
+from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
 from exactlog.cli.diagnostics.findings import Finding, warn
+from exactlog.client.groups import GroupListing
 from exactlog.client.ports import Client
 from exactlog.core.group.activity import LONG_IDLE_MS
+from exactlog.core.group.limits import is_sink_record
+from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.ids import TopicPartition
 
 _DAY_MS: Final = 86_400_000
 _LISTED_MAX: Final = 100
 
 
-async def check_idle_groups(client: Client) -> list[Finding]:
-    """List the groups whose offsets never expire and that have long been idle, the oldest first."""
+async def check_groups(client: Client) -> AsyncIterator[Finding]:
+    """List the kept groups that have long been idle, and the groups whose unread records were deleted."""
     try:
         groups = await client.list_groups()
+        if idle := _long_idle(groups):
+            why = "offsets that were committed in a transaction never expire, so they use memory and slow each startup"
+            hint = "If a group's program will never run again, run `exactlog group delete GROUP`."
+            yield warn("idle groups", f"no member and no commit in {_listed(idle)}", why=why, hint=hint)
+        if behind := await _with_loss(client, groups):
+            why = "an exactly-once program stops there, and a plain consumer skips those records"
+            hint = "`exactlog group describe GROUP` shows the loss, and the command that accepts it."
+            yield warn("lost records", f"unread records of {_listed(behind)} were deleted", why=why, hint=hint)
     except ExactlogError as error:
         hint = error.hint or "Check the broker's log."
-        return [warn("idle groups", str(error), why="the consumer groups were not checked", hint=hint)]
-    days = {each.group_id: each.kept_idle_ms // _DAY_MS for each in groups if each.kept_idle_ms >= LONG_IDLE_MS}
-    if not days:
-        return []
-    listed = [f"{name} ({days[name]:,} days)" for name in sorted(days, key=lambda name: -days[name])]
-    if len(listed) > _LISTED_MAX:
-        listed[_LISTED_MAX:] = [f"and {len(listed) - _LISTED_MAX:,} more"]
-    why = "offsets that were committed in a transaction never expire, so they use memory and lengthen each startup"
-    hint = "If a group's program will never run again, run `exactlog group delete GROUP`."
-    return [warn("idle groups", f"no member and no commit in {', '.join(listed)}", why=why, hint=hint)]
+        yield warn("groups", str(error), why="the consumer groups were not fully checked", hint=hint)
+
+
+def _long_idle(groups: Sequence[GroupListing]) -> list[str]:
+    idle = sorted((each for each in groups if each.kept_idle_ms >= LONG_IDLE_MS), key=lambda each: -each.kept_idle_ms)
+    return [f"{each.group_id} ({each.kept_idle_ms // _DAY_MS:,} days)" for each in idle]
+
+
+async def _with_loss(client: Client, groups: Sequence[GroupListing]) -> list[str]:
+    """Return the groups with a certain loss. Apache Kafka does not report whether it deleted only markers."""
+    names = [each.group_id for each in groups if each.group_type != "share" and not is_sink_record(each.group_id)]
+    offsets = {name: await _visible_offsets(client, name) for name in names}
+    histories = await client.describe_histories({key for of_group in offsets.values() for key in of_group})
+    known = {key: history for key, history in histories.items() if history.deleted_records_end is not None}
+    return [
+        name for name in names if any(known[key].count_lost(offsets[name][key]) for key in offsets[name].keys() & known)
+    ]
+
+
+async def _visible_offsets(client: Client, group_id: str) -> dict[TopicPartition, int]:
+    try:
+        return {key: each.offset for key, each in (await client.list_committed_offsets(group_id)).items()}
+    except ExactlogError as error:
+        if error.kafka_error is not ErrorCode.GROUP_AUTHORIZATION_FAILED:  # A user can list more than it may describe.
+            raise
+        return {}
+
+
+def _listed(names: list[str]) -> str:
+    rest = f" and {len(names) - _LISTED_MAX:,} more" if len(names) > _LISTED_MAX else ""
+    return ", ".join(names[:_LISTED_MAX]) + rest

@@ -23,13 +23,13 @@ def idle_ms(group: Group, offsets: Offsets, *, now_ms: int) -> int:
 def losses_to_report(
     group: Group, offsets: Offsets, deleted: Mapping[TopicPartition, range], *, now_ms: int
 ) -> dict[TopicPartition, range]:
-    """Return the newly deleted offsets that a recently active group had not read.
+    """Return the newly deleted offsets that a group had not read.
 
-    An active group can keep its offsets in a topic that it stopped reading long ago. Only its first loss there is
-    reported, or every later deletion would raise the alert again.
+    A group can keep its offsets in a topic that it stopped reading long ago. Only its first loss there is reported, or
+    every later deletion would be.
     """
     behind = [key for key in offsets.keys() & deleted.keys() if 0 <= offsets[key].offset < deleted[key].stop]
-    if not behind or is_sink_record(group.group_id) or idle_ms(group, offsets, now_ms=now_ms) >= LONG_IDLE_MS:
+    if not behind or is_sink_record(group.group_id):
         return {}
     in_use = group.topics_in_use(key.topic for key in behind)
     losses = {}

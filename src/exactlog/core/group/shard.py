@@ -429,12 +429,13 @@ class GroupShard:
 
     def losses(
         self, group_ids: Iterable[str], deleted: Mapping[TopicPartition, range], *, now_ms: int
-    ) -> Iterator[tuple[str, dict[TopicPartition, range]]]:
-        """Yield each recently active group that had not read all of these deleted offsets, with those that it lost."""
+    ) -> Iterator[tuple[str, dict[TopicPartition, range], int]]:
+        """Yield each group that had not read all of these deleted offsets, with its losses and its idle time."""
         for group_id in group_ids:
             group = self._find(group_id)
-            if group and (lost := losses_to_report(group, self._latest.offsets(group_id), deleted, now_ms=now_ms)):
-                yield group_id, lost
+            offsets = self._latest.offsets(group_id)
+            if group and (lost := losses_to_report(group, offsets, deleted, now_ms=now_ms)):
+                yield group_id, lost, idle_ms(group, offsets, now_ms=now_ms)
 
     @property
     def group_count(self) -> int:
