@@ -165,6 +165,13 @@ class AiokafkaClient:
         except AttributeError:  # the partition was revoked, or this version of aiokafka has other names
             return object()
 
+    async def bounds(self, partitions: Collection[PartitionKey], *, timeout_s: float) -> Mapping[PartitionKey, range]:
+        """See `TransactionalClient`."""
+        wanted = [self._kafka.TopicPartition(*partition) for partition in partitions]
+        starts = await self._with_timeout(self._consumer.beginning_offsets(wanted), timeout_s)
+        ends = await self._with_timeout(self._consumer.end_offsets(wanted), timeout_s)
+        return {partition: range(starts[partition], ends[partition]) for partition in partitions}
+
     async def deleted_records_ends(
         self, partitions: Collection[PartitionKey], *, timeout_s: float
     ) -> Mapping[PartitionKey, int | None]:

@@ -65,6 +65,9 @@ class TransactionalClient(Protocol):
     async def log_starts(self, partitions: Collection[PartitionKey], *, timeout_s: float) -> Mapping[PartitionKey, int]:
         """Return log start offsets that are no older than the consumer's last offset reset. This must be cheap."""
 
+    async def bounds(self, partitions: Collection[PartitionKey], *, timeout_s: float) -> Mapping[PartitionKey, range]:
+        """Request the range of readable offsets in each partition, its start first."""
+
     async def deleted_records_ends(
         self, partitions: Collection[PartitionKey], *, timeout_s: float
     ) -> Mapping[PartitionKey, int | None]:

@@ -79,9 +79,19 @@ class ConfluentClient:
         """See `TransactionalClient`."""
         left = await self._call(self._producer.flush, timeout_s)
         if self._delivery_errors:
+            if self._delivery_errors[0].name().startswith("_PURGE"):
+                self._raise_reason_for_abort()
             raise self._kafka.KafkaException(self._delivery_errors[0])
         if left:
             raise self._timed_out(f"{left} records are still in flight")
+
+    def _raise_reason_for_abort(self) -> None:
+        """Raise the error for which librdkafka has purged the records, if any. Each transactional call repeats it."""
+        try:
+            self._producer.begin_transaction()
+        except self._kafka.KafkaException as error:
+            if error.args[0].txn_requires_abort():
+                raise
 
     def _timed_out(self, reason: str) -> Exception:
         timed_out = self._kafka.KafkaError._TIMED_OUT  # noqa: SLF001
@@ -141,6 +151,13 @@ class ConfluentClient:
         """Return the log start offsets of the last fetch response."""
         watermarks = partial(self._consumer.get_watermark_offsets, cached=True)
         return {partition: watermarks(self._kafka.TopicPartition(*partition))[0] for partition in partitions}
+
+    async def bounds(self, partitions: Collection[PartitionKey], *, timeout_s: float) -> Mapping[PartitionKey, range]:
+        """See `TransactionalClient`."""
+        search = partial(self._query, self._consumer.offsets_for_times, timeout_s=timeout_s)
+        starts = await search([(*partition, self._kafka.OFFSET_BEGINNING) for partition in partitions])
+        ends = await search([(*partition, self._kafka.OFFSET_END) for partition in partitions])
+        return {partition: range(starts[partition].offset, ends[partition].offset) for partition in partitions}
 
     async def deleted_records_ends(
         self, partitions: Collection[PartitionKey], *, timeout_s: float

@@ -26,6 +26,7 @@ class ConsumerState:
         first_offsets: the first record that a block got from each partition. A rewind returns to it while the group has
             no offset there, because `auto.offset.reset=latest` would skip the aborted input.
         needs_rewind: a block failed and could not rewind, so the consumer may be past records that are not committed.
+        started: the partitions in which a block has committed an offset, or has checked whether they need a first one.
         processed: the last offset that a block of this consumer has committed in each partition.
         checked_starts: the log start of each partition, once the offsets below it need no further check for a loss.
         log_starts: for aiokafka, each partition's last offset reset, and the log start that was fetched after it.
@@ -33,6 +34,7 @@ class ConsumerState:
 
     first_offsets: dict[PartitionKey, int] = field(default_factory=dict)
     needs_rewind: bool = False
+    started: set[PartitionKey] = field(default_factory=set)
     processed: dict[PartitionKey, int] = field(default_factory=dict)
     checked_starts: dict[PartitionKey, int] = field(default_factory=dict)
     log_starts: dict[PartitionKey, tuple[object, int]] = field(default_factory=dict)

@@ -154,7 +154,9 @@ def error_of(
         return RebalancedError(message, kafka_error=kafka_error, hint="the consumer was rewound; continue reading")
     if is_retriable:
         return RetriableError(message, kafka_error=kafka_error)
-    return AbortableError(message, kafka_error=kafka_error)
+    is_expired = kafka_error is ErrorCode.INVALID_PRODUCER_ID_MAPPING
+    hint = "the idle producer's transactional id had expired; run the block again" if is_expired else ""
+    return AbortableError(message, kafka_error=kafka_error, hint=hint)
 
 
 def code_of(number: object) -> ErrorCode | None:

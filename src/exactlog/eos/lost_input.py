@@ -1,7 +1,7 @@
 """Detects input that a block's consumer has skipped, because it was deleted or because auto-commit passed it."""
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from exactlog.eos.client import TransactionalClient
 from exactlog.eos.consumer_state import PartitionKey
@@ -40,11 +40,25 @@ async def check_deleted_input(
         checked[key] = starts[key]
 
 
+async def starts_of_empty(
+    client: TransactionalClient, partitions: Collection[PartitionKey], *, timeout_s: float
+) -> Mapping[PartitionKey, int]:
+    """Return a first offset for each empty partition that has none, so that a later loss there is noticed.
+
+    In an empty partition, every value of `auto.offset.reset` gives that same offset.
+    """
+    committed = await client.committed(partitions, timeout_s=timeout_s)
+    missing = [key for key in partitions if committed[key] < 0]
+    bounds = await client.bounds(missing, timeout_s=timeout_s) if missing else {}
+    return {key: offsets.start for key, offsets in bounds.items() if not offsets}
+
+
 def _report_deleted(key: PartitionKey, offsets: range, *, is_certain: bool) -> None:
     topic, index = key
     problem = f"offsets {offsets.start} to {offsets[-1]} of {topic}-{index} were deleted before they were processed"
     if is_certain:
-        raise InputLostError(problem, hint=f"to accept the loss, stop the group and run {_reset_command(key, 'start')}")
+        hint = "`exactlog group describe GROUP` lists every partition with a loss, and the command that accepts it"
+        raise InputLostError(problem, hint=hint)
     _logger.warning("The %s. This broker does not report whether they held records or only markers.", problem)
 
 

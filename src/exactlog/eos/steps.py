@@ -1,5 +1,6 @@
 """The steps of a transaction, shared by the async and blocking blocks."""
 
+import logging
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from time import monotonic
@@ -19,11 +20,14 @@ from exactlog.eos.errors import (
     TransactionError,
 )
 from exactlog.eos.input_records import InputRecords, Records, stale_record
-from exactlog.eos.lost_input import check_deleted_input, passed_input_error
+from exactlog.eos.lost_input import check_deleted_input, passed_input_error, starts_of_empty
 
 Result = TypeVar("Result")
 
+_logger = logging.getLogger("exactlog.eos")
+
 RETRY_PAUSE_S: Final = 0.1
+_FIRST_OFFSETS_TIMEOUT_S: Final = 5.0
 _SEND_POLL_S: Final = 0.001
 _EXPELLED: Final = frozenset({ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH, ErrorCode.FENCED_INSTANCE_ID})
 
@@ -147,6 +151,8 @@ class Steps:
             raise
         known |= offsets
         self._state.processed |= offsets
+        if self._records is not None:
+            self._state.started |= self._membership.partitions
 
     async def _end_with_commit(self) -> None:
         attempt_count = 0
@@ -170,6 +176,7 @@ class Steps:
             ) from error
 
     async def _send_offsets(self, membership: Membership) -> Mapping[PartitionKey, int]:
+        first_offsets = await self._first_offsets(membership)
         now = await self._client.membership()
         if now != membership:
             raise RebalancedError(
@@ -178,12 +185,26 @@ class Steps:
                 if membership.partitions
                 else "it had no partitions; with confluent-kafka, poll before the block",
             )
-        offsets = await self._offsets_to_commit()
+        offsets = {**first_offsets, **await self._offsets_to_commit()}
         if foreign := offsets.keys() - membership.partitions:
             raise RebalancedError(f"cannot commit offsets of {sorted(foreign)}: not assigned to the consumer")
         if offsets:
             await self._retry_step("cannot send offsets", self._client.send_offsets, offsets, membership)
         return offsets
+
+    async def _first_offsets(self, membership: Membership) -> Mapping[PartitionKey, int]:
+        """Return offsets for newly assigned partitions without records. An offline one must not stop the others."""
+        if self._records is None:
+            return {}
+        quiet = membership.partitions.difference(self._state.started, self._records.offsets)
+        if not quiet:
+            return {}
+        lookup = starts_of_empty(self._client, quiet, timeout_s=min(self._timeout_s, _FIRST_OFFSETS_TIMEOUT_S))
+        try:
+            return await self._typed(f"cannot look up the offsets of {sorted(quiet)}", lookup)
+        except (RetriableError, AbortableError) as error:
+            _logger.warning("A block %s. It notices deleted records only where its group has an offset.", error)
+            return {}
 
     async def _offsets_to_commit(self) -> Mapping[PartitionKey, int]:
         if self._records is None and self.offsets is None:

@@ -70,6 +70,20 @@ async def test_deleted_input_on_apache_kafka_warns_once(shop, clients, caplog):
     assert caplog.text.count("offsets 6 to 7") == 1
 
 
+@with_faults
+async def test_loss_of_the_first_record_of_a_quiet_partition_is_reported(shop):
+    trim(shop, 3)
+    producer, consumer = await shop.producer(), await shop.consumer()
+    await bill(shop, producer, consumer, await read(consumer, 3))
+    await shop.face.leave(consumer)
+    shop.judge.fill(shop.orders, [b"deleted", b"kept"])
+    trim(shop, 4)
+    consumer = await shop.consumer()
+
+    with pytest.raises(InputLostError, match="offsets 3 to 3"):
+        await bill(shop, producer, consumer, await read(consumer, 1))
+
+
 async def test_records_that_are_deleted_after_they_were_read_are_no_loss(shop, clients):
     shop.judge.fill(shop.orders, [b"c", b"d"])
     orders = await read(clients[1], 2)

@@ -154,3 +154,17 @@ def test_block_without_output_asks_for_a_new_producer_after_its_id_expired():
             txn.use_offsets({("orders", 0): 0})
 
         assert raised.value.kafka_error is ErrorCode.INVALID_PRODUCER_ID_MAPPING
+
+
+def test_block_with_output_names_its_expired_id_and_can_be_repeated():
+    with Broker() as broker:
+        producer = Producer({**broker.client_config(), **QUIET, "transactional.id": "shop"})
+        transaction_sync(producer).run(lambda txn: txn.send("orders", b"a"))
+        broker.clock.advance_ms(8 * 86_400_000)
+
+        with pytest.raises(AbortableError) as raised, transaction_sync(producer) as txn:
+            txn.send("orders", b"b")
+        transaction_sync(producer).run(lambda txn: txn.send("orders", b"b"))
+
+        assert (raised.value.kafka_error, raised.value.retryable) == (ErrorCode.INVALID_PRODUCER_ID_MAPPING, True)
+        assert [each.value for each in broker.records("orders")] == [b"b"]

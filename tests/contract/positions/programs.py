@@ -222,7 +222,7 @@ class HttpWorker(Program):
             page = http.read(self.name, f"from={committed.get(partition, 'start')}", partition).json
             if page.get("code") == "offset-out-of-range":
                 raise DataLossError(page["detail"])
-            if page["records"]:
+            if page["records"] or partition not in committed:
                 position = {"group": self.name, "topic": self.name, "partition": partition, "log_id": page["log_id"]}
                 position |= {"offset": page["next_offset"], "expected_offset": committed.get(partition)}
                 records = [{"topic": self.output, "value": each["value"]} for each in page["records"]]
