@@ -4,13 +4,15 @@ A secret is found by its form, such as `sig=...`, or because `note_secrets` has 
 quote a login.
 """
 
-import logging
 import re
 from collections import deque
 from collections.abc import Iterator, Mapping
 from traceback import format_exception_only
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, unquote
+
+if TYPE_CHECKING:
+    from logging import LogRecord
 
 _HIDDEN: Final = "***"
 _NAME: Final = (
@@ -73,11 +75,13 @@ def safe_cause(error: BaseException) -> BaseException:
 
 def clean_logs_of(*loggers: str) -> None:
     """Filter the loggers with which a library reports failed requests."""
+    import logging  # noqa: PLC0415  `exactlog --help` starts faster without it
+
     for name in loggers:
         logging.getLogger(name).addFilter(_clean_record)
 
 
-def _clean_record(record: logging.LogRecord) -> bool:
+def _clean_record(record: "LogRecord") -> bool:
     """Remove the secrets from a record. This is a filter that passes every record."""
     message = record.getMessage()
     if (cleaned := without_secrets(message)) != message:

@@ -18,7 +18,7 @@ class EscapingFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         """Format the message and its traceback, which keeps its lines. Each of those starts with the time too."""
         text = escape_controls(super().format(record), keeps_lines=True)
-        if record.exc_info or not record.name.startswith("exactlog"):
+        if record.exc_info or not str(record.name).startswith("exactlog"):
             text = without_secrets(text)
         return text.replace("\n", f"\n{self.formatTime(record)} | ")
 
