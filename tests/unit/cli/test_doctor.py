@@ -116,7 +116,7 @@ def test_python_check_fails_for_an_old_interpreter(monkeypatch):
     assert check_python().verdict is Verdict.FAIL
 
 
-def test_missing_packages_name_their_install_command_and_only_the_brokers_is_a_warning(monkeypatch):
+def test_missing_packages_name_their_install_command_without_a_warning(monkeypatch):
     def nothing(package):
         raise metadata.PackageNotFoundError(package)
 
@@ -124,9 +124,9 @@ def test_missing_packages_name_their_install_command_and_only_the_brokers_is_a_w
 
     found = list(check_packages())
 
-    assert [finding.verdict for finding in found] == [Verdict.OK, Verdict.WARN]
+    assert [finding.verdict for finding in found] == [Verdict.OK, Verdict.OK]
     assert "exactlog[kafka]" in found[0].message
-    assert "exactlog[speed]" in found[1].hint
+    assert "exactlog[speed]" in found[1].message
 
 
 def test_missing_data_directory_is_checked_at_its_nearest_existing_parent(tmp_path):

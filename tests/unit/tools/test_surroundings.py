@@ -7,7 +7,6 @@ import venv
 import pytest
 
 from exactlog import compiled
-from exactlog.cli.diagnostics.machine_checks import check_packages
 from tests.architecture.tree import files_below
 from tests.peers import PROJECT, PeerMissingError, require_tools
 from tools import jobs
@@ -47,12 +46,6 @@ def test_java_that_cannot_run_spark_counts_as_missing(tmp_path, monkeypatch, bod
 
     with pytest.raises(PeerMissingError, match="JDK"):
         require_tools("java")
-
-
-def test_doctor_does_not_warn_about_missing_extras(monkeypatch):
-    monkeypatch.setattr(sys, "path", [])
-
-    assert [(each.verdict.value, "not installed" in each.message) for each in check_packages()] == [("ok", True)] * 2
 
 
 def test_virtual_environment_is_usable_unless_it_is_missing_or_another_python_is_named(tmp_path):
