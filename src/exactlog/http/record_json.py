@@ -8,12 +8,10 @@ from exactlog.core.model.sequences import add_to_sequence
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.record_format import Record as StoredRecord
+from exactlog.core.text.json_depth import is_too_deep
 from exactlog.http.limits import JSON_DEPTH_MAX
 from exactlog.http.models import Base64, Content, Decoded, Encoded, Record, RecordInput, Stored
 from exactlog.http.problems import ProblemError, invalid
-
-_AS_SQUARE = bytes.maketrans(b"{}", b"[]")
-_NOT_BRACKETS = bytes(byte for byte in range(256) if byte not in b"[]{}")
 
 
 def new_record(record: RecordInput) -> NewRecord:
@@ -78,22 +76,10 @@ def _to_bytes(content: Content) -> bytes | None:
         raise invalid('a key or value that is an object must have exactly one of "base64", "json" and "typed"')
     if content.base64 is not UNSET:
         return content.base64
-    compact = msgspec.json.format(bytes(content.json) or bytes(content.typed), indent=-1)
-    if is_too_deep(compact, JSON_DEPTH_MAX):
+    text = bytes(content.json) or bytes(content.typed)
+    if is_too_deep(text, JSON_DEPTH_MAX):
         raise too_deep()
-    return compact
-
-
-def is_too_deep(compact: bytes, depth_max: int) -> bool:
-    """Return whether JSON text is nested more than `depth_max` levels deep."""
-    if compact.count(b"[") + compact.count(b"{") <= depth_max:
-        return False
-    # Remove the strings, then repeatedly remove the innermost brackets. Each step runs in C.
-    unescaped = compact.replace(b"\\\\", b"").replace(b'\\"', b"")
-    brackets = b"".join(unescaped.split(b'"')[::2]).translate(_AS_SQUARE, _NOT_BRACKETS)
-    for _ in range(depth_max):
-        brackets = brackets.replace(b"[]", b"")
-    return bool(brackets)
+    return msgspec.json.format(text, indent=-1)
 
 
 def _from_bytes(content: bytes | None) -> Stored:

@@ -7,9 +7,9 @@ import msgspec
 
 from exactlog.core.deltalog.timestamps import TIMESTAMP_MS_MAX, format_timestamp
 from exactlog.core.model.ids import TimestampMs
+from exactlog.core.text.json_depth import is_too_deep
 from exactlog.http.limits import JSON_DEPTH_MAX, MIB
 from exactlog.http.models import Decoded
-from exactlog.http.record_json import is_too_deep
 
 MISSING: Final = "\N{EN DASH}"
 _SHOWN_BYTES_MAX: Final = 300

@@ -17,8 +17,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.json
 
+from exactlog.core.text.json_depth import is_too_deep
+
 Result = TypeVar("Result")
 
+_NESTING_MAX: Final = 1_000  # about where the parser of Python 3.11 stops
 ROWS_IN_PYTHON_MAX: Final = 128
 """A range that Arrow rejects is halved until it has at most this many values, which Python then parses."""
 
@@ -161,4 +164,4 @@ def load_object(value: bytes) -> "dict[str, Json] | None":
         found = _DECODER.decode(value.decode())
     except (ValueError, RecursionError):
         return None
-    return found if isinstance(found, dict) else None
+    return found if isinstance(found, dict) and not is_too_deep(value, _NESTING_MAX) else None
