@@ -112,11 +112,13 @@ class Clients:
         self._producer.poll(0)
 
     def assign(self, partitions: list[TopicPartition]) -> None:
-        """Accept the partitions of a rebalance."""
-        if self.is_classic and "cooperative" not in self._settings.consumer.get("partition.assignment.strategy", ""):
-            self.consumer.assign(partitions)
-        else:
+        """Accept the partitions of a rebalance. Only librdkafka knows whether it is cooperative or eager."""
+        try:
             self.consumer.incremental_assign(partitions)
+        except KafkaException as error:
+            if error.args[0].name() != "_STATE":
+                raise
+            self.consumer.assign(partitions)
 
     def commit(self, batch: Sequence[Handled], offsets: list[TopicPartition]) -> None:
         """Commit a batch's output and offsets in one transaction. Raises `AbortedError` or `KafkaException`."""
