@@ -6,7 +6,7 @@ for ordinary engines runs unchanged, in a greenlet on the event loop instead of 
 
 import asyncio
 import inspect
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
@@ -57,10 +57,25 @@ class _GreenletRunner:
             return await greenlet_spawn(contained, work)
 
 
+class _WatchedConnection(AsyncConnection):
+    """Keeps the coroutines of its statements, which shows whether the handler has awaited them."""
+
+    statements: list[Coroutine[Any, Any, Any]]
+
+    def execute(self, *args: Any, **options: Any) -> Any:  # noqa: ANN401  SQLAlchemy's signature
+        self.statements.append(super().execute(*args, **options))
+        return self.statements[-1]
+
+    def exec_driver_sql(self, *args: Any, **options: Any) -> Any:  # noqa: ANN401  SQLAlchemy's signature
+        self.statements.append(super().exec_driver_sql(*args, **options))
+        return self.statements[-1]
+
+
 class _AsyncDatabase(EngineDatabase):
     def __init__(self, engine: AsyncEngine) -> None:
         super().__init__(engine.sync_engine)
         self._async_engine = engine
+        self._statements: list[Coroutine[Any, Any, Any]] = []
 
     def runner(self, name: str) -> HandlerRunner:  # noqa: ARG002
         return _GreenletRunner()
@@ -68,7 +83,21 @@ class _AsyncDatabase(EngineDatabase):
     @contextmanager
     def lent(self) -> Iterator[Any]:
         with super().lent() as connection:
-            yield AsyncConnection(self._async_engine, connection)
+            if not self.is_strict:
+                yield AsyncConnection(self._async_engine, connection)
+                return
+            watched = _WatchedConnection(self._async_engine, connection)
+            watched.statements = self._statements
+            yield watched
+
+    def take_lost_write(self) -> str:
+        lost = super().take_lost_write()
+        for statement in self._statements:
+            if inspect.getcoroutinestate(statement) == inspect.CORO_CREATED:
+                statement.close()
+                lost = "a handler did not await a statement, so it never ran; use `await db.execute(...)`"
+        self._statements.clear()
+        return lost
 
 
 class _Aiosqlite(_AsyncDatabase, SqliteEngine):

@@ -19,13 +19,13 @@ from exactlog.sql.database import Database
 from exactlog.sql.errors import RejectedError
 from exactlog.sql.isolation import SnapshotGuard
 from exactlog.sql.runner import HandlerRunner, HandlerThread
-from exactlog.sql.unsaved_changes import warning_about_unsaved_changes
+from exactlog.sql.unsaved_changes import UNSAVED, take_unsaved_changes, warning_about_unsaved_changes
 
 _HINT: Final = "pass an engine for a SQLite file, or for PostgreSQL with psycopg, psycopg2 or asyncpg"
 _WRITE: Final = re.compile(r"\s*(INSERT|UPDATE|DELETE|MERGE|REPLACE)\b", re.IGNORECASE)
 
-_lent: Final[ContextVar[Sequence[Connection]]] = ContextVar("exactlog_lent_connection", default=())
-"""The connection of the running handler. The list is emptied afterwards, because a task may have inherited it."""
+_lent: Final[ContextVar[Sequence[tuple[Connection, bool]]]] = ContextVar("exactlog_lent_connection", default=())
+"""The running handler's connection, and `is_strict`. It is emptied afterwards, because a task may have inherited it."""
 
 
 def engine_database(engine: object) -> Database:
@@ -53,15 +53,16 @@ def for_driver(engine: Engine, classes: Mapping[str, Callable[[Engine], Database
 
 
 def _warn_if_bypassing(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
-    """Issue a `RuntimeWarning` if a handler writes through another connection of the same engine."""
-    for lent in _lent.get():
+    """Warn or fail if a handler writes through another connection of the same engine."""
+    for lent, is_strict in _lent.get():
         if connection is not lent and connection.engine is lent.engine and _WRITE.match(statement):
-            warnings.warn(
+            message = (
                 "a handler writes through a connection of its own, so the write is applied again if the "
-                "batch is repeated; use Session(db), or pass bind=db to your sessionmaker's call",
-                RuntimeWarning,
-                stacklevel=1,
+                "batch is repeated; use Session(db), or pass bind=db to your sessionmaker's call"
             )
+            if is_strict:
+                raise RuntimeError(message)
+            warnings.warn(message, RuntimeWarning, stacklevel=1)
 
 
 def _guard_of(connection: Connection) -> SnapshotGuard:
@@ -87,6 +88,8 @@ class EngineDatabase(ABC):
     """See `Database`. A reader borrows a pooled connection, and a writer takes its own out of the pool for good."""
 
     error: type[Exception] = exc.DBAPIError
+    is_strict = False
+    """Whether a handler's write through another connection fails. Otherwise it only causes a warning."""
     _placeholder: str
     _has_table: str
     _isolation_level: str
@@ -140,15 +143,20 @@ class EngineDatabase(ABC):
 
     @contextmanager
     def lent(self) -> Iterator[Any]:
-        lent = [self._own_connection()]
+        connection = self._own_connection()
+        lent = [(connection, self.is_strict)]
         _lent.set(lent)
         self._is_lent = True
         try:
-            with warning_about_unsaved_changes(lent[0]):
-                yield lent[0]
+            with warning_about_unsaved_changes(connection):
+                yield connection
         finally:
             lent.clear()
             self._is_lent = False
+
+    def take_lost_write(self) -> str:
+        """Describe a write that a handler has left undone since the last call, or return an empty text."""
+        return UNSAVED if take_unsaved_changes(self._connection) else ""
 
     def sqlstate(self, error: BaseException) -> str:
         return _sqlstate(error)

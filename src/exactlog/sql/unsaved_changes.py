@@ -1,6 +1,6 @@
-"""Warns about a handler's SQLAlchemy `Session` whose changes never reach the batch's transaction.
+"""Finds a handler's SQLAlchemy `Session` whose changes never reach the batch's transaction.
 
-It is not an error, because closing a session is also a valid way to discard changes on purpose.
+A projection only warns, because its handler may close a session to discard changes on purpose.
 """
 
 import warnings
@@ -12,24 +12,30 @@ from sqlalchemy import Connection, event
 from sqlalchemy.orm import Session
 from sqlalchemy.orm.attributes import instance_state
 
+UNSAVED: Final = (
+    "a handler did not commit its Session, so the database lacks its changes; "
+    "use `with Session(db) as session, session.begin():`"
+)
+
 _sessions: Final[dict[object, dict[Session, bool]]] = {}
 """The sessions of each connection that a handler is using, and whether each has dropped a change."""
 
 
 @contextmanager
 def warning_about_unsaved_changes(connection: Connection) -> Iterator[None]:
-    sessions = _sessions[connection] = {}
+    _sessions[connection] = {}
     try:
         yield
+        if take_unsaved_changes(connection):
+            warnings.warn(UNSAVED, RuntimeWarning, stacklevel=1)
     finally:
         del _sessions[connection]
-    if any(has_dropped or _has_pending_changes(session) for session, has_dropped in sessions.items()):
-        warnings.warn(
-            "a handler did not commit its Session, so the database lacks its changes; "
-            "use `with Session(db) as session, session.begin():`",
-            RuntimeWarning,
-            stacklevel=1,
-        )
+
+
+def take_unsaved_changes(connection: object) -> bool:
+    """Return whether a session has lost changes since the last call. The connection must be lent."""
+    sessions, _sessions[connection] = _sessions[connection], {}
+    return any(has_dropped or _has_pending_changes(session) for session, has_dropped in sessions.items())
 
 
 def _has_pending_changes(session: Session) -> bool:

@@ -3,11 +3,12 @@
 import asyncio
 import shutil
 import sqlite3
+import time
 from contextlib import closing
 
 import pytest
 import sqlalchemy as sql
-from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from exactlog.core.log.positions import ReadPosition
@@ -222,6 +223,42 @@ def test_record_that_ends_the_whole_transaction_fails_alone(broker, books, mista
     books.run(broker, handle, database=books.engine if mistake == "session" else books.url, dead_letter_topic="failed")
 
     assert_only_order_two_failed(broker, books)
+
+
+@pytest.mark.parametrize("mistake", ["did not commit", "did not await", "connection of its own"])
+def test_write_that_would_be_lost_or_doubled_fails_its_record(broker, books, mistake):
+    engine = create_async_engine(books.url.replace(":", "+aiosqlite:", 1), poolclass=sql.NullPool)
+    Base.metadata.create_all(books.engine)
+
+    async def handle(order, transaction):
+        made = mistake if order.offset() == 2 else None
+        statement = books.bill(order, transaction)
+        if made != "did not await":
+            await statement
+        async with AsyncSession(engine if made == "connection of its own" else transaction.db) as session:
+            session.add(Customer(id=order.offset()))
+            if made != "did not commit":
+                await session.commit()
+
+    books.run(broker, handle, database=engine, dead_letter_topic="failed")
+
+    assert_only_order_two_failed(broker, books)
+    assert books.execute("SELECT id FROM customers") == [0, 1, 3, 4]
+    assert mistake.encode() in dict(broker.records("failed")[0].headers)["__dlq.errors.message"]
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize("books", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("reason", ["declined", "without a statement"])
+def test_handler_that_outlasts_the_idle_limit_is_not_an_outage(broker, books, reason):
+    def handle(order, transaction):
+        transaction.db.execute("SET LOCAL idle_in_transaction_session_timeout = 100")
+        time.sleep(1)
+        if reason == "declined":
+            raise ValueError(reason)
+
+    with pytest.raises(RecordFailedError, match=reason):
+        books.run(broker, handle)
 
 
 @pytest.mark.parametrize("is_at_start", [False, pytest.param(True, marks=pytest.mark.slow)])

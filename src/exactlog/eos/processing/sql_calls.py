@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from operator import call
-from typing import Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from exactlog.eos.processing.admin import Admin
 from exactlog.eos.processing.batch import Output, partition_of
@@ -16,8 +16,12 @@ from exactlog.eos.processing.settings import Job, Wait
 from exactlog.eos.processing.sql_progress import SqlProgress
 from exactlog.sql.errors import RejectedError
 from exactlog.sql.locations import database_at, is_async_engine
-from exactlog.sql.postgres_rules import LIMITS
+from exactlog.sql.postgres_rules import IDLE_MS_MAX, LIMITS
 
+if TYPE_CHECKING:
+    from exactlog.sql.engine_database import EngineDatabase
+
+_IDLE_TIMEOUT: Final = "25P03"
 _SAVEPOINT: Final = "SAVEPOINT exactlog_record"
 _NEXT_SAVEPOINT: Final = (f"RELEASE {_SAVEPOINT}", _SAVEPOINT)
 
@@ -27,6 +31,11 @@ class SqlCalls:
 
     def __init__(self, job: Job, admin: Admin, wait: Wait) -> None:
         self._database = database_at(job.database)
+        self._take_lost_write: Callable[[], str] = str
+        if not isinstance(job.database, str):
+            engine = cast("EngineDatabase", self._database)
+            engine.is_strict = True
+            self._take_lost_write = engine.take_lost_write
         enter: Callable[[Callable[[], Any]], Any] = call
         blocking: Callable[[Callable[[], Any]], Any] = call
         finish = wait
@@ -80,12 +89,21 @@ class SqlCalls:
 
     def _keep(self, outputs: list[Output]) -> None:
         """Complete a record. This fails if the handler has ended the transaction, or left it aborted."""
+        if lost := self._take_lost_write():
+            raise RuntimeError(lost)
         self._checks.check(outputs)
         self._database.execute_all(_NEXT_SAVEPOINT)
 
     def _roll_back(self, error: Exception, *, is_first: bool) -> None:
         """Remove a failed record's rows. Raise `RejectedError` to roll back the whole transaction instead."""
         database = self._database
+        self._take_lost_write()  # a failed record's writes are discarded anyway
+        if database.sqlstate(error) == _IDLE_TIMEOUT:
+            slow = RuntimeError(
+                f"the handler held its SQL transaction for over {IDLE_MS_MAX // 1000} s without a statement; "
+                "give its calls a shorter timeout, or move them to a processor without a database"
+            )
+            raise RejectedError(slow) from error
         is_limit = database.sqlstate(error) in LIMITS
         if not is_limit and (database.is_outage(error) or database.is_denied(error)):
             raise error
@@ -93,7 +111,7 @@ class SqlCalls:
             database.execute(f"ROLLBACK TO {_SAVEPOINT}")
         except Exception as second:
             # The handler may have hidden a lost connection behind an error of its own.
-            if not is_limit and database.is_outage(second):
+            if not is_limit and database.is_outage(second) and database.sqlstate(second) != _IDLE_TIMEOUT:
                 raise
             raise RejectedError(error) from second
         if is_first:  # there is nothing to commit, and `lent` explains an error that a forbidden commit has caused
