@@ -5,6 +5,7 @@ import logging
 import signal
 import subprocess
 import sys
+import time
 from contextvars import ContextVar
 from threading import get_ident
 from types import SimpleNamespace
@@ -17,9 +18,10 @@ from exactlog.eos.processing import handler_tasks
 from exactlog.eos.processing.sigterm import stopping_on_sigterm
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import ORDERS, copy, fail_at_two, invoices, processor
-from tests.support.waiting import TIMEOUT_S
+from tests.support.waiting import TIMEOUT_S, wait_until
 
 broker = processors.broker
+start = processors.start
 current = ContextVar("current")
 
 APPLICATION = """
@@ -59,6 +61,27 @@ async def test_status_and_log_show_the_start_and_the_error(broker, caplog):
     assert billing.status() == ProcessorStatus(is_running=False, waiting_for=None, error=caught.value)
     assert "starts on orders" in caplog.text
     assert "has failed: cannot process" in caplog.text
+    billing.stop()
+    await billing.run_async()
+    assert "returns immediately" in caplog.text
+
+
+@pytest.mark.slow
+def test_status_shows_a_missing_topic_and_an_outage_that_outlasts_the_assignment(broker, start):
+    running = start(config={"session.timeout.ms": 6_000}, topics=["refunds"])
+    wait_until(lambda: "refunds" in str(running.status().waiting_for))
+    broker.create_topic("refunds")
+    wait_until(lambda: processors.group_offsets(broker, "refunds") and running.status().waiting_for is None)
+
+    broker.kill()
+    wait_until(lambda: running.status().waiting_for)
+    for _ in range(8):
+        time.sleep(1)
+        assert running.status().waiting_for
+    broker.restart()
+
+    wait_until(lambda: running.status().waiting_for is None)
+    assert running.status().is_running
 
 
 async def test_sending_tasks_are_awaited_without_listing_the_hosts_tasks(broker, monkeypatch):

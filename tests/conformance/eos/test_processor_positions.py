@@ -10,13 +10,15 @@ from confluent_kafka import Consumer, TopicPartition
 
 from exactlog.client import NewRecord
 from exactlog.core.log.positions import ReadPosition
-from exactlog.eos.processing import histories
+from exactlog.eos.processing import histories, starts
 from exactlog.eos.processing.processor_format import GroupOffset, encode_metadata
 from exactlog.errors import DataLossError, LogChangedError
 from exactlog.testing import Broker
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import ORDERS, final_invoices, invoices, processor, reset_group, trim
+from tests.contract.positions.idle_time import program_pauses_with_unread_input, running_scene
 from tests.contract.positions.logs import ChangingLog
+from tests.contract.positions.programs import PROGRAMS
 from tests.support.waiting import TIMEOUT_S, wait_until
 
 broker = processors.broker
@@ -144,6 +146,17 @@ def test_run_that_gets_no_partition_still_ends(broker, start, protocol):
     processor(broker, config={"group.protocol": protocol}).run(follow=False)
 
     assert invoices(broker) == ORDERS
+
+
+@pytest.mark.slow
+def test_contract_fails_if_a_processor_ignores_losses(tmp_path, monkeypatch):
+    monkeypatch.setattr(starts.Start, "_report", lambda *_: None)
+
+    with (
+        running_scene({"processor": PROGRAMS["processor"]}, tmp_path) as scene,
+        pytest.raises(AssertionError, match="outcomes are wrong"),
+    ):
+        program_pauses_with_unread_input(scene, 8)
 
 
 def test_pattern_alone_selects_topics(broker):

@@ -170,6 +170,8 @@ class Loop:
         self._inbox.discard(revoked)
         self._positions.discard(revoked)
         self._unstarted -= revoked
+        if not self._unstarted:
+            self._job.waits.end("start")
         self._out_of_range -= revoked
         self._rejections = 0
 

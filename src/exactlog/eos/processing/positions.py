@@ -48,7 +48,7 @@ class Positions:
         self._histories: dict[PartitionKey, PartitionHistory] = {}  # of the partitions that are being read
         self._reported_tombstones: dict[PartitionKey, int] = {}
         self._save_at = 0.0
-        self._checked_at = 0.0
+        self._checked_at = monotonic()
         self._check_duration_s = 0.0
 
     def identify_cluster(self, consumer: Any) -> None:
@@ -70,7 +70,7 @@ class Positions:
                 raise restart("another worker has committed offsets of its partitions")
         if groups is None:
             return {}
-        histories = self._fetch(partitions)
+        histories = self._fetch(partitions, wait="start")
         starts = {each: Start(self._job, each, history) for each, history in histories.items()}
         for partition in starts.keys() & self._reached.keys():
             starts[partition].check_same_log(self._reached[partition])
@@ -118,7 +118,6 @@ class Positions:
         for partition in list(self._histories) if partitions is None else partitions:
             self._histories.pop(partition, None)
             self.unsaved.pop(partition, None)
-            self._job.waits.end(("history", partition))
             if self._sql is not None:
                 self._sql.discard(partition)
 
@@ -135,33 +134,39 @@ class Positions:
         return age_s >= (self._check_duration_s if has_new_end else max(IDLE_CHECK_INTERVAL_S, rest_s))
 
     def check_all(self) -> None:
+        """Check the assigned partitions, and report an outage or a missing topic even if none is assigned."""
         began = monotonic()
-        is_reachable = self.check(self._histories)
+        assigned = {topic for topic, _ in self._histories}
+        others = [(topic, 0) for topic in self._job.topics if topic not in assigned and not topic.startswith("^")]
+        is_reachable = self.check([*self._histories, *others] or list(self._reached)[-1:], wait="check")
         self._checked_at = monotonic()
         self._check_duration_s = self._checked_at - began if is_reachable else 0.0  # a restore may end an outage
 
-    def check(self, partitions: Collection[PartitionKey]) -> bool:
+    def check(self, partitions: Collection[PartitionKey], *, wait: str = "") -> bool:
         """Check that no log was recreated or restored, and return whether any was available.
 
         The consumer itself reports deleted records.
         """
-        histories = self._fetch(partitions)
-        for partition, history in histories.items():
+        histories = self._fetch(partitions, wait=wait)
+        for partition in histories.keys() & self._histories.keys():
+            history = histories[partition]
             if not Start(self._job, partition, history).check_same_log(self._reached[partition]):
                 del self._reached[partition]
                 raise restart("the log has changed")
             self._note_history(partition, history)
         return bool(histories)
 
-    def _fetch(self, partitions: Collection[PartitionKey]) -> dict[PartitionKey, PartitionHistory]:
-        histories = {}
-        for partition, result in (self._source.fetch(partitions) if partitions else {}).items():
-            if isinstance(result, str):
-                self._job.waits.begin(("history", partition), f"the broker of {partition[0]}-{partition[1]}: {result}")
-            else:
-                self._job.waits.end(("history", partition))
-                histories[partition] = result
-        return histories
+    def _fetch(self, partitions: Collection[PartitionKey], *, wait: str) -> dict[PartitionKey, PartitionHistory]:
+        """Return the available histories. With a `wait`, the status reports an unavailable one under that key."""
+        results = self._source.fetch(partitions) if partitions else {}
+        failures = [
+            f"{topic}-{index}: {result}" for (topic, index), result in results.items() if isinstance(result, str)
+        ]
+        if wait and failures:
+            self._job.waits.begin(wait, f"partition {failures[0]}")
+        elif results:
+            self._job.waits.end(wait)
+        return {each: result for each, result in results.items() if not isinstance(result, str)}
 
     def _note_history(self, partition: PartitionKey, history: PartitionHistory) -> None:
         self._histories[partition] = history
@@ -205,8 +210,6 @@ class Positions:
     def note_committed(self, positions: Mapping[PartitionKey, ReadPosition]) -> None:
         self._reached |= positions
         self.unsaved.clear()
-        for partition in positions:
-            self._job.waits.end(("history", partition))
         if self._sql is not None:
             self._sql.note_committed(positions)
 

@@ -182,6 +182,12 @@ class Processor:
             raise ConfigError("the processor is already running", hint="Create one Processor for each thread.")
         job = self._job
         job.accepts_loss = accept_loss
+        if job.is_stopping and self._error is not None:
+            _logger.warning(
+                "The processor of group %s returns immediately, because stop() was called after its last run had "
+                "failed. Create a new Processor for each start of your application.",
+                job.group,
+            )
         self._error = None
         try:
             _logger.info("The processor of group %s starts on %s.", job.group, ", ".join(job.topics))

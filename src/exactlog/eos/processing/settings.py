@@ -120,6 +120,7 @@ def client_settings(config: Mapping[str, Any], *, group: str, name: str | None, 
         if name is not None:
             consumer["group.instance.id"] = name
     admin = common | {key: value for key, value in config.items() if not key.startswith(_NOT_FOR_ADMIN)}
+    admin.setdefault("log_level", 5)  # librdkafka logs a harmless line at level 6 when this client closes
     return ClientSettings(producer, consumer, admin)
 
 
