@@ -57,6 +57,11 @@ class RunningTask(Struct, frozen=True):
     query: str | None
     micro_batch: int | None
 
+    @property
+    def spread_from(self) -> int:
+        """The first partition for rows without a key. It moves with the micro-batch, which may have only one task."""
+        return self.number + (self.micro_batch or 0)
+
 
 def checked_options(
     schema: StructType, options: Mapping[str, str], *, overwrite: bool, is_stream: bool
@@ -84,10 +89,10 @@ def _task_context() -> TaskContext:
     return context
 
 
-def first_partition() -> int:
-    """Return where the current task starts to spread rows without a key. A stream may have only one task."""
-    context = _task_context()
-    return context.partitionId() + int(context.getLocalProperty(BATCH_PROPERTY) or 0)
+def _task_of(context: TaskContext) -> RunningTask:
+    micro_batch = context.getLocalProperty(BATCH_PROPERTY)
+    query = context.getLocalProperty(QUERY_PROPERTY)
+    return RunningTask(context.partitionId(), query, None if micro_batch is None else int(micro_batch))
 
 
 def running_task() -> RunningTask:
@@ -100,24 +105,17 @@ def running_task() -> RunningTask:
     context = _task_context()
     speculation = context.getLocalProperty(_SPECULATION) or "false"
     check_attempt(attempt_number=context.attemptNumber(), is_speculative=speculation.lower() == "true")
-    micro_batch = context.getLocalProperty(BATCH_PROPERTY)
-    return RunningTask(
-        context.partitionId(),
-        context.getLocalProperty(QUERY_PROPERTY),
-        None if micro_batch is None else int(micro_batch),
-    )
+    return _task_of(context)
 
 
 def write_at_least_once(
     options: WriteOptions, rows: "Iterator[pa.RecordBatch]", *, is_stream: bool
 ) -> WriterCommitMessage:
     """Commit the current task's rows. The tasks of a stream reuse their transactional ids in each micro-batch."""
-    context = _task_context()
-    writer = (context.getLocalProperty(QUERY_PROPERTY) if is_stream else None) or uuid4()
-    number = context.partitionId()
-    commit_task(
-        options, f"{SINK_PREFIX}{writer}-{number}", record_columns(rows, options), spread_from=first_partition()
-    )
+    task = _task_of(_task_context())
+    writer = (task.query if is_stream else None) or uuid4()
+    records = record_columns(rows, options)
+    commit_task(options, f"{SINK_PREFIX}{writer}-{task.number}", records, spread_from=task.spread_from)
     return WriterCommitMessage()
 
 
@@ -152,7 +150,7 @@ class BatchWriter(DataSourceArrowWriter):
             batch = BatchId(version, task.query or self._options.txn_query, is_micro_batch)
             rows = record_columns(iterator, self._options)
             outcome = run_task(
-                self._options, self._transaction, batch, rows, spread_from=first_partition(), shares_as=task.number
+                self._options, self._transaction, batch, rows, spread_from=task.spread_from, shares_as=task.number
             )
             return TaskResultMessage(outcome, None if version is None else running_execution())
 

@@ -28,7 +28,6 @@ from exactlog.pipeline.write.batch_record import BatchId
 from exactlog.pipeline.write.batch_writer import (
     TaskResultMessage,
     checked_options,
-    first_partition,
     outcomes_of,
     running_task,
     write_at_least_once,
@@ -92,7 +91,7 @@ class StreamWriter(DataSourceStreamArrowWriter):
             batch = BatchId(task.micro_batch, task.query, is_micro_batch=True)
             rows = record_columns(iterator, self._options)
             outcome = run_task(
-                self._options, self._transaction, batch, rows, spread_from=first_partition(), shares_as=task.number
+                self._options, self._transaction, batch, rows, spread_from=task.spread_from, shares_as=task.number
             )
             return TaskResultMessage(outcome)
 

@@ -6,6 +6,7 @@ The writes go through the writer of `df.write`, which is called as Spark calls i
 import random
 from contextlib import contextmanager, suppress
 from datetime import date, timedelta
+from types import SimpleNamespace
 
 import pyarrow as pa
 import pytest
@@ -13,7 +14,7 @@ from pyspark.sql.types import StructType
 
 from exactlog.pipeline import load_files
 from exactlog.pipeline.load import job
-from exactlog.pipeline.write import batch_writer, sink_transaction, task_writer
+from exactlog.pipeline.write import batch_writer, job_turns, sink_transaction, task_writer
 from exactlog.testing import Broker
 from tests.support.local_tasks import LocalTasks
 from tests.support.written_topics import committed_values
@@ -70,6 +71,8 @@ def write(broker, _landing, day, *, has_input):
 def test_each_row_of_sixty_days_arrives_once(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(job, "SparkTasks", lambda tasks: tasks)
     monkeypatch.setattr(batch_writer, "running_task", lambda: batch_writer.RunningTask(0, None, None))
+    pauses_s = []  # The wait for a killed run takes no real time.
+    monkeypatch.setattr(job_turns, "time", SimpleNamespace(sleep=pauses_s.append, monotonic=lambda: 10 * sum(pauses_s)))
     chance = random.Random(seed)
     unfinished = []
     with Broker(config={"in.memory": True, "retention.ms": -1, "num.partitions": 2}) as broker:
