@@ -160,7 +160,7 @@ def _log_size(session: Session, *, is_paced: bool) -> Run:
         figures[VALUE] = month.megabytes()
         month.fill_checkpoint_before(read[1])
         tables = (DeltaTable(month.root, version=version) for version in read)
-        counts = [[table.to_pyarrow_table(columns=["quantity"]).num_rows for table in tables]]
+        counts = [[table.to_pyarrow_dataset().to_table(columns=["quantity"]).num_rows for table in tables]]
         if session.options.has_peers and not session.options.is_quick:
             with running_delta_sql(Path(folder)) as sql:
                 query = f"SELECT sum(quantity) FROM delta.`{month.root}`"

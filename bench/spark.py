@@ -200,7 +200,7 @@ def _delta_writer(session: Session, topic: str, target: Path) -> None:
 def _exported(export: Export, copies: int, session: Session, _seconds: float = 0) -> Figures:
     topic, target = _topic(session, "JSON", copies), new_folder() / "table"
     seconds = seconds_of(lambda: export(session, topic, target))
-    delays = DeltaTable(target).to_pyarrow_table(columns=["dep_delay"])["dep_delay"]
+    delays = DeltaTable(target).to_pyarrow_dataset().to_table(columns=["dep_delay"])["dep_delay"]
     return _checked_rate(session, copies, seconds, len(delays), {"dep_delay": pc.sum(delays).as_py()})
 
 

@@ -79,7 +79,7 @@ def _write_keys(session: Session, topic: str, numbers: range, *, n: int) -> None
 
 
 def _require_table(target: Path, *, rows: int, updated: int) -> None:
-    found = DeltaTable(target).to_pyarrow_table(columns=["n"])["n"]
+    found = DeltaTable(target).to_pyarrow_dataset().to_table(columns=["n"])["n"]
     if (len(found), pc.sum(found).as_py()) != (rows, updated):
         raise MeasurementError(f"the table has {len(found):,} rows, of which {pc.sum(found)} are updated")
 

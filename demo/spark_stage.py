@@ -154,7 +154,7 @@ def _check_export(story: Story, target: Path, reported: dict[str, Any], expected
     """Open the Delta table without Spark and check its sums."""
     from deltalake import DeltaTable  # noqa: PLC0415  an extra
 
-    rows = DeltaTable(target).to_pyarrow_table(columns=["value"]).column("value")
+    rows = DeltaTable(target).to_pyarrow_dataset().to_table(columns=["value"]).column("value")
     found: Sums = {}
     for chunk in rows.chunks:
         for carrier, delay in zip(

@@ -131,7 +131,7 @@ def test_read_and_export_survive_a_lost_worker(cluster, wheel, log, tmp_path):
     assert result["master"] == cluster.url
     tries = {tuple(marker.name.split("-")[1:3]) for marker in place.glob("task-*")}
     assert any(attempt != "0" for _, attempt in tries), "the task of the lost worker ran again"
-    table = DeltaTable(place / "table").to_pyarrow_table()
+    table = DeltaTable(place / "table").to_pyarrow_dataset().to_table()
     found = zip(table["partition"].to_pylist(), table["offset"].to_pylist(), strict=True)
     assert sorted(found) == sorted((row["partition"], row["offset"]) for row in naive_rows(log))
     assert result["exported"] == len(naive_rows(log))

@@ -95,7 +95,9 @@ def test_each_flight_reaches_the_delta_table_once(files, tmp_path):
                 process.stdout.close()
 
     original = pyarrow.concat_tables(map(pyarrow.csv.read_csv, files), promote_options="default")
-    found = pyarrow.Table.from_struct_array(DeltaTable(target).to_pyarrow_table(columns=["value"])["value"])
+    found = pyarrow.Table.from_struct_array(
+        DeltaTable(target).to_pyarrow_dataset().to_table(columns=["value"])["value"]
+    )
     compared, order = [*IDENTITY, "arr_delay", "gate"], [(name, "ascending") for name in IDENTITY]
     assert summary == {"n": FLIGHTS, "minutes": pc.sum(original["arr_delay"]).as_py(), "g": FLIGHTS - 300_000}
     assert found.select(compared).sort_by(order).equals(original.select(compared).sort_by(order))

@@ -102,7 +102,7 @@ def test_export_journals_prints_report_and_can_be_rerun(run, store, tmp_path):
     told = json.loads(out)
     assert (code, told["rows"], told["topics_left"]) == (0, 12, 0)
     assert any(line.startswith("topic flights, 1 of 1: key range 2 of 2: 12 events") for line in lines)
-    assert DeltaTable(tmp_path / "t").to_pyarrow_table().num_rows == 12
+    assert DeltaTable(tmp_path / "t").to_pyarrow_dataset().to_table().num_rows == 12
     code, out, _ = run("export-journals", "--store", store, "--target", tmp_path / "t", "-o", "table")
     assert (code, out.startswith("rows")) == (0, True)
 
@@ -215,7 +215,7 @@ def test_killed_job_completes_exactly_once_on_rerun(run, broker, store, tmp_path
     replicate(broker, store, TOPIC)
     assert code == 0
     if job == "export-journals":
-        events = DeltaTable(tmp_path / "t").to_pyarrow_table().select(["id", "seq_nr"]).to_pylist()
+        events = DeltaTable(tmp_path / "t").to_pyarrow_dataset().to_table().select(["id", "seq_nr"]).to_pylist()
         stored = [{"id": row[1], "seq_nr": row[2]} for row in rows_in(tmp_path / "journals.db")["journal"]]
         assert sorted(events, key=repr) == sorted(stored, key=repr)
     else:

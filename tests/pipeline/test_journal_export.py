@@ -89,7 +89,9 @@ def export(spark, store, target, kind):
 @pytest.fixture
 def exported(kind, target):
     """Return a function that reads the target's rows, sorted by topic, id, incarnation and sequence number."""
-    read = {"delta": lambda: DeltaTable(target).to_pyarrow_table(), "parquet": lambda: _files(target)}[kind]
+    read = {"delta": lambda: DeltaTable(target).to_pyarrow_dataset().to_table(), "parquet": lambda: _files(target)}[
+        kind
+    ]
     return lambda: _sorted_rows(read().to_pylist())
 
 
@@ -236,7 +238,7 @@ def test_failed_export_reports_its_cause_and_commits_nothing(export, kind, targe
     with pytest.raises(DecodeError, match=r"journal \S+/4 .*payload_type"):
         export()
     assert not list(target.glob("batch=*"))
-    assert kind != "delta" or DeltaTable(target).to_pyarrow_table().num_rows == 0
+    assert kind != "delta" or DeltaTable(target).to_pyarrow_dataset().to_table().num_rows == 0
 
     with pytest.raises(NotFoundError, match="store"):
         export(store=f"sqlite:{tmp_path / 'nosuch.db'}")

@@ -209,7 +209,7 @@ def test_export_and_copy_work_with_the_kafka_connector(found):
 
 
 def test_spark_and_delta_rs_read_the_same_rows_of_an_exported_table(found):
-    table = DeltaTable(found["place"] / "table").to_pyarrow_table()
+    table = DeltaTable(found["place"] / "table").to_pyarrow_dataset().to_table()
     by_library = sorted(zip(*(table[name].to_pylist() for name in ("topic", "partition", "offset")), strict=True))
 
     assert found["delta"] == found["official"]
@@ -223,4 +223,4 @@ def test_spark_and_delta_rs_read_the_same_rows_of_an_exported_table(found):
 def test_upsert_continues_after_an_optimize_by_spark(found):
     assert found["optimized"] == 2
     assert found["upserted"] == [["a", 5, None], ["c", 3, None], ["d", 4, "x/y é%"]]
-    assert DeltaTable(found["place"] / "stock").to_pyarrow_table().num_rows == 3
+    assert DeltaTable(found["place"] / "stock").to_pyarrow_dataset().to_table().num_rows == 3

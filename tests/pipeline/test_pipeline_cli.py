@@ -66,7 +66,7 @@ def test_export_prints_metrics_and_progress(run, broker, writer, tmp_path):
     assert part["version"] == 1
     assert part | {"rows": 2, "to_offset": 2} == part
     assert any("wave 1 of 1: 2 rows in 1 files" in line for line in lines)
-    assert DeltaTable(tmp_path / "t").to_pyarrow_table().num_rows == 2
+    assert DeltaTable(tmp_path / "t").to_pyarrow_dataset().to_table().num_rows == 2
 
 
 def test_export_reads_the_broker_when_no_path_is_given(run, broker, writer, tmp_path):
@@ -85,7 +85,7 @@ def test_export_accepts_schema_as_of_and_no_date(run, broker, writer, tmp_path):
 
     code, _, _ = run("export", "--target", tmp_path / "t", *given)
 
-    table = DeltaTable(tmp_path / "t").to_pyarrow_table()
+    table = DeltaTable(tmp_path / "t").to_pyarrow_dataset().to_table()
     assert (code, table["value"].to_pylist(), "date" in table.column_names) == (0, [{"id": 1}], False)
 
 

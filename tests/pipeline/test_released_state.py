@@ -36,7 +36,7 @@ def test_released_checkpoint_and_exports_resume(spark, tmp_path, archive):
     expected = [{"id": 1, "color": None}, {"id": 2, "color": "red"}]
     files = spark.read.option("mergeSchema", "true").parquet(str(tmp_path / "parquet")).toArrow()
     assert streamed == [(1, 1)]
-    for table in (DeltaTable(tmp_path / "delta").to_pyarrow_table(), files):
+    for table in (DeltaTable(tmp_path / "delta").to_pyarrow_dataset().to_table(), files):
         assert table.sort_by("offset")["value"].to_pylist() == expected
 
 
@@ -55,4 +55,4 @@ def test_released_upsert_and_sink_resume(spark, tmp_path, archive):
             write_exactly_once(totals, **where, topic="totals", txn_app_id="nightly", txn_version=version)
 
         assert committed_values(broker.bootstrap_servers, "totals") == ["first", "second"]
-    assert DeltaTable(tmp_path / "upsert").to_pyarrow_table()["value"].to_pylist() == [{"id": 2}]
+    assert DeltaTable(tmp_path / "upsert").to_pyarrow_dataset().to_table()["value"].to_pylist() == [{"id": 2}]

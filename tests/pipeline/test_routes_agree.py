@@ -11,6 +11,7 @@ from decimal import Decimal
 from functools import partial
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
 import pytest
 from confluent_kafka import Producer
@@ -155,13 +156,15 @@ def rows_by_route(spark, broker, folder, capfd, *, schema, nulls):
     pipeline.export_iceberg(spark, **arguments, target=folder / "iceberg", flatten=True)
     tables = {
         "read": spark.read.format("exactlog").options(**options).load().toArrow(),
-        "flat Delta": DeltaTable(folder / "flat").to_pyarrow_table(),
+        "flat Delta": DeltaTable(folder / "flat").to_pyarrow_dataset().to_table(),
         "Iceberg": Iceberg(folder / "iceberg").rows(),
     }
     tables["Arrow"] = pipeline.read_arrow(**arguments, flatten=True).read_all()
     assert tables["Arrow"].equals(tables["read"])
     found = {route: table.select(names).to_pylist() for route, table in tables.items()}
-    found["Delta"] = [row | row["value"] for row in DeltaTable(folder / "nested").to_pyarrow_table().to_pylist()]
+    found["Delta"] = [
+        row | row["value"] for row in DeltaTable(folder / "nested").to_pyarrow_dataset().to_table().to_pylist()
+    ]
     capfd.readouterr()
     flags = ["--schema", schema, *(f"--null={each}" for each in nulls)]
     assert main(["-b", broker.bootstrap_servers, "pipeline", "sql", "SELECT * FROM rows", *flags]) == 0
@@ -221,7 +224,7 @@ def test_types_of_a_parquet_file_are_inferred_on_every_route(spark, broker, tmp_
 
     for route, rows in rows_by_route(spark, broker, tmp_path, capfd, schema="infer", nulls=[]).items():
         assert rows == [row | {"is_corrupt": False} for row in written], route
-    assert DeltaTable(tmp_path / "flat").to_pyarrow_table()["price"].type == pa.decimal128(12, 2)
+    assert DeltaTable(tmp_path / "flat").to_pyarrow_dataset().to_table()["price"].type == pa.decimal128(12, 2)
 
 
 @pytest.mark.parametrize("route", ["file", "sink", "sorted sink", "save"])
@@ -267,7 +270,10 @@ def test_export_and_sql_mark_and_report_a_decimal_comma(spark, broker, tmp_path,
     printed = capfd.readouterr().out
     assert (code, printed) == (0, 'price,note\n,""\n5.00,"a, ""b"""\n')
     assert list(csv.reader(io.StringIO(printed)))[2] == ["5.00", 'a, "b"']
-    prices = {row["id"]: row["price"] for row in DeltaTable(tmp_path / "t").to_pyarrow_table()["value"].to_pylist()}
+    prices = {
+        row["id"]: row["price"]
+        for row in DeltaTable(tmp_path / "t").to_pyarrow_dataset().to_table()["value"].to_pylist()
+    }
     assert (report.corrupt, prices) == (1, {1: None, 2: 5})
     warnings = [message for message in caplog.messages if message.startswith("1 value(s)")]
     assert ["12,50" in message and "--decimal-comma" in message for message in warnings] == [True, True]
@@ -323,10 +329,10 @@ def test_upsert_of_change_events_mirrors_the_source_table(spark, broker, tmp_pat
     assert main([*arguments, "--flatten"]) == ExitCode.CONFLICT, "a run without --unwrap would corrupt the mirror"
 
     table = DeltaTable(tmp_path)
-    assert table.to_pyarrow_table(columns=["id", "born", "price"]).sort_by("id").to_pylist() == [
+    assert table.to_pyarrow_dataset().to_table(columns=["id", "born", "price"]).sort_by("id").to_pylist() == [
         {"id": 0, "born": date(2024, 1, 15), "price": Decimal("-12.50")},
         {"id": 3, "born": date(1969, 12, 31), "price": None},
     ]
-    assert table.to_pyarrow_table().sort_by("id")["_corrupt_record"].to_pylist() == [None, steps[1][-1][1]]
-    assert table.to_pyarrow_table(filters=[("born", ">", date(2000, 1, 1))])["id"].to_pylist() == [0]
+    assert table.to_pyarrow_dataset().to_table().sort_by("id")["_corrupt_record"].to_pylist() == [None, steps[1][-1][1]]
+    assert table.to_pyarrow_dataset().to_table(filter=pc.field("born") > date(2000, 1, 1))["id"].to_pylist() == [0]
     assert max(pa.table(table.get_add_actions(flatten=True))["max.born"].to_pylist()) == date(2024, 1, 15)

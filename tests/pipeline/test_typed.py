@@ -41,7 +41,7 @@ def delete_before(broker, offset):
 
 
 def exported(target, column="value"):
-    return DeltaTable(target).to_pyarrow_table().sort_by("offset")[column].to_pylist()
+    return DeltaTable(target).to_pyarrow_dataset().to_table().sort_by("offset")[column].to_pylist()
 
 
 @pytest.mark.quick

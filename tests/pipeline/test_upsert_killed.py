@@ -42,7 +42,10 @@ def latest_of(records):
 
 def rows_and_progress(target):
     table = DeltaTable(target)
-    rows = [(row["offset"], row["key"], row["value"]) for row in table.to_pyarrow_table().sort_by("offset").to_pylist()]
+    rows = [
+        (row["offset"], row["key"], row["value"])
+        for row in table.to_pyarrow_dataset().to_table().sort_by("offset").to_pylist()
+    ]
     actions = [json.loads(line) for path in target.glob("_delta_log/*.json") for line in path.read_text().splitlines()]
     names = {each["txn"]["appId"] for each in actions if "txn" in each}
     (name,) = (each for each in names if each.startswith(OFFSET_ID) and each.endswith("/0"))

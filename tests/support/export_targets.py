@@ -55,7 +55,7 @@ class Delta(Kind):
         return DeltaTable(self.location.url, storage_options=storage_options(self.location))
 
     def rows(self) -> pa.Table:
-        return self.table().to_pyarrow_table()
+        return self.table().to_pyarrow_dataset().to_table()
 
     def expire_commits(self) -> None:
         """Commit a property, and delete all earlier commits as Delta does after 30 days."""

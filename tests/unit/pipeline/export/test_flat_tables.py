@@ -6,6 +6,7 @@ from datetime import UTC, date, datetime
 from decimal import Decimal
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pytest
 from deltalake import QueryBuilder
 from pyspark.sql.types import DecimalType, StructType
@@ -57,8 +58,8 @@ def test_statistics_never_hide_or_change_a_row(tmp_path):
         assert found["id"].to_pylist() == [0], condition
     first = {"tiny": Decimal("1e-18"), "wide": Decimal("1" * 30), "day": date(1, 1, 1), "text": "z" * 100, "x": 1.5}
     for name, cell in (first | {"at": datetime(2024, 1, 1, 0, 0, 0, 1500, UTC)}).items():
-        assert kind.table().to_pyarrow_table(filters=[(name, "=", cell)])["id"].to_pylist() == [0]
-    assert kind.table().to_pyarrow_table(filters=[("x", "<", 0)])["id"].to_pylist() == [2]
+        assert kind.table().to_pyarrow_dataset().to_table(filter=pc.field(name) == cell)["id"].to_pylist() == [0]
+    assert kind.table().to_pyarrow_dataset().to_table(filter=pc.field("x") < 0)["id"].to_pylist() == [2]
     assert kind.rows().sort_by("id")["wide"].to_pylist() == [Decimal("1" * 30), 10**16, 7, None]
     assert kind.rows().sort_by("id")["tiny"].to_pylist()[1:] == [Decimal("12345678901234567890.1"), -5, None]
 

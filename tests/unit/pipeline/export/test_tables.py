@@ -286,7 +286,7 @@ def test_vacuum_keeps_old_files_that_a_recent_version_needs(tmp_path, retention)
 
     export.target.maintain()
 
-    assert DeltaTable(tmp_path, version=version).to_pyarrow_table()["shop"].to_pylist() == ["old"]
+    assert DeltaTable(tmp_path, version=version).to_pyarrow_dataset().to_table()["shop"].to_pylist() == ["old"]
 
 
 @pytest.mark.parametrize("kind", TABLES[2:], indirect=True)
@@ -307,7 +307,9 @@ def test_vacuum_deletes_the_files_of_killed_runs_but_no_other_table(tmp_path):
     export.target.maintain()
 
     assert not (tmp_path / left.path).exists()
-    assert DeltaTable(tmp_path / "inner").to_pyarrow_table().num_rows == Delta(tmp_path).rows().num_rows == 1
+    assert (
+        DeltaTable(tmp_path / "inner").to_pyarrow_dataset().to_table().num_rows == Delta(tmp_path).rows().num_rows == 1
+    )
 
 
 @pytest.mark.parametrize("wider", ["long", "double"])
