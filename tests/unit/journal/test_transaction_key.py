@@ -51,23 +51,28 @@ async def transfer(request, journals, topic):
                     target = await deposit(transaction, journals[topic, payee], 100)
                 return source.appended, target.appended
 
-    for name in "ac":
+    for name in "abc":
         await journals[topic, name].append([100])
     return run
 
 
 async def test_transfer_repeats_whole_and_other_writes_with_its_key_raise(transfer, journals, topic):
     first = await transfer("a", "b")
-    assert [each.seq_nr for each in first] == [2, 1]
+    assert [each.seq_nr for each in first] == [2, 2]
     assert await transfer("a", "b") == first
-    for payer, payee in ("ad", "cb", "aa"):
+    for payer, payee in ("ad", "cb", "aa", "ba"):
         with pytest.raises(EventIdReused):
             await transfer(payer, payee)
     assert await transfer("c", "c") == await transfer("c", "c")
     with pytest.raises(EventIdReused):  # each has the key from another transaction
         await transfer("a", "c")
-    assert [await events_of(journals[topic, name]) for name in "abcd"] == [[100, -100], [100], [100, -100, 100], []]
-    assert [record.headers async for record in journals[topic, "b"].read()] == [{}]
+    assert [await events_of(journals[topic, name]) for name in "abcd"] == [
+        [100, -100],
+        [100, 100],
+        [100, -100, 100],
+        [],
+    ]
+    assert [record.headers async for record in journals[topic, "b"].read()] == [{}, {}]
 
 
 async def test_concurrent_attempts_commit_once(transfer, journals, topic, log_url):
@@ -75,7 +80,7 @@ async def test_concurrent_attempts_commit_once(transfer, journals, topic, log_ur
         others = [await stack.enter_async_context(Journals.open(log_url)) for _ in range(3)]
         results = await asyncio.gather(*(transfer("a", "b", each) for each in others * 2))
     assert results == results[:1] * 6
-    assert [await events_of(journals[topic, name]) for name in "ab"] == [[100, -100], [100]]
+    assert [await events_of(journals[topic, name]) for name in "ab"] == [[100, -100], [100, 100]]
 
 
 async def test_repetition_decides_no_update_that_was_empty_and_commits_its_offsets(journals, topic):

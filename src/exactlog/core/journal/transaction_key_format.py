@@ -8,7 +8,9 @@ from typing import Final, NamedTuple
 TRANSACTION_KEY_HEADER: Final = "exactlog.transaction-key"
 VERSION: Final = 1
 
-_VALUE: Final = re.compile(rf"{VERSION} ([0-9a-f]{{32}}) ([0-9a-f]{{16}}) ([0-9a-f]{{16}}) ([0-9]{{1,18}})")
+_VALUE: Final = re.compile(
+    rf"{VERSION} ([0-9a-f]{{32}}) ([0-9a-f]{{16}}) ([0-9a-f]{{16}}) ([0-9]{{1,9}}) ([0-9]{{1,9}})"
+)
 
 
 class KeyStamp(NamedTuple):
@@ -19,12 +21,14 @@ class KeyStamp(NamedTuple):
         transaction: a random id, because unrelated transactions on other journals may have the same key.
         plan: the hash of the journals of all steps, including the steps that wrote nothing.
         step: the number of the block's earlier steps on this journal.
+        order: the number of its earlier steps on all journals.
     """
 
     key: str
     transaction: str
     plan: str
     step: int
+    order: int
 
 
 def key_hash(key: str) -> str:
@@ -43,4 +47,4 @@ def encode_stamp(stamp: KeyStamp) -> str:
 def decode_stamp(text: str) -> KeyStamp | None:
     """Parse the header. Return None for another value, which an application may have written under this name."""
     found = _VALUE.fullmatch(text)
-    return None if found is None else KeyStamp(found[1], found[2], found[3], int(found[4]))
+    return None if found is None else KeyStamp(found[1], found[2], found[3], int(found[4]), int(found[5]))

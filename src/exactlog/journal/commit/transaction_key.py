@@ -112,10 +112,10 @@ class TransactionKey:
         self._check_is_one_transaction()
         transaction = token_hex(8)
         plan = self._plan(transaction)
-        for step in self._steps:
+        for order, step in enumerate(self._steps):
             if step.pending is not None:
                 draft = step.pending.draft
-                stamp = encode_stamp(KeyStamp(self._hash, transaction, plan, step.number))
+                stamp = encode_stamp(KeyStamp(self._hash, transaction, plan, step.number, order))
                 step.pending.draft = replace(draft, headers={**draft.headers, TRANSACTION_KEY_HEADER: stamp})
 
     async def first_results(self, views: Mapping[JournalKey, JournalView]) -> list[tuple[PendingAppend, Appended]]:
@@ -157,6 +157,9 @@ class TransactionKey:
         has_other_plan = any(plan != self._plan(transaction) for transaction, plan in self._found.items())
         if len(self._found) > 1 or (has_skipped and has_other_plan):
             raise self._reused("for other writes")
+        orders = [each.stamp.order for step in self._steps for each in step.stored if each.stamp.step == step.number]
+        if orders != sorted(orders):  # such as a refund under the key of its payment
+            raise self._reused("for writes to these journals in another order")
 
     def _plan(self, transaction: str) -> str:
         return plan_hash(transaction, (step.journal.id for step in self._steps))
