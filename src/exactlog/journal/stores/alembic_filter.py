@@ -4,6 +4,7 @@ They cannot be declared as models, because Alembic would then create them in eve
 itself.
 """
 
+import logging
 from functools import cache
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
@@ -35,6 +36,10 @@ def _remove_store_operations(_context: object, upgrade: "UpgradeOps", _schemas: 
 
     dropped = {(each.schema, each.table_name) for each in upgrade.ops if isinstance(each, DropTableOp)}
     stores = {schema for schema, _ in dropped if all((schema, table) in dropped for table in TABLES)}
+    if stores:  # Alembic has already logged them as removed, and its configuration shows only its own loggers
+        logging.getLogger("alembic.exactlog").info(
+            "Keeping the event journal store's tables and their indexes: %s", ", ".join(TABLES)
+        )
     upgrade.ops[:] = [
         each
         for each in upgrade.ops
