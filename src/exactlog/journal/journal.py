@@ -46,6 +46,7 @@ from exactlog.journal.encoding.typed_events import TypedEvents
 from exactlog.journal.entities.fold_traits import traits_of
 from exactlog.journal.entities.loading import current_snapshots, decode_snapshot
 from exactlog.journal.entities.snapshot_checks import SeenStates, check_not_erased, remove_if_overtaken
+from exactlog.journal.entities.snapshot_folds import source_of, warn_if_displacing
 from exactlog.journal.entities.snapshot_pruning import remove_replaced
 from exactlog.journal.entity import Entity, advance, load_entity, state_at
 from exactlog.journal.event_record import (
@@ -449,13 +450,17 @@ class Journal:
             state: an object that the codec can encode.
             seq_nr: the last event that the state includes. Pass it whenever other writers may append.
             metadata: any JSON value.
-            revision: see `for_writing`. The default is the revision with which this process last loaded the entity.
+            revision: see `for_writing`. The default is that of the load which gave this state, or of the last load.
 
         Raises:
             JournalInputError: the state would not be read back equal, the journal or the event does not exist, the
                 event is erased, or the number cannot be inferred or is not the state's.
         """
-        return (await self._save_snapshot(state, seq_nr=seq_nr, metadata=metadata, revision=revision)).seq_nr
+        source, traits = await source_of(self._parts, self.key, state, None if seq_nr is None else check_seq_nr(seq_nr))
+        row = await self._save_snapshot(
+            state, seq_nr=seq_nr, metadata=metadata, revision=revision, source=source, traits=traits
+        )
+        return row.seq_nr
 
     async def replace_snapshot(self, entity: Entity[Any], fold: Fold) -> None:
         """Save a snapshot for `snapshot_every`, and remove its predecessors. This is internal to the library."""
@@ -465,9 +470,8 @@ class Journal:
         if view.state is None or entity.seq_nr is None or view.state.seq_nr < entity.seq_nr:  # it was purged
             return
         state = await state_at(self.key, self._parts, fold, view, entity.seq_nr)
-        self._parts.remember_fold(self.key, fold)
         traits &= traits_of(fold)
-        row = await self._save_snapshot(state, seq_nr=entity.seq_nr, automatic=fold.names(), traits=traits)
+        row = await self._save_snapshot(state, seq_nr=entity.seq_nr, automatic=fold.names(), source=fold, traits=traits)
         await remove_replaced(self._parts.store, self.key, row)
 
     async def _save_snapshot(
@@ -478,6 +482,7 @@ class Journal:
         metadata: object = None,
         revision: int | None = None,
         automatic: tuple[str, str] | None = None,
+        source: Fold | None = None,
         traits: Iterable[str] = (),
     ) -> SnapshotRow:
         parts = self._parts
@@ -485,6 +490,8 @@ class Journal:
             raise JournalInputError(
                 f"the state of a snapshot cannot be of type {type(state).__name__}", hint="pass its attribute `state`"
             )
+        if source is not None:
+            parts.remember_fold(self.key, source)  # the checks below replay the last fold
         if revision is None and (fold := parts.folds.get(self.key)) is not None:
             revision = fold.revision
         payload = state_payload(parts.codec, state)
@@ -501,7 +508,8 @@ class Journal:
         found = view.state
         if found is None:
             raise JournalInputError(f"cannot take a snapshot of journal {self.key}: it does not exist")
-        recorded = encode_snapshot_metadata(replace(facts, fold=await self._seen.fold_of(state, view)))
+        names = await self._seen.fold_of(state, view) if source is None else source.names()
+        recorded = encode_snapshot_metadata(replace(facts, fold=names))
         check_row_sizes((payload,), (recorded,), row_bytes_max=parts.row_bytes_max)
         number = await self._seen.number_of(state, view, found.seq_nr) if seq_nr is None else check_seq_nr(seq_nr)
         if number > found.seq_nr:
@@ -520,6 +528,8 @@ class Journal:
             payload=payload,
             metadata=recorded,
         )
+        if source is not None:
+            await warn_if_displacing(parts, self.key, row, source)
         await parts.topics.bind_store(view.topic_partition, view.end)
         await parts.store.save_snapshot(self.key, row)
         await remove_if_overtaken(parts, self.key, row, deleted_to=found.delete_to)

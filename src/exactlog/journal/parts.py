@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 from weakref import WeakValueDictionary
 
 from msgspec import Struct, field
@@ -20,6 +20,8 @@ from exactlog.journal.read.reading import EventReader
 from exactlog.journal.read.view import ViewLoader
 from exactlog.journal.settings import JournalSettings
 from exactlog.journal.store_ports import JournalStore
+
+_EARLIER_FOLDS_MAX: Final = 7
 
 
 class Fold(NamedTuple):
@@ -53,6 +55,7 @@ class Parts(Struct, frozen=True, kw_only=True):
     settings: JournalSettings
     loses_snapshots: bool = False  # the store ends with this process, but the log does not
     folds: dict[JournalKey, Fold] = {}  # of the entities that were loaded last, oldest first
+    earlier_folds: dict[JournalKey, list[Fold]] = {}  # the other folds that have loaded them, newest first
     unlisted: dict[JournalKey, set[str]] = {}  # the event classes that their loads have lacked, oldest first
     update_locks: WeakValueDictionary[JournalKey, asyncio.Lock] = field(default_factory=WeakValueDictionary)
 
@@ -62,11 +65,19 @@ class Parts(Struct, frozen=True, kw_only=True):
         return getattr(self.store, "row_bytes_max", None)
 
     def remember_fold(self, key: JournalKey, fold: Fold) -> None:
-        """Remember how an entity was loaded, for a later `Journal.snapshot` without a number."""
+        """Remember how an entity was loaded, for a later `Journal.snapshot`."""
+        if self.folds.get(key, fold) != fold:
+            self.earlier_folds[key] = [each for each in self.recent_folds(key) if each != fold][:_EARLIER_FOLDS_MAX]
         self.folds.pop(key, None)
         self.folds[key] = fold
         if len(self.folds) > self.settings.journals_remembered_max:
-            del self.folds[next(iter(self.folds))]
+            oldest = next(iter(self.folds))
+            del self.folds[oldest]
+            self.earlier_folds.pop(oldest, None)
+
+    def recent_folds(self, key: JournalKey) -> list[Fold]:
+        """Return the folds with which this process has last loaded an entity, newest first."""
+        return [self.folds[key], *self.earlier_folds.get(key, ())] if key in self.folds else []
 
     def remember_unlisted(self, key: JournalKey, name: str) -> None:
         """Remember that an entity's state was computed without an event class, for its later snapshots."""

@@ -24,10 +24,10 @@ class SnapshotMetadata(Struct, frozen=True, kw_only=True):
         shape: the shape of the state's class, or None if the class declares no fields.
         revision: the application's number for the code that computed the state, if it gave one.
         data: the writer's metadata, as JSON text.
-        fold: the names of the initial state's class and of `evolve`, if they led to a state of another class.
+        fold: the names of the initial state's class and of `evolve`, if they are known to have led to the state.
         unlisted: the stored names of the event classes that the writer lacked, so that `evolve` got dicts.
         automatic: the names as in `fold`, if `snapshot_every` took the snapshot and may therefore remove it.
-        traits: hashes that distinguish the fold of an automatic snapshot from others with the same names.
+        traits: hashes that distinguish the fold from others with the same names.
     """
 
     is_checked: bool = True

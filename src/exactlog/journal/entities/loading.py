@@ -4,7 +4,7 @@ A snapshot is *outdated* if it has another revision than the caller's, if the cl
 since, or if its writer lacked the class of one of its events and the caller has it. Loading from it could give another
 state than the events do, so it is skipped.
 
-An automatic snapshot of another fold is skipped too, unless it replaces deleted events. Its fold may then be this one
+A snapshot of another fold is skipped too, unless it replaces deleted events. Its fold may then be this one
 under an earlier name, and the entity could not be loaded without it.
 """
 
@@ -175,16 +175,28 @@ async def _starting_point(
             break
     if foreign and start[0] < found.delete_to and not await _has_first_event(key, parts, view, found):
         covering = [each for each in foreign if each.snapshot.seq_nr >= found.delete_to] or foreign
-        snapshot, recorded = next((each for each in covering if each.recorded.automatic == fold.names()), covering[0])
+        snapshot, recorded = next(
+            (each for each in covering if _fold_names(each.recorded) == fold.names()), covering[0]
+        )
+        if _fold_names(recorded) in {each.names() for each in parts.recent_folds(key)} - {fold.names()}:
+            _log.warning(  # both are in use, so it is hardly a renamed one
+                "journal %s: %s starts from another fold's snapshot, because events are deleted; if the two compute "
+                "different states, give them different revisions",
+                key,
+                fold.names()[1],
+            )
         return snapshot.seq_nr, snapshot.state, recorded.unlisted
     return start
 
 
 def _is_foreign(recorded: SnapshotMetadata, fold: Fold) -> bool:
-    """Return whether `snapshot_every` took a snapshot for another fold."""
-    if recorded.automatic is None:
-        return False
-    return recorded.automatic != fold.names() or not traits_of(fold).issuperset(recorded.traits)
+    """Return whether a snapshot is known to be of another fold."""
+    names = _fold_names(recorded)
+    return names is not None and (names != fold.names() or not traits_of(fold).issuperset(recorded.traits))
+
+
+def _fold_names(recorded: SnapshotMetadata) -> tuple[str, str] | None:
+    return recorded.fold if recorded.traits else recorded.automatic
 
 
 def _is_of_fold(recorded: SnapshotMetadata, fold: Fold, journal: JournalState) -> bool:

@@ -1,4 +1,4 @@
-"""A load gives the same state with and without the snapshots of `snapshot_every`."""
+"""A load gives the same state with and without snapshots."""
 
 from dataclasses import dataclass
 from functools import partial, reduce
@@ -33,8 +33,8 @@ FOLDS = {
 }
 
 
-async def load(journal, initial, evolve):
-    async with journal.for_writing(initial, evolve) as entity:
+async def load(journal, initial, evolve, revision=None):
+    async with journal.for_writing(initial, evolve, revision=revision) as entity:
         return entity.state
 
 
@@ -74,3 +74,24 @@ async def test_fold_that_always_differs_keeps_a_limited_number_of_snapshots(jour
     for factor in range(10):
         await journal.update(int, Scale(factor).evolve, lambda _: [1], snapshot_every=1)
     assert await journal.latest_snapshot(to_seq=1) is None
+
+
+@pytest.mark.parametrize("revisions", [(None, None), (1, 2)])
+@pytest.mark.parametrize("folds", FOLDS.values(), ids=FOLDS)
+async def test_manual_snapshot_serves_only_the_fold_that_gave_its_state(journal, folds, revisions):
+    await journal.append([5])
+    states = [await load(journal, *fold, revision) for fold, revision in zip(folds, revisions, strict=True)]
+    await journal.snapshot(states[0], seq_nr=1)
+    assert await load(journal, *folds[1], revisions[1]) == states[1]
+    await journal.delete(1)
+    assert await load(journal, *folds[0], revisions[0]) == states[0]
+
+
+async def test_replacing_or_borrowing_the_snapshot_of_another_fold_warns(journal, caplog):
+    await journal.append([5])
+    for evolve in (add, add, sub):
+        await journal.snapshot(await load(journal, int, evolve), seq_nr=1)
+    assert caplog.text.count("this snapshot replaces") == 1
+    await journal.delete(1)
+    await load(journal, int, add)
+    assert "another fold's snapshot" in caplog.text
