@@ -27,6 +27,11 @@ PlainProducer({"bootstrap.servers": sys.argv[1]}, group="billing", topics=["orde
 without_faults = pytest.mark.exactlog_sweep(faults=[])
 
 
+@pytest.fixture(autouse=True)
+def billing_database(tmp_path, monkeypatch):
+    monkeypatch.setenv("BILLING_DB", str(tmp_path / "billing.db"))
+
+
 def run(sweep, *command, **options):
     for key in "ab":
         sweep.broker.produce("orders", {"quantity": 1, "unit_cents": 5}, key=key)
