@@ -57,6 +57,7 @@ from exactlog.pipeline.write.sink_transaction import (
     begin,
     commit,
     driver_client,
+    open_target,
 )
 from exactlog.pipeline.write.target_positions import TargetPositions
 from exactlog.pipeline.write.task_writer import RetriedTaskError, check_attempt, run_task
@@ -435,7 +436,7 @@ def _skip_if_written(df: "DataFrame", options: WriteOptions, batch: BatchId, rec
 async def _look_up(client: Client, *, options: WriteOptions) -> tuple[dict[str, int], dict[str, Recorded]]:
     """Fetch the partition count of each possible target topic, and the sink's record for each topic."""
     if options.topic is not None:
-        counts = {options.topic: await client.partition_count(options.topic)}
+        counts = {options.topic: await open_target(client, options.topic, options)}
     else:
         counts = {listed.name: listed.partition_count for listed in await client.list_topics()}
     assert options.group_id is not None, "txnVersion requires txnAppId"

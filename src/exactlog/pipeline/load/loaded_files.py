@@ -30,9 +30,10 @@ from exactlog.pipeline.load.file_records import (
     name_group,
 )
 from exactlog.pipeline.load.fingerprints import Fingerprints
-from exactlog.pipeline.load.loaded_rows import create_if_missing, end_offsets
+from exactlog.pipeline.load.loaded_rows import end_offsets
 from exactlog.pipeline.load.part_files import PartDirectory, directory_group
 from exactlog.pipeline.write.client_thread import ClientThread
+from exactlog.pipeline.write.new_topics import create_if_missing
 from exactlog.pipeline.write.sink_transaction import CONTACT_SETTINGS, begin
 from exactlog.pipeline.write.task_writer import write_alone
 from exactlog.pipeline.write.write_options import SINK_PREFIX, parse_write_options

@@ -1,22 +1,10 @@
-"""Keeps a load's rows from expiring in a new topic, and finds out whether they have expired in an existing one."""
+"""Finds out whether a load's rows have expired."""
 
-from collections.abc import Callable, Mapping
-from typing import Final
+from collections.abc import Mapping
 
 from exactlog.client.ports import EARLIEST, LATEST, Client
 from exactlog.client.transactions import SharedTransaction
-from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TimestampMs, TopicPartition
-from exactlog.pipeline.write.new_topics import try_creation
-
-_UNLIMITED: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
-
-
-async def create_if_missing(client: Client, *, topic: str, warn: Callable[[str], None]) -> None:
-    try:
-        await client.describe_topic(topic, configs="none")
-    except NotFoundError:
-        await try_creation(client.create_topic(topic, configs=_UNLIMITED), topic, warn)
 
 
 async def end_offsets(client: Client, topic: str, written_by: SharedTransaction | None) -> dict[int, int]:

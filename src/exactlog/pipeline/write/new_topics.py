@@ -1,10 +1,11 @@
-"""Creates the missing target of a load or a copy, because the broker's defaults would delete its records in a week."""
+"""Creates the missing target of a job, because the broker's defaults would delete its records in a week."""
 
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from exactlog.client.ports import Client
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.errors import ExactlogError, NotFoundError
 
 _NOT_ALLOWED: Final = frozenset(
     {
@@ -30,3 +31,12 @@ async def try_creation(creation: Awaitable[object], topic: str, warn: Callable[[
             raise
         return False
     return True
+
+
+async def create_if_missing(client: Client, *, topic: str, warn: Callable[[str], None]) -> None:
+    """Create a topic whose records do not expire."""
+    try:
+        await client.describe_topic(topic, configs="none")
+    except NotFoundError:
+        unlimited = {"retention.ms": "-1", "retention.bytes": "-1"}
+        await try_creation(client.create_topic(topic, configs=unlimited), topic, warn)

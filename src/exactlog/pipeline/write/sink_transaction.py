@@ -44,6 +44,7 @@ from exactlog.pipeline.write.batch_record import (
 )
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.expired_rows import ExpiredRows, warn_of_expired_rows
+from exactlog.pipeline.write.new_topics import create_if_missing
 from exactlog.pipeline.write.write_options import WriteOptions
 
 _log = logging.getLogger(__name__)
@@ -180,6 +181,13 @@ def reusing(
     return ClientThread(options.connection, settings) if thread is None else nullcontext(thread)
 
 
+async def open_target(client: Client, topic: str, options: WriteOptions) -> int:
+    """Return the partition count of the target, which is created if it is missing and the broker allows that."""
+    if options.timestamp_column is not None:  # The default retention would delete a backfill within minutes.
+        await create_if_missing(client, topic=topic, warn=warn_from_worker)
+    return await client.partition_count(topic)
+
+
 def begin(options: WriteOptions, transactional_id: str, thread: ClientThread | None = None) -> SinkTransaction:
     """Take the transactional id and begin a transaction that outlives this process.
 
@@ -194,7 +202,7 @@ def begin(options: WriteOptions, transactional_id: str, thread: ClientThread | N
 
     async def work(client: Client) -> SinkTransaction:
         if options.topic is not None:
-            await client.partition_count(options.topic)
+            await open_target(client, options.topic, options)
         producer = client.transactional_producer(transactional_id, timeout_ms=options.transaction_timeout_ms)
         began_at_ms = _now_ms()
         try:

@@ -78,3 +78,10 @@ def test_old_rows_that_the_topic_keeps_get_no_warning(config):
         broker.create_topic("t", 2, config)
 
         assert backfill(broker, [30]) == []
+
+
+def test_write_with_a_timestamp_column_creates_a_topic_that_keeps_old_rows():
+    with Broker(config={"in.memory": True, "num.partitions": 2}) as broker:
+        begin(parse_write_options({"bootstrap": broker.bootstrap_servers, "topic": "t", "timestampColumn": "at"}), "a")
+
+        assert backfill(broker, [30]) == []
