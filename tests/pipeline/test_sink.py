@@ -21,7 +21,7 @@ from exactlog.client.ports import ClientSettings
 from exactlog.client.wire.partitioner import partition_of_key
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableError
-from exactlog.pipeline import exactly_once, exactly_once_sink, explain, write_exactly_once
+from exactlog.pipeline import exactly_once, exactly_once_sink, explain, register, write_exactly_once
 from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.pipeline.typed.encode import UnencodableTypeError
 from exactlog.pipeline.write.batch_record import InputChangedError, TwoQueriesError
@@ -542,6 +542,13 @@ def test_plain_stream_accepts_tasks_that_share_partitions(spark, broker, name, t
     run_available(by_format(stream, broker.bootstrap_servers, name, tmp_path / "checkpoint"))
 
     assert committed_values(broker.bootstrap_servers, name) == numbers(40)
+
+
+def test_plain_write_works_in_a_thread_that_has_registered_the_format(spark, broker, name):
+    with ThreadPoolExecutor(1, initializer=register, initargs=[spark]) as pool:
+        pool.submit(save, numbered(spark, 5, tasks=1), broker.bootstrap_servers, name).result()
+
+    assert committed_values(broker.bootstrap_servers, name) == numbers(5)
 
 
 def test_only_one_unsorted_task_skips_the_shuffle(spark):

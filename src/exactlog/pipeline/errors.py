@@ -243,7 +243,7 @@ def _known(error: BaseException, text: str) -> ExactlogError | None:
             hint="Send it with --py-files or addPyFile, or install it on the machines of the cluster.",
         )
     if source := _MISSING_SOURCE.search(text):
-        hint = "Call exactlog.pipeline.register(spark) first." if source[1] == "exactlog" else JARS_HINT
+        hint = "Call exactlog.pipeline.register(spark) first, in this thread." if source[1] == "exactlog" else JARS_HINT
         return ConnectorMissingError(f"this Spark session does not know the format {source[1]}", hint=hint)
     for words, (message, hint) in _SPARK_LIMITS.items():
         if words in text:

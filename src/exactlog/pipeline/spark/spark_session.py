@@ -131,6 +131,7 @@ def register(spark: "SparkSession") -> None:
     """Register `format("exactlog")` in a session that gets exactlog through `--py-files`.
 
     Spark finds an installed exactlog by itself. This call then only makes its Python processes start faster.
+    A thread that did not start the session must call this before it uses `df.write` or `writeStream`.
     The session may be a Spark Connect client. The server's Python then needs exactlog too.
 
     Raises:
@@ -145,6 +146,9 @@ def register(spark: "SparkSession") -> None:
         # First, because registering captures the workers' environment.
         _prefer_installed_pyspark(spark.sparkContext)
         _include_in_streams()
+        # Spark's writers look for a Python data source in their thread's active session, and a new thread has none.
+        jvm: Any = spark._jvm  # noqa: SLF001  PySpark has no public call that sets it
+        getattr(jvm, "org.apache.spark.sql.SparkSession").setActiveSession(spark._jsparkSession)  # noqa: SLF001
     try:
         spark.dataSource.register(ExactlogDataSource)
     except AnalysisException as error:
