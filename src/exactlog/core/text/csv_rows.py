@@ -117,7 +117,8 @@ class CsvReader:
                     raise InputError(
                         f"line {line} has {len(cells)} field(s), but the header in line {layout.header_line} has "
                         f"{width}, separated by {layout.separator!r}",
-                        hint=f"Quote a field that contains the separator. {_LAYOUT_HINT}",
+                        hint=f"Quote a field that contains the separator, and check that the file is complete. "
+                        f"{_LAYOUT_HINT}",
                     )
                 if not self._has_seen_total and _TOTAL.fullmatch(cells[0]):
                     self._has_seen_total = True

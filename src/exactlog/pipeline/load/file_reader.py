@@ -276,7 +276,9 @@ class LoadedFile:
             records = [converter.record_of(item, number=line) for line, item in self._completed(values)]
             batch = _batch_of(list(filter(None, records)))  # A printed transaction marker gives no record.
             if options.time_field is not None:
-                times = options.time_field.of_items(list(compress(self._completed(items), records)))
+                times = options.time_field.with_proven(self._format).of_items(
+                    list(compress(self._completed(items), records))
+                )
                 batch = batch.drop_columns(["timestamp"]).append_column("timestamp", times)
             yield batch
             count += len(items)

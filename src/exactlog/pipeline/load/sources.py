@@ -30,6 +30,8 @@ _UNFINISHED: Final = re.compile(
     r"|\.(csv|tsv|jsonl?|ndjson|parquet|gz)\.(?![0-9]{8})[0-9a-f]{8}$",  # the random suffix of the AWS CLI
     re.IGNORECASE,
 )
+_DESKTOP_FILE: Final = re.compile(r"~\$.*|thumbs\.db|desktop\.ini", re.IGNORECASE)
+"""Office's lock files, and the files that Windows hides."""
 _GZIP_MAGIC: Final = b"\x1f\x8b"
 _NULL_FOLDER: Final = "__HIVE_DEFAULT_PARTITION__"
 _COPY_BYTES: Final = 8 * 1024 * 1024
@@ -189,7 +191,7 @@ def _matches(folder: Location, patterns: Sequence[str]) -> Iterator[Location]:
     for entry in entries:
         name = entry.base_name
         is_hidden = name.startswith((".", "_")) and name[0] != pattern[0] and (entry.is_file or "=" not in name)
-        if is_hidden or not fnmatchcase(name, pattern):
+        if is_hidden or _DESKTOP_FILE.fullmatch(name) or not fnmatchcase(name, pattern):
             continue
         if entry.type == FileType.Directory:
             yield from _matches(folder.child(name), rest)

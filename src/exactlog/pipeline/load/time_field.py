@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 import pyarrow as pa
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.core.text.decoding import InputError
 from exactlog.inputs.reader import Item
@@ -18,6 +19,12 @@ class TimeField(Struct, frozen=True):
 
     name: str
     value_format: ValueFormat
+
+    def with_proven(self, proven: ValueFormat) -> "TimeField":
+        """Add the notation of dates and times that a file has proved, unless the user has stated one."""
+        stated = self.value_format
+        dates, times = stated.date_format or proven.date_format, stated.timestamp_format or proven.timestamp_format
+        return TimeField(self.name, replace(stated, date_format=dates, timestamp_format=times))
 
     def of_items(self, items: Sequence[Item]) -> pa.Array:
         """Return the times of JSON objects or CSV rows."""
@@ -35,7 +42,7 @@ class TimeField(Struct, frozen=True):
         def error(index: int, problem: str) -> InputError:
             advice = advise_cell(str(column[index]), self.value_format, is_time=True) or ""
             if "-format" not in advice:  # Advice about NULL would not help, because each row needs a time.
-                advice = "correct the row, or state the notation with --timestamp-format or --date-format"
+                advice = "correct the row, or state the notation with --timestamp-format, --date-format or --time-zone"
             return InputError(
                 f"{unit} {numbers[index]} has {problem} in the timestamp field {self.name!r}",
                 hint=f"Nothing of the file was committed; {advice}.",

@@ -1,10 +1,12 @@
 """Takes the timestamps of records from a column of their rows, for loads and typed writes."""
 
+import logging
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import Final
+from zoneinfo import ZoneInfo
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -13,6 +15,8 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.typed.advice import shortened
 from exactlog.pipeline.typed.cells import EPOCH, MISFITS, POINT_NUMBER, CellRules
 from exactlog.pipeline.typed.value_conventions import EPOCH_UNITS, ValueFormat
+
+_log = logging.getLogger("exactlog.pipeline")
 
 _TIMES: Final = pa.timestamp("us", "UTC")  # Spark accepts no other unit.
 _ZONE_SUFFIX: Final = r"(?i)\d[T ]\d.*(Z|UTC|[-+][\d:]+)\s*$"
@@ -34,6 +38,8 @@ def record_times(
     if text is None or not text.strip() or text in value_format.nulls:
         raise error(index, "no time")
     problem = "a time before 1970" if times[index].is_valid else "an unreadable or ambiguous time"
+    if not times[index].is_valid and _at_clock_change(text, value_format) is not None:
+        problem = f"a time that the change to summer time skips in {value_format.time_zone}"
     raise error(index, f"{problem} ({shortened(repr(text))})")
 
 
@@ -54,16 +60,41 @@ def _times(column: pa.Array, value_format: ValueFormat) -> pa.TimestampArray:
         return column.cast(_TIMES, safe=False)  # This drops nanoseconds.
     convert = CellRules(value_format).converter(_TIMES, "timestamp")
     unit_ns = EPOCH_UNITS.get(value_format.timestamp_format or "")
+    repeated: list[str] = []
 
     def time_of(text: str) -> object:
         with suppress(*MISFITS):
             if unit_ns and text not in value_format.nulls and POINT_NUMBER.fullmatch(text.strip()):
                 return _after_epoch(Decimal(text) * unit_ns)
             return convert(text)
-        return None
+        readings = _at_clock_change(text, value_format)
+        if readings is None or readings[0] > readings[1]:  # The readings of a skipped time are in reverse order.
+            return None
+        repeated.append(text)
+        return readings[0]
 
     cells = column.cast(pa.string()).dictionary_encode()
-    return pa.array(map(time_of, cells.dictionary.to_pylist()), _TIMES).take(cells.indices)
+    times = pa.array(map(time_of, cells.dictionary.to_pylist()), _TIMES).take(cells.indices)
+    if repeated:
+        _log.warning(
+            "times such as %r occur twice in %s, because summer time ends; their records get the earlier time",
+            repeated[0],
+            value_format.time_zone,
+        )
+    return times
+
+
+def _at_clock_change(text: str, value_format: ValueFormat) -> tuple[datetime, datetime] | None:
+    """Return a local time's readings with the offsets before and after a clock change, if they differ."""
+    if value_format.time_zone is None:
+        return None
+    with suppress(*MISFITS):
+        local = CellRules(value_format).converter(pa.timestamp("us"), "timestamp")(text)
+        if isinstance(local, datetime):
+            zone = ZoneInfo(value_format.time_zone)
+            before, after = (local.replace(tzinfo=zone, fold=fold).astimezone(UTC) for fold in (0, 1))
+            return None if before == after else (before, after)
+    return None
 
 
 def _after_epoch(nanoseconds: Decimal) -> datetime:

@@ -226,3 +226,33 @@ def test_notation_follows_the_last_row_of_a_long_file(landing):
 
     assert landing.values()[0] == {"at": "2024-02-01T00:00:00"}
     assert "pass --timestamp-format 'dd/MM/yyyy HH:mm'\n" in landing.messages
+
+
+def test_desktop_files_are_skipped(landing):
+    for name in ("a.csv", "~$a.xlsx", "Thumbs.db", "desktop.ini"):
+        landing.put(name, "n\n1\n")
+
+    assert landing.load() == 1
+
+
+def times_in(landing):
+    return read_arrow(bootstrap=landing.broker.bootstrap_servers).read_all()["timestamp"].to_pylist()
+
+
+def test_timestamp_field_uses_the_notation_that_the_file_proves(landing):
+    landing.put("a.csv", "id,at\n1,02/01/2024 08:30\n2,15/01/2024 08:30\n")
+
+    assert landing.load("--infer-types", "--timestamp-field=at") == 2
+    assert times_in(landing) == [MORNING.replace(day=2), MORNING]
+
+
+def test_repeated_hour_is_loaded_with_a_warning_and_a_skipped_hour_is_named(landing, caplog):
+    options = ("--timestamp-field=at", "--time-zone=Europe/Berlin")
+    landing.put("a.csv", "id,at\n1,2024-10-27 02:30:00\n")
+
+    assert landing.load(*options) == 1
+    assert "occur twice" in caplog.text
+    assert times_in(landing) == [datetime(2024, 10, 27, 0, 30, tzinfo=UTC)]
+
+    landing.put("b.csv", "id,at\n1,2024-03-31 02:30:00\n")
+    assert "summer time" in landing.load(*options)["message"]
