@@ -279,7 +279,7 @@ def test_ddl_is_split_at_top_level_commas():
 def test_inference_sees_every_value_and_keeps_text_as_text():
     values = [b'{"n": 1, "day": "2024-01-01", "zip": "007", "none": null, "tags": [], "mixed": 1}'] * 100
     values[50] = b'{"n": 1.5, "mixed": true, "big": 18446744073709551616, "in": {"a": [{"b": 1}]}}'
-    values[70] = b'{"deep": ' + b"[" * 50_000 + b"]" * 50_000 + b"}"
+    values[70] = b'{"deep": ' + b"[" * 500_000 + b"]" * 500_000 + b"}"
     values[90] = b'{"tags": [1], "none": null}'
     fields = {}
 
