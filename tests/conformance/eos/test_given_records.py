@@ -1,6 +1,7 @@
 """Blocks that are given their records, and the offsets that an aiokafka consumer starts from."""
 
 import asyncio
+from contextlib import closing
 from unittest.mock import AsyncMock
 
 import aiokafka
@@ -195,7 +196,9 @@ async def test_consumer_that_is_kept_after_an_unknown_outcome_skips_nothing(shop
 @with_faults
 async def test_first_abort_of_a_consumer_that_starts_at_the_end_skips_nothing(shop, exactlog_broker):
     producer = await shop.producer()
-    with Consumer({**exactlog_broker.client_config(), "group.id": shop.name, "enable.auto.commit": False}) as consumer:
+    with closing(
+        Consumer({**exactlog_broker.client_config(), "group.id": shop.name, "enable.auto.commit": False})
+    ) as consumer:
         consumer.subscribe([shop.orders])
         reading = asyncio.ensure_future(read(consumer, 1))
         await asyncio.to_thread(exactlog_broker.wait_for_assignment, shop.name)
@@ -228,7 +231,7 @@ def begin_committing(shop, bootstrap):
     producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": f"{shop.name}-previous"})
     producer.init_transactions(PATIENCE_S)
     producer.begin_transaction()
-    with Consumer({"bootstrap.servers": bootstrap, "group.id": shop.name}) as outsider:
+    with closing(Consumer({"bootstrap.servers": bootstrap, "group.id": shop.name})) as outsider:
         offsets = [TopicPartition(shop.orders, index, 2) for index in (0, 1)]
         producer.send_offsets_to_transaction(offsets, outsider.consumer_group_metadata(), PATIENCE_S)
     return producer
