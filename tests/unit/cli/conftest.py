@@ -3,9 +3,14 @@ import json
 import os
 import sys
 
+import click
 import pytest
 
-from exactlog.cli.main import main
+from exactlog.cli.main import cli, main
+
+# A command is imported on first use. During a test, it would keep a constant that this test has patched.
+for command in cli.list_commands(click.Context(cli)):
+    cli.get_command(click.Context(cli), command)
 
 
 class Ran:
