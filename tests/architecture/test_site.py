@@ -28,3 +28,4 @@ def test_site_builds_strictly_and_documents_every_public_name(tmp_path):
     names = [(module, name) for module in pages for name in import_module(module).__all__]
     assert [(module, name) for module, name in names if f'id="{module}.{name}"' not in pages[module]] == []
     assert 'id="exactlog.client.Client.produce"' in pages["exactlog.client"]
+    assert "This is internal" not in pages["exactlog.journal"]

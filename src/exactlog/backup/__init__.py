@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from exactlog.backup.offline import create_backup
     from exactlog.backup.reader import CutSummary, list_cuts
     from exactlog.backup.restore import restore_backup
-    from exactlog.backup.verify import verify_backup
+    from exactlog.backup.verify import VerifiedBackup, verify_backup
 
 __all__ = [
     "BackupConflictError",
@@ -25,6 +25,7 @@ __all__ = [
     "BackupUrlError",
     "CutSummary",
     "DirectoryNotEmptyError",
+    "VerifiedBackup",
     "create_backup",
     "list_cuts",
     "restore_backup",
@@ -41,6 +42,6 @@ _NAMES_BY_MODULE = {
     "exactlog.backup.offline": ["create_backup"],
     "exactlog.backup.reader": ["CutSummary", "list_cuts"],
     "exactlog.backup.restore": ["restore_backup"],
-    "exactlog.backup.verify": ["verify_backup"],
+    "exactlog.backup.verify": ["VerifiedBackup", "verify_backup"],
 }
 __getattr__, __dir__ = lazy_exports(globals(), _NAMES_BY_MODULE)

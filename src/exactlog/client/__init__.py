@@ -20,12 +20,16 @@ if TYPE_CHECKING:
         AuthenticationError,
         Client,
         ClientSettings,
+        ConsumedRecord,
+        GroupConsumer,
         IsolationLevel,
         LogTruncatedError,
     )
+    from exactlog.client.produced import ProducedRecord
     from exactlog.client.transactions import (
         OutcomeUnknownError,
         ProducerFencedError,
+        TransactionalProducer,
         TransactionFailedError,
         TransactionStateError,
     )
@@ -33,6 +37,7 @@ if TYPE_CHECKING:
     from exactlog.core.model.errors import KafkaError, NotFoundError, UnavailableError, UnsupportedError
     from exactlog.core.model.ids import TopicPartition
     from exactlog.core.record.batch_builder import NewRecord
+    from exactlog.core.record.record_format import Record
 
 __all__ = [
     "EARLIEST",
@@ -43,6 +48,8 @@ __all__ = [
     "ClientUrlError",
     "Committed",
     "Conflicted",
+    "ConsumedRecord",
+    "GroupConsumer",
     "IsolationLevel",
     "KafkaError",
     "LogTruncatedError",
@@ -50,10 +57,13 @@ __all__ = [
     "NotFoundError",
     "OutcomeUnknownError",
     "PayloadDiffers",
+    "ProducedRecord",
     "ProducerFencedError",
+    "Record",
     "TopicPartition",
     "TransactionFailedError",
     "TransactionStateError",
+    "TransactionalProducer",
     "Unavailable",
     "UnavailableError",
     "UnsupportedError",
@@ -68,18 +78,23 @@ _NAMES_BY_MODULE = {
         "AuthenticationError",
         "Client",
         "ClientSettings",
+        "ConsumedRecord",
+        "GroupConsumer",
         "IsolationLevel",
         "LogTruncatedError",
     ],
+    "exactlog.client.produced": ["ProducedRecord"],
     "exactlog.client.transactions": [
         "OutcomeUnknownError",
         "ProducerFencedError",
         "TransactionFailedError",
         "TransactionStateError",
+        "TransactionalProducer",
     ],
     "exactlog.core.deltalog.append_conditions": ["Committed", "Conflicted", "PayloadDiffers", "Unavailable"],
     "exactlog.core.model.errors": ["KafkaError", "NotFoundError", "UnavailableError", "UnsupportedError"],
     "exactlog.core.model.ids": ["TopicPartition"],
     "exactlog.core.record.batch_builder": ["NewRecord"],
+    "exactlog.core.record.record_format": ["Record"],
 }
 __getattr__, __dir__ = lazy_exports(globals(), _NAMES_BY_MODULE)

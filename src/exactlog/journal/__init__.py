@@ -42,7 +42,9 @@ if TYPE_CHECKING:
     from exactlog.core.journal.keys import LogPosition
     from exactlog.core.journal.projection_format import FailedEvent
     from exactlog.core.model.errors import UnavailableError
+    from exactlog.journal.blocking import BlockingJournal, BlockingJournals, BlockingProjection, BlockingTransaction
     from exactlog.journal.encoding.typed_events import EventCodec, TypedEvents
+    from exactlog.journal.entity import Entity
     from exactlog.journal.event_record import Envelope, EventRecord, Snapshot
     from exactlog.journal.journal import Journal
     from exactlog.journal.journals import Journals
@@ -62,15 +64,21 @@ if TYPE_CHECKING:
         StoreSchemaError,
         StoreUrlError,
     )
+    from exactlog.journal.transaction import JournalTransaction
 
 __all__ = [
     "ANY",
     "EXISTS",
     "NO_STREAM",
     "Appended",
+    "BlockingJournal",
+    "BlockingJournals",
+    "BlockingProjection",
+    "BlockingTransaction",
     "Conflict",
     "CursorMismatch",
     "DriverMissingError",
+    "Entity",
     "Envelope",
     "Erased",
     "EventCodec",
@@ -87,6 +95,7 @@ __all__ = [
     "JournalError",
     "JournalInputError",
     "JournalSettings",
+    "JournalTransaction",
     "Journals",
     "LogPosition",
     "NewerSchemaError",
@@ -145,7 +154,9 @@ _NAMES_BY_MODULE = {
     "exactlog.core.journal.keys": ["LogPosition"],
     "exactlog.core.journal.projection_format": ["FailedEvent"],
     "exactlog.core.model.errors": ["UnavailableError"],
+    "exactlog.journal.blocking": ["BlockingJournal", "BlockingJournals", "BlockingProjection", "BlockingTransaction"],
     "exactlog.journal.encoding.typed_events": ["EventCodec", "TypedEvents"],
+    "exactlog.journal.entity": ["Entity"],
     "exactlog.journal.event_record": ["Envelope", "EventRecord", "Snapshot"],
     "exactlog.journal.journal": ["Journal"],
     "exactlog.journal.journals": ["Journals"],
@@ -165,5 +176,6 @@ _NAMES_BY_MODULE = {
         "StoreSchemaError",
         "StoreUrlError",
     ],
+    "exactlog.journal.transaction": ["JournalTransaction"],
 }
 __getattr__, __dir__ = lazy_exports(globals(), _NAMES_BY_MODULE)

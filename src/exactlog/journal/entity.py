@@ -80,11 +80,14 @@ class Entity(Generic[State]):
         self._events += events
 
     def append_options(self) -> AppendOptions:
-        """Return the attributes that are options of the append."""
+        """Return the attributes that are options of the append. This is internal."""
         return AppendOptions(metadata=self.metadata, headers=self.headers, expire_after=self.expire_after)
 
     def close(self) -> list[NewEvent]:
-        """Reject further appends, and return the encoded events. `for_writing` calls this when its block ends."""
+        """Reject further appends, and return the encoded events. `for_writing` calls this when its block ends.
+
+        This is internal.
+        """
         self._is_closed = True
         return self._encoded
 

@@ -88,7 +88,7 @@ class Journal:
         self._seen = SeenStates(key, parts)
 
     def belongs_to(self, parts: Parts) -> bool:
-        """Return whether this journal came from the `Journals` with these components."""
+        """Return whether this journal came from the `Journals` with these components. This is internal."""
         return self._parts is parts
 
     async def append(
@@ -140,7 +140,7 @@ class Journal:
         headers: Mapping[str, str] = NO_HEADERS,
         expire_after: ExpireAfter | timedelta | str | int | None = None,
     ) -> Draft:
-        """Validate and encode an append without writing it. Takes the arguments of `append`."""
+        """Validate and encode an append without writing it. Takes the arguments of `append`. This is internal."""
         check_text("a journal id", self.key.id, bytes_max=NAME_BYTES_MAX)
         encoded = tuple(map(self._encoded, check_ordered_items(events, what="events")))
         event_ids = check_event_id_list(event_ids)

@@ -44,11 +44,11 @@ class JournalTransaction(Transaction):
 
     @property
     def has_block(self) -> bool:
-        """Whether `Journals.transaction` created it, and commits it."""
+        """Whether `Journals.transaction` created it, and commits it. This is internal."""
         return self._parts is not None
 
     def close(self) -> None:
-        """Reject further writes, because they would never be sent."""
+        """Reject further writes, because they would never be sent. This is internal."""
         self._is_closed = True
 
     def commit_offsets(self, group: str, offsets: Mapping[TopicPartition, int]) -> None:
@@ -218,7 +218,7 @@ class JournalTransaction(Transaction):
         return entity, queue
 
     def on_committed(self) -> None:
-        """Give each entity the result of its append."""
+        """Give each entity the result of its append. This is internal."""
         for pending in self.appends:
             if pending.appended is not None:
                 in_topic(pending.appended, pending.key.topic)
@@ -226,7 +226,7 @@ class JournalTransaction(Transaction):
             entity.appended = pending.appended
 
     async def after_commit(self) -> None:
-        """Take the due snapshots."""
+        """Take the due snapshots. This is internal."""
         for update in self._due_snapshots.values():
             await update.take_snapshot()
 

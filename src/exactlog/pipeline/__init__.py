@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from exactlog.pipeline.export.iceberg.export import export_iceberg
     from exactlog.pipeline.export.parquet.export import export_parquet
     from exactlog.pipeline.export.plan import LogReplacedError, RecordsLostError
+    from exactlog.pipeline.export.run.report import ExportReport
     from exactlog.pipeline.export.table.events import ChangeNotAppliedError
     from exactlog.pipeline.export.table.files import FilesMissingError
     from exactlog.pipeline.export.table.rules import TableRuleError
@@ -44,9 +45,10 @@ if TYPE_CHECKING:
     from exactlog.pipeline.jobs.clean_wal import clean_regions
     from exactlog.pipeline.jobs.compact_log import compact_log
     from exactlog.pipeline.jobs.tables import profile, register_tables
-    from exactlog.pipeline.jobs.topic_copy import copy_topics
+    from exactlog.pipeline.jobs.topic_copy import CopyReport, copy_topics
     from exactlog.pipeline.jobs.verify_log import verify_log
     from exactlog.pipeline.load.job import load_files
+    from exactlog.pipeline.load.loaded_files import LoadReport
     from exactlog.pipeline.locations import StorageError
     from exactlog.pipeline.read.stream_offsets import OtherLogError
     from exactlog.pipeline.spark.spark_session import register, session
@@ -56,15 +58,18 @@ __all__ = [
     "ChangeNotAppliedError",
     "ConfigError",
     "Connection",
+    "CopyReport",
     "DecodeError",
     "DeltaError",
     "ExactlogDataSource",
     "ExportConflictError",
+    "ExportReport",
     "FilesMissingError",
     "IcebergError",
     "InputChangedError",
     "InvalidOptionError",
     "KeyOrderUnknownError",
+    "LoadReport",
     "LogReplacedError",
     "NewerSchemaError",
     "NotFoundError",
@@ -129,6 +134,7 @@ _NAMES_BY_MODULE = {
     "exactlog.pipeline.export.iceberg.export": ["export_iceberg"],
     "exactlog.pipeline.export.parquet.export": ["export_parquet"],
     "exactlog.pipeline.export.plan": ["LogReplacedError", "RecordsLostError"],
+    "exactlog.pipeline.export.run.report": ["ExportReport"],
     "exactlog.pipeline.export.table.events": ["ChangeNotAppliedError"],
     "exactlog.pipeline.export.table.files": ["FilesMissingError"],
     "exactlog.pipeline.export.table.rules": ["TableRuleError"],
@@ -143,9 +149,10 @@ _NAMES_BY_MODULE = {
     "exactlog.pipeline.jobs.clean_wal": ["clean_regions"],
     "exactlog.pipeline.jobs.compact_log": ["compact_log"],
     "exactlog.pipeline.jobs.tables": ["profile", "register_tables"],
-    "exactlog.pipeline.jobs.topic_copy": ["copy_topics"],
+    "exactlog.pipeline.jobs.topic_copy": ["CopyReport", "copy_topics"],
     "exactlog.pipeline.jobs.verify_log": ["verify_log"],
     "exactlog.pipeline.load.job": ["load_files"],
+    "exactlog.pipeline.load.loaded_files": ["LoadReport"],
     "exactlog.pipeline.locations": ["StorageError"],
     "exactlog.pipeline.read.stream_offsets": ["OtherLogError"],
     "exactlog.pipeline.spark.spark_session": ["register", "session"],

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from exactlog.testing.loop_thread import StalledError, StandsStillError
     from exactlog.testing.security import Security
     from exactlog.testing.sweep.fixture import Sweep
+    from exactlog.testing.topic_records import TopicRecord
 
 __all__ = [
     "AsyncBroker",
@@ -36,6 +37,7 @@ __all__ = [
     "StalledError",
     "StandsStillError",
     "Sweep",
+    "TopicRecord",
 ]
 
 _NAMES_BY_MODULE = {
@@ -51,5 +53,6 @@ _NAMES_BY_MODULE = {
     "exactlog.testing.loop_thread": ["StalledError", "StandsStillError"],
     "exactlog.testing.security": ["Security"],
     "exactlog.testing.sweep.fixture": ["Sweep"],
+    "exactlog.testing.topic_records": ["TopicRecord"],
 }
 __getattr__, __dir__ = lazy_exports(globals(), _NAMES_BY_MODULE)

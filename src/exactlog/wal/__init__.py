@@ -38,6 +38,7 @@ if TYPE_CHECKING:
         WalError,
         WriteOutcomeUnknownError,
     )
+    from exactlog.wal.blocking import SyncRegion, SyncWal
     from exactlog.wal.entries import CleanResult, RegionStats, ScanProgress, TableStats, WalEntry
     from exactlog.wal.memory_backend import MemoryBackend
     from exactlog.wal.ports import PayloadCodec, WalBackend
@@ -70,6 +71,8 @@ __all__ = [
     "RegionTrimmedError",
     "ScanProgress",
     "SequenceConflictError",
+    "SyncRegion",
+    "SyncWal",
     "TableDroppedError",
     "TableNotFoundError",
     "TableStats",
@@ -105,6 +108,7 @@ _NAMES_BY_MODULE = {
         "WalError",
         "WriteOutcomeUnknownError",
     ],
+    "exactlog.wal.blocking": ["SyncRegion", "SyncWal"],
     "exactlog.wal.entries": ["CleanResult", "RegionStats", "ScanProgress", "TableStats", "WalEntry"],
     "exactlog.wal.memory_backend": ["MemoryBackend"],
     "exactlog.wal.ports": ["PayloadCodec", "WalBackend"],

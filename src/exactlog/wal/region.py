@@ -89,7 +89,10 @@ class Region(Generic[Payload]):
         return self._writer is None
 
     def sequences_before_change(self) -> dict[int, int]:
-        """Return each table's last sequence if the log has changed under the open region, and otherwise nothing."""
+        """Return each table's last sequence if the log has changed under the open region, and otherwise nothing.
+
+        This is internal.
+        """
         has_changed = self._log_check.failure is not None
         return {table: meta.last_sequence for table, meta in self._meta.tables.items()} if has_changed else {}
 

@@ -1,5 +1,8 @@
 """The generated signatures and summaries in docs/reference/api/."""
 
+import re
+from importlib import import_module
+
 import pytest
 
 from tools import api_pages
@@ -17,5 +20,26 @@ def test_page_keeps_its_introduction_and_lists_methods_with_their_summaries():
 
     assert page.startswith("By hand.\n")
     assert "Outdated." not in page
-    assert "## DamageError\n\n`class DamageError(ExactlogError)`\n\nStored data is corrupt." in page
+    assert "### DamageError\n\n`class DamageError(ExactlogError)`\n\nStored data is corrupt." in page
     assert "- `def __init__(self, message: str, *, hint: str='') -> None`\n- `hint: str`\\\n  Advice on" in page
+
+
+@pytest.mark.parametrize("render", [api_pages.render, api_pages.render_for_site])
+@pytest.mark.parametrize(("package", "first"), [("exactlog.journal", "Journals"), ("exactlog.wal", "Wal")])
+def test_page_starts_with_an_entry_point_and_ends_with_the_errors(render, package, first):
+    module = import_module(package)
+    classes = [name for name in module.__all__ if isinstance(getattr(module, name), type)]
+    errors = [name for name in classes if issubclass(getattr(module, name), Exception)]
+
+    names = re.findall(rf"^(?:### |::: {package}\.)(\w+)", render(package, ""), re.MULTILINE)
+
+    assert sorted(names) == sorted(module.__all__)
+    assert names[0] == first
+    assert names[-len(errors) :] == errors
+
+
+def test_page_omits_internal_methods():
+    page = api_pages.render("exactlog.journal", "")
+
+    assert "def update(" in page
+    assert "def new_update(" not in page

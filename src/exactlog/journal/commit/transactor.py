@@ -68,7 +68,7 @@ class Transaction:
 
     @property
     def has_only_appends(self) -> bool:
-        """Whether it has neither consumer offsets nor plain records."""
+        """Whether it has neither consumer offsets nor plain records. This is internal."""
         return not self.offsets and not self.records
 
     def note_repeat(self, key: JournalKey, idempotency_key: str | None) -> None:  # noqa: ARG002
@@ -85,7 +85,7 @@ class Transaction:
         """Let a subclass do more work, when the journals are no longer locked."""
 
     def add(self, key: JournalKey, draft: Draft) -> PendingAppend:
-        """Queue an append for the commit."""
+        """Queue an append for the commit. This is internal."""
         pending = PendingAppend(key, draft)
         self.appends.append(pending)
         return pending

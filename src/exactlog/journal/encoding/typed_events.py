@@ -112,7 +112,10 @@ class TypedEvents:
                 return payload.content
 
     def decode_own(self, payload: Payload | None, kind: type) -> object:
-        """Decode the payload of a `kind` object as a reader that has this class would. Raises `DecodeError`."""
+        """Decode the payload of a `kind` object as a reader that has this class would. Raises `DecodeError`.
+
+        This is internal.
+        """
         value = self.decode(payload)
         if isinstance(value, dict) and isinstance(payload, JsonPayload) and self.is_unlisted(kind):
             check_upcasters(kind)
@@ -120,13 +123,19 @@ class TypedEvents:
         return value
 
     def classes_shaped_like(self, event: object) -> list[type]:
-        """Return the listed classes whose fields a `dict` event has. It may be one of them under a former name."""
+        """Return the listed classes whose fields a `dict` event has. It may be one of them under a former name.
+
+        This is internal.
+        """
         if type(event) is not dict or not self._by_shape:
             return []
         return self._by_shape.get(frozenset(event) - {REVISION_FIELD, CLASS_FIELD}, [])
 
     def upcast(self, payload: Payload | None) -> Payload | None:
-        """Return a payload as its class's current revision would have written it, or unchanged if that is unknown."""
+        """Return a payload as its class's current revision would have written it, or unchanged if that is unknown.
+
+        This is internal.
+        """
         kind = self.class_of(payload) if self._has_revisions else None
         if kind is None or revision_of(kind) == 1:
             return payload
@@ -136,24 +145,30 @@ class TypedEvents:
             return payload
 
     def is_unlisted(self, kind: type) -> bool:
-        """Return whether this codec can encode objects of a class, but would decode them as dicts."""
+        """Return whether this codec can encode objects of a class, but would decode them as dicts. This is internal."""
         return kind not in self.classes and _is_event_class(kind)
 
     def class_of(self, payload: Payload | None) -> type | None:
-        """Return the registered class that a payload names, even if it does not match that class."""
+        """Return the registered class that a payload names, even if it does not match that class. This is internal."""
         try:
             return self._class_of(payload.value()) if isinstance(payload, JsonPayload) else None
         except msgspec.DecodeError:
             return None
 
     def names_of(self, bases: tuple[type, ...]) -> frozenset[str]:
-        """Return the current and former stored names of the listed classes that derive from one of `bases`."""
+        """Return the current and former stored names of the listed classes that derive from one of `bases`.
+
+        This is internal.
+        """
         return frozenset(
             str(name) for named in self._types.values() for name, kind in named.items() if issubclass(kind, bases)
         )
 
     def class_name_of(self, event: object) -> str | None:
-        """Return the stored name of a decoded event's class. A `dict` has one if its class is not listed."""
+        """Return the stored name of a decoded event's class. A `dict` has one if its class is not listed.
+
+        This is internal.
+        """
         if type(event) in self.classes:
             return str(_name_of(type(event))[1])
         if type(event) is dict:
