@@ -165,3 +165,16 @@ def test_bucket_deletes_many_files_with_one_request(s3, monkeypatch):
 
     assert s3.request_count() == before + 1
     assert [file.base_name for file in folder.list_files()] == ["kept"]
+
+
+@pytest.mark.parametrize("kind", ["iceberg"], indirect=True)
+def test_following_run_keeps_the_snapshots_of_a_table_that_forbids_their_expiry(kind, run):
+    export = run(BYTES)
+    with kind.editing() as table, table.transaction() as change:
+        change.set_properties({AGE: "0", "exactlog.history.expire-in-every-run": "false"})
+    for _ in range(2):
+        export.commit(Record(None, b"v"))
+
+    export.target.maintain(is_following=True)
+
+    assert len(kind.table().snapshots()) == 2

@@ -160,4 +160,7 @@ def library_errors(action: str) -> Iterator[None]:
     except ExactlogError:
         raise
     except Exception as error:  # noqa: BLE001  raised again without its secrets
-        raise IcebergError(f"cannot {action}: {type(error).__name__}: {first_line(error)}") from safe_cause(error)
+        hint = "Check that the table's storage and catalog are reachable, and their logins. See docs/reference/s3.md."
+        raise IcebergError(f"cannot {action}: {type(error).__name__}: {first_line(error)}", hint=hint) from safe_cause(
+            error
+        )

@@ -27,11 +27,11 @@ _EXPORTED_FILE: Final = re.compile(
 )
 
 
-def has_retention(table: Table) -> bool:
-    """Return whether the table is new, or its owner has set a limit. Earlier releases set `_LIMITS` without asking."""
+def deletes_history(table: Table, *, is_following: bool) -> bool:
+    """Return whether a run expires snapshots. `_LIMITS` are not the owner's choice, because exports set them."""
     if _EVERY_RUN in table.properties:
         return table.properties[_EVERY_RUN].lower() == "true"
-    return _AGE in table.properties and not _LIMITS.items() <= table.properties.items()
+    return is_following or (_AGE in table.properties and not _LIMITS.items() <= table.properties.items())
 
 
 def retention_ms(table: Table) -> int:

@@ -208,7 +208,7 @@ class IcebergTarget:
                 if files_to_merge(self._files(), is_upsert=self._options.upsert):
                     self._transact(self._compact, self._wanted)
                 self._compacted_version = self.version()
-            if not (is_following or cleanup.has_retention(self._table)):
+            if not cleanup.deletes_history(self._table, is_following=is_following):
                 return
             if cleanup.due_snapshots(self._table):
                 self._expire_snapshots()

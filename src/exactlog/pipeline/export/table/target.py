@@ -179,7 +179,8 @@ def conflict_at(target: object) -> ExportConflictError:
 def unknown_outcome(target: object, reason: str) -> OutcomeUnknownError:
     error = OutcomeUnknownError(
         f"the commit to {target} may or may not have happened: {reason}",
-        hint="Run the export again. It reads its progress from the table, so it adds no row twice.",
+        hint="Run the export again. It reads its progress from the table, so it adds no row twice. "
+        "If access was denied, first give the login the right to write there.",
     )
     error.retryable = True
     return error
