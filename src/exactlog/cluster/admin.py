@@ -379,14 +379,13 @@ def hand_over(store: StateStore, node_id: int, *, timeout_s: float, tls: Cluster
     cluster = update_state(store, withdraw).cluster
     if cluster.leader != successor:
         other = cluster.member(cluster.leader if cluster.epoch > before.epoch else cluster.successor)
+        hint = "Start it if it is down, and try again when `exactlog cluster status` shows it as ok."
         if other is None or other.node_id == node_id:
             reason = why_not_leader(cluster, member, tls)
+            hint += " If it only needs more time, pass a longer --timeout."
         else:
             reason = why_replaced(cluster, member, other, tls)
-        raise UnavailableError(
-            f"node {node_id} has not taken over, because {reason}",
-            hint="Wait until `exactlog cluster status` shows it as ok, and try again, or pass a longer --timeout.",
-        )
+        raise UnavailableError(f"node {node_id} has not taken over, because {reason}", hint=hint)
     return cluster
 
 

@@ -106,8 +106,9 @@ def ask_members(cluster: ClusterState, tls: ClusterTls | None) -> Report:
 def why_not_leader(cluster: ClusterState, successor: MemberEntry, tls: ClusterTls | None) -> str:
     """Ask the members why a handover has not happened. This blocks for a few seconds at most."""
     leader = cluster.member(cluster.leader)
-    asked = leader or successor
-    response = _ask(asked, cluster.history, tls)
+    asked, response = successor, _ask(successor, cluster.history, tls)
+    if leader is not None and not isinstance(response, str):
+        asked, response = leader, _ask(leader, cluster.history, tls)
     if response is None:
         return f"node {asked.node_id} runs a release that does not report a reason"
     if isinstance(response, str):

@@ -365,6 +365,8 @@ class Member:
             return False
         previous = cluster.member(cluster.leader)
         self.frozen_leader = None if previous is None or previous.node_id in self._refused_by else previous.node_id
+        if previous is not None and won.in_sync != cluster.in_sync:
+            _logger.warning("node %d leaves the in-sync set, because it fell silent as the leader", previous.node_id)
         chosen = cluster.member(cluster.successor)
         if chosen is not None and chosen.directory_id != won.leader:
             _logger.warning("node %d was chosen as the next leader, but has not taken over in time", chosen.node_id)
@@ -441,7 +443,7 @@ class Member:
                 if is_serving and handover.is_due():
                     self._on_handover(leader)
                 if is_serving and leader.has_lost_lease:
-                    _logger.warning("resigning, because an in-sync follower is silent and cannot be removed")
+                    self._report_lost_lease(leader)
                     break
                 if leader.is_outvoted:
                     break
@@ -465,6 +467,14 @@ class Member:
         # Members that cannot reach each other would otherwise depose each other forever, at the same pace.
         doubled = min(self._takeover_wait_s * self._runtime.random.uniform(1.5, 2.5), _TAKEOVER_WAIT_S_MAX)
         self._takeover_wait_s = self._timing.takeover_s if is_serving else max(doubled, self._timing.takeover_s)
+
+    def _report_lost_lease(self, leader: Leader) -> None:
+        _logger.warning(
+            "resigning, because an in-sync follower is silent and cannot be removed. The set is %s, and changing it "
+            "needs etcd and must leave %d members (cluster.min.in.sync)",
+            [leader.node_id(each) for each in leader.stored.cluster.in_sync],
+            self._config.cluster_min_in_sync,
+        )
 
     def _announce_handover(self, successor: str) -> None:
         """Record the successor. If that keeps failing, a follower takes over after the usual timeout."""
