@@ -15,11 +15,12 @@ from exactlog.cluster.serving.shared_syncs import SharedSyncRunner
 from exactlog.core.cluster.replication_log_format import Put, Remove
 from exactlog.core.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from exactlog.storage.catalog.catalog import Catalog
 from exactlog.storage.fs.atomic_write import publish_new
 from exactlog.storage.group_commit import publisher
 from exactlog.storage.runtime import SYSTEM
 from exactlog.testing import Cluster
-from tests.cluster.support import WAIT_S, new_producer
+from tests.cluster.support import WAIT_S, new_producer, produce
 from tests.cluster.test_operation import NO_FAILOVER
 from tests.cluster.test_replica import ROOT, empty_member, open_replica
 from tests.cluster.test_security import port_of
@@ -146,3 +147,22 @@ def test_request_that_creates_many_topics_replicates_the_catalog_twice(files_by_
             assert [topic.error_code for topic in raw.ask(request, 7).topics] == [0] * 20
 
             assert len(files_by_entry("catalog.db")) - before == 2
+
+
+def test_rollback_of_an_interrupted_creation_shares_entries(monkeypatch, caplog):
+    topics = tuple(CreatableTopic(name=f"a{n}", num_partitions=2, replication_factor=-1) for n in range(10))
+    entries, commit = [], Leader.commit
+    with Cluster(size=1, config={"cluster.min.in.sync": 1}) as cluster:
+        with monkeypatch.context() as patch, RawClient(port_of(cluster, 1)) as raw:
+            patch.setattr(Catalog, "set_topic_states", lambda *_: None)  # as if the leader died before that
+            raw.ask(CreateTopicsRequest(topics=topics), 7)
+        cluster.kill(1)
+        monkeypatch.setattr(Leader, "commit", lambda *call: (entries.append(call), commit(*call)))
+
+        cluster.restart(1)
+
+        assert cluster.leader == 1
+        assert len(entries) <= 4
+        assert list(cluster.data_dir(1).glob("topic=*")) == []
+        assert "was interrupted: a0, a1" in caplog.text
+        produce(new_producer(cluster.bootstrap_servers), "a0", [b"x"])

@@ -168,8 +168,11 @@ class PartitionStore:
         """Make the directory entries of the partitions durable."""
         sync_names(self._filesystem, self._root)
 
-    def remove(self, topic_partition: TopicPartition, topic_id: UUID) -> str | None:
+    def remove(self, topic_partition: TopicPartition, topic_id: UUID, *, in_place: bool = False) -> str | None:
         """Move a partition to `.deleted/`. Do nothing if it is missing or belongs to another topic with the same name.
+
+        Args:
+            in_place: delete its files now, without a sync. The file system must make its changes durable in order.
 
         Returns:
             The directory to pass to `remove_deleted`, or None if nothing was moved.
@@ -187,6 +190,9 @@ class PartitionStore:
             return None
         self._journaled.pop(name, None)
         self._open_files.forget_directory(directory)
+        if in_place:
+            remove_tree(self._filesystem, directory)
+            return None
         deleted = f"{self._root}/{DELETED_DIRECTORY}/{topic_id}-{topic_partition.partition}"
         DELETE_BEFORE_RENAME.reach()
         self._filesystem.rename(directory, deleted)

@@ -155,15 +155,25 @@ class TopicRegistry:
         """Load the catalog, and complete or roll back interrupted changes. This blocks and runs at startup."""
         self._deleted += [(0, directory) for directory in self._store.prepare()]
         plans = self._catalog.partition_plans()
+        unfinished: list[CatalogTopic] = []
         for entry in self._catalog.topics():
+            planned_count = max(entry.partition_count, plans.get(entry.topic_id, 0))
             if entry.state is TopicState.LIVE:
-                topic = self._topic_of(entry)
-                self._register(topic)
+                self._register(self._topic_of(entry))
                 if entry.topic_id in plans:
-                    self._undo_growth(topic, plans[entry.topic_id])
+                    self._discard_interrupted(entry, range(entry.partition_count, planned_count))
+                    self._catalog.drop_plan(entry.topic_id)
             else:
-                was_visible = entry.state is not TopicState.CREATING
-                self._remove_files(entry.name, entry.topic_id, entry.partition_count, was_visible=was_visible)
+                self._discard_interrupted(entry, range(planned_count))
+                unfinished.append(entry)
+        if unfinished:
+            self._catalog.remove_topics(entry.topic_id for entry in unfinished)
+            names = ", ".join(entry.name for entry in unfinished)
+            _logger.warning("removed these topics, whose creation or deletion was interrupted: %s", names)
+
+    def _discard_interrupted(self, entry: CatalogTopic, indexes: range) -> None:
+        """Remove the partitions that an interrupted change has left. This blocks the startup."""
+        self._discard_partitions(entry.name, entry.topic_id, indexes, was_visible=entry.state is TopicState.DELETING)
 
     def close(self) -> None:
         """Stop the worker threads, waiting for their current work."""

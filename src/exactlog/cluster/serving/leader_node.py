@@ -29,7 +29,7 @@ from exactlog.network import Connection, Reply
 from exactlog.network.connection import FrameHandler
 from exactlog.node.durability import Durability
 from exactlog.node.node import DRAIN_MS, Node
-from exactlog.storage.catalog.catalog import Catalog
+from exactlog.storage.catalog.catalog import Catalog, CatalogTopic
 from exactlog.storage.fs.background import JobRunner
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.group_commit.scheduler import CommitScheduler
@@ -40,6 +40,14 @@ _PREPARE_S_MAX: Final = 3.0
 
 class _LeaderTopics(TopicRegistry):
     damage_hint = "No reachable member has an intact copy. Start the members that are down; it is then opened again."
+
+    def _discard_interrupted(self, entry: CatalogTopic, indexes: range) -> None:
+        """Delete the files in shared entries, because a rename makes every member sync its directory twice.
+
+        The catalog changes after them, so the next leader continues if this one dies.
+        """
+        for index in indexes:
+            self._store.remove(TopicPartition(entry.name, index), entry.topic_id, in_place=True)
 
 
 class LeaderNode(Node):

@@ -294,9 +294,14 @@ class Catalog:
 
     def remove_topic(self, topic_id: UUID) -> None:
         """Remove a topic and its partition plan."""
+        self.remove_topics([topic_id])
+
+    def remove_topics(self, topic_ids: Iterable[UUID]) -> None:
+        """Remove several topics and their partition plans in one change."""
+        rows = [(str(topic_id),) for topic_id in topic_ids]
         with self._locked(), self._transaction():
-            self._connection.execute("DELETE FROM topics WHERE id = ?", (str(topic_id),))
-            self._connection.execute("DELETE FROM partition_plans WHERE topic_id = ?", (str(topic_id),))
+            self._connection.executemany("DELETE FROM topics WHERE id = ?", rows)
+            self._connection.executemany("DELETE FROM partition_plans WHERE topic_id = ?", rows)
 
     # --- adding partitions ----------------------------------------------------------------------------------------
 
