@@ -30,6 +30,7 @@ from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.record_format import Record, decode_records
+from exactlog.storage.catalog.unfinished_partitions import find_unfinished_partitions
 from exactlog.storage.deltalog.close_marker import find_close_marker, require_newest_commits
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.past_segments import PastSegments
@@ -67,9 +68,9 @@ class StoredRecord(Struct, frozen=True):
 
 def find_tables(data_dir: Path) -> list[Path]:
     """Return the partition directories of a data directory, sorted by name."""
-    return sorted(
-        path for path in data_dir.iterdir() if parse_partition_directory_name(path.name) is not None and path.is_dir()
-    )
+    paths = [path for path in data_dir.iterdir() if parse_partition_directory_name(path.name) is not None]
+    unfinished = find_unfinished_partitions(OsFilesystem(), os.fspath(data_dir))
+    return sorted(path for path in paths if path.name not in unfinished and path.is_dir())
 
 
 def open_table(path: Path, *, filesystem: Filesystem | None = None) -> "TableReader":

@@ -29,6 +29,7 @@ from exactlog.core.model.limits import PARTITIONS_PER_TOPIC_MAX
 from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.storage.catalog.catalog import CATALOG_NAME, CatalogTopic, TopicState, open_catalog_copy
 from exactlog.storage.catalog.owner_epoch import STAMP_NAME
+from exactlog.storage.catalog.unfinished_partitions import find_unfinished_partitions
 from exactlog.storage.engines.commit_journal_replay import JournaledTail, ReplayedCommitJournal, preview_commit_journal
 from exactlog.storage.fs.directory_lock import LOCK_NAME, MEMBER_FILE
 from exactlog.storage.fs.filesystem import Filesystem
@@ -64,6 +65,7 @@ _KNOWN_NAMES: Final = frozenset(
         *_UNFINISHED_DIRECTORIES,
     }
 )
+_UNFINISHED: Final = "this partition was being created or deleted"
 _COMPARED_BYTES: Final = 1024 * 1024
 _ATTEMPTS_MAX: Final = 5
 """The number of attempts to read the catalog or the commit journal while a running broker changes it."""
@@ -86,7 +88,10 @@ def verify_data_directory(
         UnavailableError: a running broker keeps removing the files that are being verified.
     """
     findings = Findings()
-    names = filesystem.list_names(directory)
+    names = set(filesystem.list_names(directory))
+    for name in sorted(find_unfinished_partitions(filesystem, directory)):
+        names.discard(name)
+        findings.add(make_finding(Kind.PARTITION_UNFINISHED, name, _UNFINISHED))
     partitions = sorted(name for name in names if parse_partition_directory_name(name) is not None)
     is_member = filesystem.exists(f"{directory}/{MEMBER_FILE}")
     topics = _read_topics(filesystem, directory, findings)
@@ -103,12 +108,11 @@ def verify_data_directory(
     if topics is not None:
         _check_missing(filesystem, directory, topics, findings)
     member_names = {MEMBER_FILE.partition("/")[0]} if is_member else set()
-    for name in sorted(set(names) - _KNOWN_NAMES - member_names - set(partitions)):
+    for name in sorted(names - _KNOWN_NAMES - member_names - set(partitions)):
         findings.add(make_finding(Kind.FOREIGN_FILE, name, "exactlog did not create this file"))
     for folder in _UNFINISHED_DIRECTORIES:
         for name in sorted(filesystem.list_names(f"{directory}/{folder}")) if folder in names else ():
-            message = "this partition was being created or deleted"
-            findings.add(make_finding(Kind.PARTITION_UNFINISHED, f"{folder}/{name}", message))
+            findings.add(make_finding(Kind.PARTITION_UNFINISHED, f"{folder}/{name}", _UNFINISHED))
     return summarise(tuple(tables), _advise(findings.all(), directory))
 
 

@@ -9,6 +9,9 @@ from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.storage.catalog.catalog import Catalog, CatalogTopic, TopicState
+from exactlog.storage.deltalog.table_reader import find_tables
+from exactlog.storage.fs.directory_lock import MEMBER_FILE
+from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.verify.data_directory import decode_catalog, verify_data_directory
 from exactlog.testing import FailingFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
@@ -138,6 +141,20 @@ def test_partitions_of_an_unfinished_topic_may_be_missing(files, tmp_path, state
     put_catalog(files, tmp_path, topic_of(partitions=3, state=state))
 
     assert found(files) == [("partition-unfinished", "catalog.db")]
+
+
+@pytest.mark.parametrize(("state", "is_damage"), [(TopicState.CREATING, False), (TopicState.LIVE, True)])
+def test_empty_partition_of_a_member_is_skipped_only_while_it_is_being_created(tmp_path, state, is_damage):
+    (tmp_path / "catalog.db").write_bytes(catalog_of(tmp_path, topic_of(partitions=1, state=state)))
+    (tmp_path / MEMBER_FILE).parent.mkdir()
+    (tmp_path / MEMBER_FILE).touch()
+    (tmp_path / "topic=orders-part=0").mkdir()
+
+    report = verify_data_directory(OsFilesystem(), str(tmp_path))
+
+    findings = [*report.findings, *(finding for table in report.tables for finding in table.findings)]
+    assert any(finding.is_damage for finding in findings) is is_damage
+    assert bool(find_tables(tmp_path)) is is_damage
 
 
 def test_partition_with_another_topic_id_is_damage(files, tmp_path):
