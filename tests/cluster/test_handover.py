@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from exactlog.cluster.admin import hand_over as request_handover
 from exactlog.cluster.protocol.etcd_access import EtcdAccess
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.serving import leader_node
@@ -87,3 +88,14 @@ def test_command_and_log_say_why_another_member_took_over(monkeypatch, caplog):
 
         assert cluster.leader == 2
         assert "cannot hand over to node 3, because it does not respond" in caplog.text
+
+
+@pytest.mark.slow
+def test_handover_to_a_stopped_member_of_the_set_says_so_after_the_leader_has_resigned(caplog):
+    with Cluster(size=2) as cluster:
+        follower = 3 - cluster.leader
+        cluster.kill(follower)
+        wait_until(lambda: "must leave 2 members" in caplog.text)
+
+        with pytest.raises(UnavailableError, match="it does not respond"):
+            request_handover(cluster._store, follower, timeout_s=0)

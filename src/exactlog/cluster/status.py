@@ -106,9 +106,8 @@ def ask_members(cluster: ClusterState, tls: ClusterTls | None) -> Report:
 def why_not_leader(cluster: ClusterState, successor: MemberEntry, tls: ClusterTls | None) -> str:
     """Ask the members why a handover has not happened. This blocks for a few seconds at most."""
     leader = cluster.member(cluster.leader)
-    asked, response = successor, _ask(successor, cluster.history, tls)
-    if leader is not None and not isinstance(response, str):
-        asked, response = leader, _ask(leader, cluster.history, tls)
+    asked = leader or successor
+    response = _ask(asked, cluster.history, tls)
     if response is None:
         return f"node {asked.node_id} runs a release that does not report a reason"
     if isinstance(response, str):
@@ -117,6 +116,8 @@ def why_not_leader(cluster: ClusterState, successor: MemberEntry, tls: ClusterTl
         return f"node {asked.node_id} cannot use etcd: {response.etcd_problem}"
     if leader is None:
         return "the leader has resigned, and the takeover is still in progress"
+    if isinstance(failure := _ask(successor, cluster.history, tls), str):
+        return f"it does not respond: {failure}"
     finishing = f"node {leader.node_id} is still finishing its requests, or has only just seen the request"
     return response.unfit_to_lead.get(successor.node_id) or response.problem or finishing
 
