@@ -72,12 +72,14 @@ HEADLINES: Final = (
     "startup",
     "memory-idle",
     "txn-many-2-default",
-    "txn-many-2-synced",
-    "txn-interpreted",
-    "txn-capacity",
+    "txn-commit-p99",
     "txn-workers-default",
     "produce-python-default",
+    "produce-default",
+    "consume",
     "end-to-end-idempotent-default",
+    "saves-embedded",
+    "wal-write",
     "spark-typed",
 )
-"""The rows that the README repeats."""
+"""The rows that the README repeats, if they have a published figure."""

@@ -23,7 +23,7 @@ Each figure is the median of the rounds. A ratio above 1 means that exactlog is 
 by the peer's for a rate, and the peer's divided by exactlog's for every other unit. The range is that of the single
 rounds' ratios, or of the figure if there is no peer. Both sides of a row come from the same run, in which they
 alternate. Do not compare figures of different runs, because the speed of the machine differs.
-[Performance](../docs/performance.md) describes the work and explains the weak ratios."""
+[The method](README.md) describes the work, and [Performance](../docs/performance.md) explains the weak ratios."""
 
 
 class Line(NamedTuple):
