@@ -36,7 +36,7 @@ COMMANDS: Final = {
     "backup": ("exactlog.cli.commands.backup", "Create, list, verify and restore backups."),
     "wal": ("exactlog.cli.commands.wal", "Inspect and clean the regions of a write-ahead log."),
     "journal": ("exactlog.cli.commands.journal", "Append to, read and replicate event journals."),
-    "pipeline": ("exactlog.cli.commands.pipeline", "Run Apache Spark jobs that export, analyze or copy a log."),
+    "pipeline": ("exactlog.cli.commands.pipeline", "Load files, or export, query and copy topics with Spark."),
     "cluster": ("exactlog.cli.commands.cluster", "Create a cluster, add members and show its state."),
     "user": ("exactlog.cli.commands.user", "Add, list and delete users."),
     "acl": ("exactlog.cli.commands.acl", "Add, list and delete ACLs."),
