@@ -2,6 +2,7 @@
 
 import importlib
 import inspect
+from functools import partial
 from unittest.mock import MagicMock
 
 import pytest
@@ -11,6 +12,8 @@ from exactlog.client.wire.client import WireClient
 from exactlog.client.wire.consumer import WireConsumer
 from exactlog.client.wire.group_admin import WireGroupAdmin
 from exactlog.core.model.flags import check_flags
+from exactlog.journal import Journals
+from exactlog.wal import Wal
 
 PACKAGES = ("backup", "eos", "journal", "log", "pipeline", "wal")
 EXEMPT = {
@@ -19,11 +22,21 @@ EXEMPT = {
     "copy_topics-fail_on_data_loss",  # it is parsed as a Spark option
     "Journal.erase-allow_remnants",  # it rejects everything but a bool
 }
+FORWARDING = (
+    "BlockingJournal",
+    "BlockingJournals",
+    "BlockingProjection",
+    "BlockingTransaction",
+    "JournalTransaction",
+    "SyncRegion",
+    "SyncWal",
+)
+"""These classes pass their flags to a method that checks them. A mock would hide that, so their test uses none."""
 
 
 def public_flags():
     modules = [importlib.import_module(f"exactlog.{name}") for name in PACKAGES]
-    exported = [getattr(module, name) for module in modules for name in module.__all__]
+    exported = [getattr(module, name) for module in modules for name in module.__all__ if name not in FORWARDING]
     for each in (*exported, WireAdmin, WireClient, WireConsumer, WireGroupAdmin):
         for name, function in inspect.getmembers(each) if inspect.isclass(each) else [("", each)]:
             if inspect.isfunction(function) and not name.startswith("_"):
@@ -53,6 +66,27 @@ async def start(function, **given):
 async def test_string_false_is_rejected(function, flag):
     with pytest.raises(TypeError, match=f"{flag} must be True or False, not the str 'false'"):
         await start(function, **{flag: "false"})
+
+
+def test_string_false_is_rejected_through_the_blocking_api():
+    with Journals.open_sync("memory:") as journals, Wal.open_sync("memory:") as wal, journals.transaction() as txn:
+        journal = journals["orders", "order-7"]
+        calls = [
+            ("backwards", lambda **flag: next(journal.read(**flag))),
+            ("include_outdated", journal.latest_snapshot),
+            ("allow_deleted", lambda **flag: journal.for_writing(int, max, **flag).__enter__()),
+            ("allow_deleted", lambda **flag: txn.for_writing(journal, int, max, **flag).__enter__()),
+            ("follow erasures", lambda **flag: next(journals.subscribe("orders", **flag))),
+            ("erase allow_remnants", partial(journals.purge_expired, "orders")),
+            ("dry_run allow_gaps", partial(journals.accept_log, "orders")),
+            ("follow accept_loss", journals.projection("view", "orders", lambda _event, _txn: None).run),
+            ("create read_only accept_loss", partial(wal.open_region, 1)),
+            ("durable", partial(wal.open_region(1, create=True).mark_deleted, 1, 1)),
+        ]
+        for flags, call in calls:
+            for flag in flags.split():
+                with pytest.raises(TypeError, match=f"{flag} must be True or False"):
+                    call(**{flag: "false"})
 
 
 @pytest.mark.parametrize("wrong", ["0", "no", "Off", "False", "None", " "])
