@@ -101,6 +101,13 @@ def row_counts(cursor, names):
     return counts
 
 
+def logs_cascades(cursor, database):
+    if database != "mysql":
+        return database == "postgresql"
+    cursor.execute("SELECT version()")
+    return tuple(map(int, cursor.fetchone()[0].split(".")[:2])) >= (9, 6)
+
+
 def differences(cursor, name, mirror):
     """Compare a table with the guide's recipe."""
     recipe = {}
@@ -174,7 +181,7 @@ def test_each_table_equals_its_source_or_is_reported_through_migrations_and_a_sn
         assert str(mirrors["to_boolean"].rows()["c"].type) == "bool"
 
         cursor.execute("DELETE FROM filled WHERE id = 9")
-        unseen = set() if database == "postgresql" else {"flagged"}
+        unseen = set() if logs_cascades(cursor, database) else {"flagged"}
         wait_for("d", dict.fromkeys({"filled", "flagged"} - unseen, 1))
         assert differing_tables(unseen) == set()
         assert differences(cursor, "flagged", mirrors["flagged"]) == ([], [(9, 2, False)] if unseen else [])
