@@ -152,7 +152,7 @@ soak: ## half an hour of load: memory, descriptors and P99 stay flat (needs Go)
 
 # Each of these targets runs the rows whose name contains one of its texts.
 ROWS_broker := produce consume end-to-end idle-partitions requests startup memory-idle memory-replay memory-share
-ROWS_transactions := txn-many txn-capacity txn-commit txn-interpreted txn-one txn-workers memory-open cluster-open recovery
+ROWS_transactions := txn-many txn-broker txn-capacity txn-commit txn-fake txn-interpreted txn-one txn-workers memory-open cluster-open recovery
 ROWS_pipeline := spark-
 ROWS_journal := saves projection replicate
 ROWS_journal-spark := replicate-spark

@@ -13,10 +13,10 @@ from contextlib import closing, suppress
 from dataclasses import fields, replace
 from pathlib import Path
 
-from bench.catalog import HEADLINES, ROWS, SECTIONS
+from bench.catalog import HEADLINES, ROWS, SECTIONS, TARGETS
 from bench.report import PAGE, publish, text_table
 from bench.results import Results, results_path
-from bench.rows import Options
+from bench.rows import TRANSACTION_ROUND_FACTOR, Options
 from bench.runner import measure, select
 from tests.peers import PROJECT
 
@@ -48,7 +48,10 @@ def _parser() -> argparse.ArgumentParser:
     add("--no-peer", action="store_false", dest="has_peers", help="measure only exactlog's side")
     rounds = ("--repeat", "--repeats", "--rounds", "--kills")
     add(*rounds, dest="rounds", type=_count, metavar="N", help=f"rounds of each row (default {Options.rounds})")
-    add("--seconds", type=_positive, help=f"length of a side's timed work in a round (default {Options.seconds})")
+    seconds = (
+        f"length of a round (default {Options.seconds}); transactions run {TRANSACTION_ROUND_FACTOR} times as long"
+    )
+    add("--seconds", type=_positive, help=seconds)
     warm_up = f"load on a new Kafka, and the limit of each row's further warm-up (default {Options.warm_up_s})"
     add("--warm-up", "--kafka-warm-up", dest="warm_up_s", type=_positive, metavar="SECONDS", help=warm_up)
     add("--python", type=Path, metavar="PROGRAM", help="run single brokers with another build of this Python version")
@@ -76,6 +79,13 @@ def _parser() -> argparse.ArgumentParser:
             help=f"short for --only spark-{flag}",
         )
     return parser
+
+
+def _publish(results: Results) -> None:
+    try:
+        publish(PROJECT, SECTIONS, HEADLINES, results, targets=TARGETS)
+    except ValueError as error:
+        sys.exit(f"bench: nothing was published, because {error}.")
 
 
 def main(words: Sequence[str]) -> int:
@@ -113,7 +123,7 @@ def main(words: Sequence[str]) -> int:
     print(text_table(rows, results))
     print(f"The results are in {path}.", file=sys.stderr)
     if arguments.markdown:
-        publish(PROJECT, SECTIONS, HEADLINES, results)
+        _publish(results)
     if unfinished:
         print(f"bench: no figures for {' '.join(sorted(unfinished))}. Repeat with --missing.", file=sys.stderr)
     return 1 if unfinished else 0

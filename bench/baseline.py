@@ -54,7 +54,7 @@ ROWS: Final = (
     *(
         Row(
             f"baseline-txn-{protocol}",
-            f"Transactions, 200 franz-go clients, protocol {protocol}",
+            f"Transactions, 200 franz-go clients with quick retries, protocol {protocol}",
             "txn/s",
             on(exactlog(), load),
             on(_baseline, load),

@@ -17,6 +17,7 @@ from bench.jit import MORE_COMPILERS, compiler_seconds
 from bench.latency import EndToEnd
 from bench.librdkafka import WORKERS, produce_orders, transform_exactly_once
 from bench.loads import (
+    BROKER_US,
     COMMIT_P99,
     ONE_CLIENT,
     PACED_RATE,
@@ -31,10 +32,10 @@ from bench.loads import (
 )
 from bench.rows import VALUE, Figures, Row, Run, Session, Side
 from bench.share_consumers import JOB_MS, consume_shared, run_slow_jobs, take_single_jobs
-from bench.systems import KAFKA, UNSYNCED, exactlog, new_kafka, plain_installation
+from bench.systems import KAFKA, UNSYNCED, exactlog, in_memory_fake, new_kafka, plain_installation, shared_broker
 from tests.peers.apache_kafka import ApacheKafka
 
-MANY_PRODUCERS: Final = {protocol: Transactions(200, 50, protocol, lead_in_s=6) for protocol in (2, 1)}
+MANY_PRODUCERS: Final = {protocol: Transactions(200, 50, protocol, has_quick_retries=True) for protocol in (2, 1)}
 LEVEL_RUNS: Final = 3
 LEVEL_GAIN: Final = 1.05
 COMPILER_LOAD_MAX: Final = 0.15
@@ -111,22 +112,39 @@ def _rows(name: str, work: str, unit: str, load: Load, *, warmed_by: tuple[str, 
         yield Row(f"{name}-{suffix}", work, unit, ours, peer, peer_name)
 
 
-_MANY: Final = tuple(_rows("txn-many-2", "Transactions, 200 franz-go clients", "txn/s", MANY_PRODUCERS[2]))
+def _many_producers(protocol: int, work: str) -> Row:
+    """Compare only with Kafka's default, because 200 producers overload a Kafka that syncs."""
+    name = f"txn-many-{protocol}"
+    load = MANY_PRODUCERS[protocol]
+
+    def ours(session: Session) -> Run:
+        return on(exactlog(), partial(load, pid=shared_broker(session).ready["pid"]))(session)
+
+    def peer(session: Session) -> Run:
+        return _on_kafka(name, partial(load, pid=_kafka(session).pid), is_synced=False)(session)
+
+    return Row(f"{name}-default", work, "txn/s", ours, peer, f"{KAFKA}, no sync")
+
+
+_CLIENTS: Final = "200 franz-go clients with quick retries"
+_MANY: Final = _many_producers(2, f"Transactions, {_CLIENTS}")
 _PRODUCE: Final = tuple(_rows("produce", "Produce uncompressed 1 KiB records, franz-go", "records/s", produce))
 
 ROWS: Final = (
-    *_MANY,
+    _MANY,
+    replace(_MANY, name="txn-commit-p99", work=f"Commit P99, {_CLIENTS}", unit="ms", figures=(COMMIT_P99, COMMIT_P99)),
     replace(
-        _MANY[0],
-        name="txn-commit-p99",
-        work="Commit P99, 200 franz-go clients",
-        unit="ms",
-        figures=(COMMIT_P99, COMMIT_P99),
+        _MANY,
+        name="txn-broker-time",
+        work=f"The broker's processor time for a transaction, {_CLIENTS}",
+        unit="µs",
+        figures=(BROKER_US, BROKER_US),
     ),
+    replace(_MANY, name="txn-fake", peer=on(in_memory_fake, MANY_PRODUCERS[2]), peer_name="franz-go's in-memory fake"),
     replace(
-        _MANY[0],
+        _MANY,
         name="txn-interpreted",
-        work=f"{_MANY[0].work}, plain `pip install`",
+        work=f"{_MANY.work}, plain `pip install`",
         ours=on(plain_installation, MANY_PRODUCERS[2]),
     ),
     Row(
@@ -135,7 +153,7 @@ ROWS: Final = (
         "txn/s",
         on(exactlog(), Transactions(200, 50, is_raw=True)),
     ),
-    *_rows("txn-many-1", "Transactions, 200 franz-go clients, protocol 1", "txn/s", MANY_PRODUCERS[1]),
+    _many_producers(1, f"{_MANY.work}, protocol 1"),
     *_rows("txn-one", "Transactions, one franz-go client", "txn/s", ONE_CLIENT),
     *_rows(
         "txn-workers",
@@ -152,9 +170,9 @@ ROWS: Final = (
     ),
     *_rows(
         "end-to-end-groups",
-        "Median latency to 4 confluent-kafka groups, 100 partitions, 1,000 records/s",
+        "Median latency to 4 confluent-kafka groups, 100 partitions, 200 records/s",
         "ms",
-        EndToEnd(partitions=100, rate=1_000, groups=4),
+        EndToEnd(partitions=100, rate=200, groups=4),
     ),
     *_rows(
         "end-to-end-idempotent",

@@ -81,5 +81,14 @@ HEADLINES: Final = (
     "saves-embedded",
     "wal-write",
     "spark-typed",
+    "spark-sink-rate",
 )
 """The rows that the README repeats, if they have a published figure."""
+TARGETS: Final = {
+    "txn-many-2-default": "10,000 transactions a second",
+    "txn-commit-p99": "A commit P99 below 50 ms",
+    "memory-open": "Less than 100 MB",
+    "cluster-open-librdkafka": "A failover within 5 s",
+    "cluster-open-franz-go": "A failover within 5 s",
+}
+"""The rows that the page Performance shows beside the targets for transactions."""

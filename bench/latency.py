@@ -15,7 +15,7 @@ from uuid import uuid4
 from confluent_kafka import OFFSET_END, Consumer, Producer, TopicPartition
 
 from bench.loads import TIMEOUT_S, client_settings, create_topic
-from bench.rows import P99, VALUE, Figures, MeasurementError, p99
+from bench.rows import LAG, LONGEST_WAIT, P99, VALUE, Figures, MeasurementError, p99
 
 _RECORD: Final = struct.Struct("d92x")
 """A value of 100 bytes that starts with the time at which it was sent. Processes share the monotonic clock."""
@@ -74,8 +74,10 @@ class EndToEnd:
             readers = [pool.submit(self._consume, address, topic, count, start) for _ in range(self.groups)]
             start.wait(TIMEOUT_S)
             self._produce(producer, topic, count)
-            latencies = [each for reader in readers for each in reader.result()]
-        return {VALUE: median(latencies), P99: p99(latencies)}
+            by_group = [reader.result() for reader in readers]
+        latencies = [each for group in by_group for each in group]
+        final_lag = max(median(group[len(group) * 3 // 4 :]) for group in by_group)
+        return {VALUE: median(latencies), P99: p99(latencies), LAG: final_lag, LONGEST_WAIT: max(latencies)}
 
     def _produce(self, producer: Producer, topic: str, count: int) -> None:
         began = time.monotonic()

@@ -12,7 +12,7 @@ from typing import Final
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Message, Producer, TopicPartition
 
 from bench.loads import TIMEOUT_S, client_settings, create_topic, delete_topic, end_offset
-from bench.rows import VALUE, Figures, MeasurementError
+from bench.rows import LONGEST_WAIT, VALUE, Figures, MeasurementError, seconds_of
 
 WORKERS: Final = 4
 RECORDS_PER_TRANSACTION: Final = 10
@@ -99,17 +99,17 @@ def transform_exactly_once(address: str, seconds: float) -> Figures:
     context = multiprocessing.get_context("spawn")
     with context.Manager() as manager, ProcessPoolExecutor(WORKERS, context) as pool:
         work = partial(_work, address, source, target, seconds=seconds, start=manager.Barrier(WORKERS))
-        rates = list(pool.map(work, range(WORKERS)))
+        workers = list(pool.map(work, range(WORKERS)))
     delete_topic(address, source)
     delete_topic(address, target)
-    return {VALUE: sum(rates)}
+    return {VALUE: sum(each[VALUE] for each in workers), LONGEST_WAIT: max(each[LONGEST_WAIT] for each in workers)}
 
 
 def _backlog(seconds: float) -> int:
     return round(_BACKLOG_PER_SECOND * seconds)
 
 
-def _work(address: str, source: str, target: str, partition: int, *, seconds: float, start: Barrier) -> float:
+def _work(address: str, source: str, target: str, partition: int, *, seconds: float, start: Barrier) -> Figures:
     """Transform one partition, and return the transactions a second."""
     consumer = Consumer(client_settings(address) | {"group.id": source, "enable.auto.commit": False})
     consumer.assign([TopicPartition(source, partition, OFFSET_BEGINNING)])
@@ -130,13 +130,14 @@ def _work(address: str, source: str, target: str, partition: int, *, seconds: fl
     commit_one()  # the first one also finds the coordinators
     start.wait(TIMEOUT_S)
     count = 1
+    longest_s = 0.0
     began = time.perf_counter()
     while time.perf_counter() - began < seconds and count < _backlog(seconds) // RECORDS_PER_TRANSACTION:
-        commit_one()
+        longest_s = max(longest_s, seconds_of(commit_one))
         count += 1
     rate = (count - 1) / (time.perf_counter() - began)
     (committed,) = consumer.committed(consumer.assignment(), TIMEOUT_S)
     consumer.close()
     if committed.offset != count * RECORDS_PER_TRANSACTION:
         raise MeasurementError(f"{count} transactions committed the offset {committed.offset}")
-    return rate
+    return {VALUE: rate, LONGEST_WAIT: longest_s * 1000}

@@ -20,7 +20,7 @@ from confluent_kafka.admin import (  # type: ignore[attr-defined]  # the package
     OffsetSpec,
 )
 
-from bench.rows import P99, VALUE, Figures, MeasurementError, Run, Session, Side
+from bench.rows import LAG, LONGEST_WAIT, P99, VALUE, Figures, MeasurementError, Run, Session, Side
 from bench.systems import Server
 from tests.peers import PROJECT
 from tests.peers.go_programs import build_go_program
@@ -30,6 +30,7 @@ TIMEOUT_S: Final = 120
 KIB: Final = 1024
 PACED_RATE: Final = 1_000
 COMMIT_P99: Final = "commit_p99_ms"
+BROKER_US: Final = "broker_us"
 
 Load = Callable[[str, float], Figures]
 """Loads the server at an address for about this many seconds."""
@@ -76,15 +77,15 @@ class Transactions:
         protocol: 1 for KIP-98, or 2 for KIP-890.
         is_raw: send bare requests over four shared clients, instead of giving each producer a franz-go client. Never
             compare that with Kafka, which serves one request of a connection at a time.
-        lead_in_s: the untimed start of each run. A new franz-go client that gets a retriable error waits until its
-            metadata is 5 s old, and Kafka returns such errors when many clients start together.
+        has_quick_retries: retry after 1 ms, and refresh metadata that is 50 ms old. By default, a franz-go client that
+            gets a retriable error waits until its metadata is 5 s old, and a busy Kafka returns such errors.
     """
 
     producers: int
     partitions: int
     protocol: int = 2
     is_raw: bool = False
-    lead_in_s: float = 0
+    has_quick_retries: bool = False
 
     @property
     def flags(self) -> dict[str, object]:
@@ -92,16 +93,20 @@ class Transactions:
         shape = {"topic": f"txn-{self.partitions}", "partitions": self.partitions, "size": 100}
         if self.is_raw:
             return {**shape, "conc": self.producers, "raw": True, "tv2": self.protocol == 2, "conns": 4}
-        return {**shape, "conc": self.producers, "maxver": "v3.9" if self.protocol == 1 else ""}
+        version = "v3.9" if self.protocol == 1 else ""
+        return {**shape, "conc": self.producers, "maxver": version, "quick_retries": self.has_quick_retries}
 
     def __call__(self, address: str, seconds: float, **flags: object) -> Figures:
-        """Return the rate, the P99 of a whole transaction, and the P99 of its commit."""
+        """Return the rate and the latencies. With the flag `pid`, also return that process's processor time."""
         unreachable = round(100_000 * (1 + seconds))
-        lead_in_s = min(self.lead_in_s, 2 * seconds)  # a brief run stays brief
-        report = loadgen(
-            "txn", address, **self.flags, **flags, n=unreachable, max=f"{seconds}s", lead_in=f"{lead_in_s}s"
-        )
-        return {VALUE: report["ops_per_s"], P99: report["p99_ms"], COMMIT_P99: report["commit_p99_ms"]}
+        report = loadgen("txn", address, **self.flags, **flags, n=unreachable, max=f"{seconds}s")
+        return {
+            VALUE: report["ops_per_s"],
+            P99: report["p99_ms"],
+            COMMIT_P99: report["commit_p99_ms"],
+            LONGEST_WAIT: report["max_ms"],
+            BROKER_US: report["broker_cpu_s"] * 1e6 / report["ops"],
+        }
 
 
 FIFTY_PRODUCERS: Final = Transactions(50, 4)
@@ -121,15 +126,14 @@ def produce(address: str, seconds: float) -> Figures:
     topic = create_topic(address)
     report = loadgen("produce", address, topic=topic, size=KIB, n=round(150_000 * seconds))
     delete_topic(address, topic)  # a warm-up alone would leave gigabytes
-    return {VALUE: report["records_per_s"]}
+    return {VALUE: report["records_per_s"], LONGEST_WAIT: report["max_ms"]}
 
 
 def produce_paced(address: str, seconds: float) -> Figures:
     """Return the P99 from sending a record to its acknowledgement, at a rate that leaves the server mostly idle."""
     count = round(PACED_RATE * seconds)
-    return {
-        VALUE: loadgen("produce", address, topic="paced", size=KIB, n=count, rate=PACED_RATE, linger="0s")["p99_ms"]
-    }
+    report = loadgen("produce", address, topic="paced", size=KIB, n=count, rate=PACED_RATE, linger="0s")
+    return {VALUE: report["p99_ms"], LAG: report["p50_ms"], LONGEST_WAIT: report["max_ms"]}
 
 
 def consume(address: str, seconds: float, *, min_bytes: int = 1) -> Figures:

@@ -1,6 +1,6 @@
 """The published figures, each with the run that it comes from, so that rows can be measured again one by one."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from statistics import median
 from typing import Final
@@ -67,8 +67,8 @@ def _ratio(row: Row, ours: float, peer: float) -> float:
     return ours / peer if row.is_rate else peer / ours
 
 
-def update(project: Path, rows: Sequence[Row], results: Results) -> dict[str, Entry]:
-    """Replace the entries of the measured rows, and return all entries. A row that failed loses its earlier figure."""
+def updated(project: Path, rows: Sequence[Row], results: Results) -> dict[str, Entry]:
+    """Return the entries, with those of the measured rows replaced. A row that failed loses its earlier figure."""
     path = project / FILE
     stored = msgspec.json.Decoder(Entry).decode_lines(path.read_bytes()) if path.exists() else []
     earlier = {(entry.name, entry.description): entry for entry in stored}
@@ -83,5 +83,8 @@ def update(project: Path, rows: Sequence[Row], results: Results) -> dict[str, En
                 results.date, results.source, results.machine, result.round_s, result.warm_up_s, results.is_quick
             )
             entries[row.name] = Entry(row.name, describe(row), summary, result.remarks, origin)
-    path.write_bytes(msgspec.json.Encoder().encode_lines(entries.values()))
     return entries
+
+
+def store(project: Path, entries: Iterable[Entry]) -> None:
+    (project / FILE).write_bytes(msgspec.json.Encoder().encode_lines(entries))

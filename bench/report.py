@@ -6,11 +6,12 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from bench.chart import Bar, bar_chart
-from bench.published import Entry, Origin, Summary, summarize, update
+from bench.published import Entry, Origin, Summary, store, summarize, updated
 from bench.results import Result, Results
-from bench.rows import Row, Section
+from bench.rows import TRANSACTION_ROUND_FACTOR, Row, Section
 
 PAGE: Final = Path("bench", "RESULTS.md")
+TARGETS_PAGE: Final = Path("docs", "performance.md")
 CHART: Final = Path("docs", "images", "performance.svg")
 BEGIN: Final = "<!-- headlines: `make bench ARGS=--markdown` writes them -->"
 END: Final = "<!-- end of headlines -->"
@@ -82,27 +83,41 @@ def text_table(rows: Sequence[Row], results: Results) -> str:
     return "\n".join([*lines, *_remarks(result for _, result in known), *failures])
 
 
-def publish(project: Path, sections: Sequence[Section], headlines: Sequence[str], results: Results) -> None:
+def publish(
+    project: Path,
+    sections: Sequence[Section],
+    headlines: Sequence[str],
+    results: Results,
+    *,
+    targets: Mapping[str, str] | None = None,
+) -> None:
     """Write the default rows' results into a checkout, beside the published figures of the rows that did not run.
 
     Raises:
-        ValueError: the README lacks its markers.
+        ValueError: a page lacks its markers, or the headlines would come from several runs. Nothing is written.
     """
-    before, begin, rest = (project / "README.md").read_text(encoding="utf-8").partition(BEGIN)
-    _, end, after = rest.partition(END)
-    if not begin or not end:
-        raise ValueError(f"README.md has no {BEGIN} ... {END}")
     rows = [row for section in sections for row in section.rows if row.is_default]
-    entries = update(project, rows, results)
+    entries = updated(project, rows, results)
     lines = {row.name: _line(row, entries[row.name].summary) for row in rows if row.name in entries}
     origins = sorted(dict.fromkeys(entry.origin for entry in entries.values()), key=lambda origin: origin.date)
     runs = {name: str(origins.index(entry.origin) + 1) for name, entry in entries.items()}
     warning = [SMOKE_RUN] if any(origin.is_quick for origin in origins) else []
 
     shown = [name for name in headlines if name in entries]
-    table: list[Sequence[str]] = [(*HEADING[1:7], "Run"), *((*lines[name][1:7], runs[name]) for name in shown)]
+    if len({runs[name] for name in shown}) > 1:
+        raise ValueError(f"the README's rows must come from one run. Measure them with `--only {' '.join(headlines)}`")
+    table: list[Sequence[str]] = [HEADING[1:7], *(lines[name][1:7] for name in shown)]
     blocks = [*warning, _markdown(table, text_columns=3), *_remarks(entries[name] for name in shown)]
-    (project / "README.md").write_text("\n\n".join([before + begin, *blocks, end + after]), encoding="utf-8")
+    pages = {project / "README.md": _with_headlines(project / "README.md", blocks)}
+    if targets:
+        measured = [(target, lines[name]) for name, target in targets.items() if name in lines]
+        table = [("Target", "Work", "Measured")]
+        table += [(target, cells.work, f"{cells.ours} {cells.unit}") for target, cells in measured]
+        blocks = [*warning, _markdown(table, text_columns=2)]
+        pages[project / TARGETS_PAGE] = _with_headlines(project / TARGETS_PAGE, blocks)
+    store(project, entries.values())
+    for page, text in pages.items():
+        page.write_text(text, encoding="utf-8")
 
     blocks = ["# Benchmark results", *warning, WRITTEN_BY, _circumstances(origins, rows, entries, results), LEGEND]
     for title, joined in groupby(sections, lambda section: section.title):
@@ -117,12 +132,22 @@ def publish(project: Path, sections: Sequence[Section], headlines: Sequence[str]
     (project / CHART).write_text(bar_chart(bars, warning=" ".join(warning).strip("*")), encoding="utf-8")
 
 
+def _with_headlines(page: Path, blocks: Sequence[str]) -> str:
+    """Return the text of a page with these blocks between its markers."""
+    before, begin, rest = page.read_text(encoding="utf-8").partition(BEGIN)
+    _, end, after = rest.partition(END)
+    if not begin or not end:
+        raise ValueError(f"{page.name} has no {BEGIN} ... {END}")
+    return "\n\n".join([before + begin, *blocks, end + after])
+
+
 def _circumstances(
     origins: Sequence[Origin], rows: Sequence[Row], entries: Mapping[str, Entry], results: Results
 ) -> str:
     facts = {
         f"Run {index}": f"on {origin.date}, {origin.source}. {origin.machine}. "
-        f"A rate is timed for {origin.round_s:g} s, and Kafka's first warm-up takes {origin.warm_up_s:g} s"
+        f"A rate is timed for {origin.round_s:g} s, transactions for {origin.round_s * TRANSACTION_ROUND_FACTOR:g} s, "
+        f"and Kafka's first warm-up takes {origin.warm_up_s:g} s"
         for index, origin in enumerate(origins, 1)
     }
     missing = [row.name for row in rows if row.name not in entries]

@@ -16,6 +16,12 @@ VALUE: Final = "value"
 """The key of a side's main figure."""
 P99: Final = "p99_ms"
 """The key of the P99 latency that belongs to the main figure, if the work has one."""
+LONGEST_WAIT: Final = "longest_wait_ms"
+"""The key of the slowest operation's latency, which reveals a stall."""
+LAG: Final = "lag_ms"
+"""The key of the time by which a side is behind a load of a fixed rate, which reveals an overload."""
+TRANSACTION_ROUND_FACTOR: Final = 5
+"""Transactions are timed for this many times as long as other work, because their rate varies from second to second."""
 
 
 class MeasurementError(Exception):
@@ -98,6 +104,10 @@ class Row:
     @property
     def is_rate(self) -> bool:
         return self.unit.endswith("/s")
+
+    def round_s(self, options: Options) -> float:
+        times_transactions = self.unit == "txn/s" or self.name.startswith("txn-")
+        return options.seconds * (TRANSACTION_ROUND_FACTOR if times_transactions else 1)
 
 
 @dataclass(frozen=True)

@@ -9,9 +9,26 @@ from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
 from statistics import median
 from types import FrameType
+from typing import Final
 
 from bench.results import Result, Series
-from bench.rows import P99, VALUE, Figures, MeasurementError, Options, Row, Run, Section, Session, Side
+from bench.rows import (
+    LAG,
+    LONGEST_WAIT,
+    P99,
+    VALUE,
+    Figures,
+    MeasurementError,
+    Options,
+    Row,
+    Run,
+    Section,
+    Session,
+    Side,
+)
+
+STALL_MS: Final = 2_000
+OVERLOAD_MS: Final = 250
 
 
 def select(rows: Sequence[Row], texts: Sequence[str]) -> list[Row]:
@@ -69,7 +86,8 @@ def _sides(rows: Sequence[Row], *, has_peers: bool = True) -> list[Side]:
 
 def _measure_batch(rows: Sequence[Row], session: Session) -> list[Result]:
     options, limit_s = session.options, max(row.timeout_s for row in rows)
-    timeout_s = limit_s and limit_s + round(3 * options.warm_up_s + 3 * options.seconds)
+    round_s = max(row.round_s(options) for row in rows)
+    timeout_s = limit_s and limit_s + round(3 * options.warm_up_s + 3 * round_s)
     sides = _sides(rows, has_peers=options.has_peers)
     runs: dict[Side, Run] = {}
     rounds: dict[Side, list[Figures]] = {side: [] for side in sides}
@@ -84,7 +102,7 @@ def _measure_batch(rows: Sequence[Row], session: Session) -> list[Result]:
             if side not in errors:
                 os.sync()  # one side's dirty pages must not slow the next
                 with _guarded(side, errors, timeout_s):
-                    rounds[side].append(_round(runs[side], options.seconds, is_repeated=has_rate))
+                    rounds[side].append(_round(runs[side], round_s, is_repeated=has_rate))
 
     def result(row: Row) -> Result:
         if error := next((errors[side] for side in _sides([row]) if side in errors), None):
@@ -93,9 +111,24 @@ def _measure_batch(rows: Sequence[Row], session: Session) -> list[Result]:
         peer = _series(rounds[row.peer], row.figures[1]) if row.peer in rounds and row.peer is not None else None
         if peer is not None and min(peer.values) <= 0:
             return Result(error="the peer's figure is zero")
-        return Result(ours, peer, options.seconds, tuple(session.remarks), warm_up_s=options.warm_up_s)
+        troubles = [
+            f"In `{row.name}`, {name} {trouble}, so the row has no ratio."
+            for name, side in (("exactlog", row.ours), ("the peer", row.peer))
+            if side is not None and (trouble := _trouble(rounds.get(side, ())))
+        ]
+        remarks = (*session.remarks, *troubles)
+        return Result(ours, None if troubles else peer, options.seconds, remarks, warm_up_s=options.warm_up_s)
 
     return [result(row) for row in rows]
+
+
+def _trouble(rounds: Sequence[Figures]) -> str | None:
+    """Describe a stall or an overload in any round. A figure then depends on a timeout, or on the round's length."""
+    for key, limit_ms, verb in ((LAG, OVERLOAD_MS, "fell behind by"), (LONGEST_WAIT, STALL_MS, "stalled for")):
+        worst_ms = max((figures.get(key, 0) for figures in rounds), default=0)
+        if worst_ms >= limit_ms:
+            return f"{verb} {worst_ms / 1000:.1f} s"
+    return None
 
 
 def _round(run: Run, seconds: float, *, is_repeated: bool) -> Figures:

@@ -17,6 +17,7 @@ from demo.served_broker import ServedBroker
 from exactlog.compiled import CHOOSE_BUILD
 from tests.peers import PROJECT
 from tests.peers.apache_kafka import KAFKA_VERSION, ApacheKafka
+from tests.peers.go_programs import build_go_program
 
 KAFKA: Final = f"Kafka {KAFKA_VERSION}"
 KAFKA_HEAP: Final = "1g"  # the default of Kafka's start script
@@ -82,6 +83,14 @@ def new_kafka(properties: Mapping[str, str] | None = None, java_options: Sequenc
     kafka = ApacheKafka(heap=KAFKA_HEAP, properties=properties, more_options=java_options)
     kafka.remove_folder = _remove_at_exit
     return kafka
+
+
+def in_memory_fake(session: Session) -> str:
+    """Start franz-go's fake broker, which neither stores nor replicates. It exits when its input is closed."""
+    program = build_go_program(PROJECT / "bench" / "kfake")
+    fake = session.enter_context(subprocess.Popen([program], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
+    assert fake.stdout is not None
+    return fake.stdout.readline().strip()
 
 
 def processor_ms(pid: int) -> float:

@@ -5,7 +5,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from bench.report import BEGIN, CHART, END, PAGE, SMOKE_RUN, line, publish
+from bench.report import BEGIN, CHART, END, PAGE, SMOKE_RUN, TARGETS_PAGE, line, publish
 from bench.results import Result, Results, Series, results_path
 from bench.rows import Options, Row, Section
 from tests.peers import PROJECT
@@ -53,7 +53,7 @@ def test_pages_have_the_default_rows_and_name_those_without_figures(project):
     for fact in ("commit 1234", "2 cores", "timed for 2 s", "**Failed:** `fails`.", "**Not run:** `skipped`."):
         assert fact in page
     assert readme.startswith(f"before\n\n{BEGIN}\n\n| Work |")
-    assert readme.endswith(f"--: |\n| <b> | Kafka | txn/s | 600 | 200 | 3.00x | 1 |\n\n{END}\n\nafter\n")
+    assert readme.endswith(f"--: |\n| <b> | Kafka | txn/s | 600 | 200 | 3.00x |\n\n{END}\n\nafter\n")
     assert {"<a>", "<b>", "3.00x"} <= set(ET.fromstring((project / CHART).read_text()).itertext())
 
 
@@ -62,12 +62,33 @@ def test_remeasured_row_is_published_beside_an_earlier_one_and_each_names_its_ru
     unlevel = Result(Series([1]), Series([4]), remarks=("Not level.",))
     publish(project, sections, [], Results("commit 1", "2 cores", "2026-01-02", False, {"a": unlevel, "b": unlevel}))
 
-    publish(project, sections, ["a", "b"], Results("commit 2", "4 cores", "2026-01-03", False, {"a": MEASURED}))
+    publish(project, sections, ["b"], Results("commit 2", "4 cores", "2026-01-03", False, {"a": MEASURED}))
 
     page, readme = (project / PAGE).read_text(), (project / "README.md").read_text()
     assert "**Run 1:** on 2026-01-02, commit 1. 2 cores." in page
     assert "**Run 2:** on 2026-01-03, commit 2. 4 cores." in page
-    assert "| 3.00x | 2 |\n| <b> | Kafka | txn/s | 1.00 | 4.00 | 0.25x | 1 |\n\nNot level." in readme
+    assert "| 3 | 2 |\n| `b` | <b> | Kafka | txn/s | 1.00 | 4.00 | 0.25x |  |  | 1 | 1 |\n\nNot level." in page
+    assert "| <b> | Kafka | txn/s | 1.00 | 4.00 | 0.25x |\n\nNot level." in readme
+
+
+def test_headlines_of_two_runs_are_rejected_and_nothing_is_written(project):
+    sections = [Section("Broker", [row("a"), row("b")])]
+    publish(project, sections, ["a", "b"], Results("commit 1", "", "", False, {"a": MEASURED, "b": MEASURED}))
+    before = {path: path.read_bytes() for path in project.rglob("*.*")}
+
+    with pytest.raises(ValueError, match="--only a b"):
+        publish(project, sections, ["a", "b"], Results("commit 2", "", "", False, {"a": MEASURED}))
+
+    assert {path: path.read_bytes() for path in project.rglob("*.*")} == before
+
+
+def test_targets_are_published_beside_their_figures(project):
+    (project / TARGETS_PAGE).write_text(f"{BEGIN}{END}")
+    results = Results("", "", "", False, {"a": MEASURED})
+
+    publish(project, [Section("Broker", [row("a")])], [], results, targets={"a": "1,000 a second"})
+
+    assert "| 1,000 a second | <a> | 600 txn/s |" in (project / TARGETS_PAGE).read_text()
 
 
 @pytest.mark.parametrize(
@@ -96,8 +117,9 @@ def test_readme_without_markers_is_rejected_and_left_unchanged(project):
     assert (project / "README.md").read_text() == "# Nothing\n"
 
 
-def test_project_readme_has_the_markers():
-    assert END in (PROJECT / "README.md").read_text().partition(BEGIN)[2]
+@pytest.mark.parametrize("page", ["README.md", TARGETS_PAGE])
+def test_project_page_has_the_markers(page):
+    assert END in (PROJECT / page).read_text().partition(BEGIN)[2]
 
 
 def test_saved_results_load_unchanged(tmp_path):

@@ -20,10 +20,10 @@ def test_p99_of_many_samples_is_near_the_largest():
 
 @pytest.mark.slow
 def test_every_row_can_be_selected_alone_and_every_headline_is_published():
-    from bench.catalog import HEADLINES, ROWS
+    from bench.catalog import HEADLINES, ROWS, TARGETS
 
     assert [row.name for row in ROWS if select(ROWS, [row.name]) != [row]] == []
-    assert set(HEADLINES) <= {row.name for row in ROWS if row.is_default}
+    assert {*HEADLINES, *TARGETS} <= {row.name for row in ROWS if row.is_default}
 
 
 @pytest.mark.slow

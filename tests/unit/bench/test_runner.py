@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from bench.results import Series
-from bench.rows import P99, VALUE, Options, Row, Section
+from bench.rows import LAG, LONGEST_WAIT, P99, VALUE, Options, Row, Section
 from bench.runner import measure, select
 
 
@@ -52,6 +52,36 @@ def test_rate_of_short_work_is_the_median_of_the_passes_that_fill_the_round(monk
     results = results_of(Row("a", "", "rows/s", side(1, 9, 2, 100, calls=calls)), rounds=1, seconds=3)
 
     assert results["a"].ours.values == [2]
+
+
+def test_transactions_are_timed_for_fifteen_seconds():
+    def length(_session):
+        return lambda seconds: {VALUE: seconds}
+
+    assert results_of(Row("txn-commit", "", "ms", length), rounds=1)["txn-commit"].ours.values == [15]
+    assert results_of(Row("other", "", "ms", length), rounds=1)["other"].ours.values == [3]
+
+
+@pytest.mark.parametrize(
+    ("figures", "trouble"), [({LONGEST_WAIT: 5_052}, "stalled for 5.1 s"), ({LAG: 1_059}, "fell behind by 1.1 s")]
+)
+def test_stall_or_overload_of_either_side_in_one_round_leaves_no_ratio(figures, trouble):
+    def troubled(_session):
+        rounds = [{}, figures, {}]
+        return lambda _seconds: {VALUE: 1} | rounds.pop()
+
+    def steady(_session):
+        return lambda _seconds: {VALUE: 2, LONGEST_WAIT: 300, LAG: 30}
+
+    results = results_of(
+        Row("a", "", "", steady, troubled), Row("b", "", "", troubled, steady), Row("c", "", "", steady, steady)
+    )
+
+    assert [(each.ours.values[0], each.peer, each.remarks) for each in results.values()] == [
+        (2, None, (f"In `a`, the peer {trouble}, so the row has no ratio.",)),
+        (1, None, (f"In `b`, exactlog {trouble}, so the row has no ratio.",)),
+        (2, Series([2, 2, 2]), ()),
+    ]
 
 
 def test_failing_side_fails_only_its_own_rows():
