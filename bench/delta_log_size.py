@@ -7,6 +7,7 @@ checkpoints are sparse files of the same size, which lists a whole week of remov
 
 import json
 import os
+import sys
 import time
 from bisect import bisect
 from functools import partial
@@ -162,9 +163,14 @@ def _log_size(session: Session, *, is_paced: bool) -> Run:
         tables = (DeltaTable(month.root, version=version) for version in read)
         counts = [[table.to_pyarrow_dataset().to_table(columns=["quantity"]).num_rows for table in tables]]
         if session.options.has_peers and not session.options.is_quick:
-            with running_delta_sql(Path(folder)) as sql:
+            # On a local disk, Spark lists the whole log for every 1,000 versions that it searches for a checkpoint.
+            with running_delta_sql(Path(folder), java_options=("-XX:+UseSerialGC", "-Xms4g", "-Xmx4g")) as sql:
                 query = f"SELECT sum(quantity) FROM delta.`{month.root}`"
-                counts.append([sql(text)[0][0] for text in (query, f"{query} VERSION AS OF {read[1]}")])
+                counts.append([])
+                for version, text in zip(read, (query, f"{query} VERSION AS OF {read[1]}"), strict=True):
+                    began = time.monotonic()
+                    counts[-1].append(sql(text)[0][0])
+                    print(f"Spark read version {version:,} in {time.monotonic() - began:.0f} s", file=sys.stderr)
     if any(found != [month.rows[version] for version in read] for found in counts):
         raise MeasurementError(f"the readers found {counts} rows in the versions {read}")
     return lambda _: figures

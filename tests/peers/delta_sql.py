@@ -3,7 +3,7 @@
 import json
 import os
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -27,13 +27,15 @@ _SETTINGS = {
 
 
 @contextmanager
-def running_delta_sql(folder: Path) -> Iterator[Callable[[str], list[list[Any]]]]:
+def running_delta_sql(
+    folder: Path, *, java_options: Sequence[str] = (*QUICK_START, "-Xmx1g")
+) -> Iterator[Callable[[str], list[list[Any]]]]:
     """Yield a function that runs a statement and returns its rows. Raises `PeerMissingError` or `RuntimeError`."""
     require_tools("java", "javac")
     jars = jars_of_pom("delta-sql", _SOURCES / "pom.xml")
     options = [f"--add-opens=java.base/{name}=ALL-UNNAMED" for name in _OPENED]
     options += [f"-Dspark.{name}={value}" for name, value in _SETTINGS.items()]
-    command = ["java", *QUICK_START, "-Xmx1g", *options, "-cp", f"{jars}/*", str(_SOURCES / "DeltaSql.java")]
+    command = ["java", *java_options, *options, "-cp", f"{jars}/*", str(_SOURCES / "DeltaSql.java")]
     environment = os.environ | {"SPARK_LOCAL_IP": "127.0.0.1", "SPARK_LOCAL_DIRS": str(folder)}
     with subprocess.Popen(
         command, cwd=folder, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
