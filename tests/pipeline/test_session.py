@@ -4,6 +4,8 @@ import os
 import subprocess
 import sys
 import textwrap
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -125,6 +127,23 @@ def test_default_settings_are_applied(spark):
     )
     assert spark.conf.get("spark.sql.session.timeZone") == "UTC"
     assert int(spark.conf.get("spark.sql.shuffle.partitions")) == os.cpu_count()
+
+
+@pytest.mark.parametrize(("folder", "has_sockets"), [("short", True), ("long" * 20, False)])
+def test_local_workers_use_private_unix_sockets_if_the_path_fits(folder, has_sockets):
+    program = """
+        import tempfile
+        from pathlib import Path
+        from exactlog.pipeline import session
+        print(session("local[1]").sparkContext.range(3).sum())
+        (directory,) = Path(tempfile.gettempdir()).glob("spark-*")
+        print(oct(directory.stat().st_mode & 0o777), any(path.is_socket() for path in directory.iterdir()))
+    """
+    with TemporaryDirectory(prefix=folder, dir="/tmp") as temporary:
+        done = run_program(program, TMPDIR=temporary)
+
+        assert done.stdout == f"3\n0o700 {has_sockets}\n", done.stderr
+        assert list(Path(temporary).glob("spark-*")) == []
 
 
 def test_format_is_registered(spark, tmp_path):

@@ -1,10 +1,13 @@
 """Creates Spark sessions that are configured for exactlog."""
 
+import atexit
 import logging
 import os
 import re
 import shlex
+import shutil
 import sys
+import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -52,6 +55,9 @@ SETTINGS: Final[Mapping[str, str]] = {
 """The default settings of a session. The caller's settings override them."""
 
 _CHECKPOINT_MANAGER: Final = "spark.sql.streaming.checkpointFileManagerClass"
+_UNIX_SOCKETS: Final = "spark.python.unix.domain.socket.enabled"
+_SOCKET_DIRECTORY: Final = "spark.python.unix.domain.socket.dir"
+_SOCKET_DIRECTORY_BYTES_MAX: Final = 58  # The path of a socket has about 100 bytes, of which Spark's name takes 43.
 
 _LOCAL_SETTINGS: Final[Mapping[str, str]] = {
     # Spark's default of 200 shuffle partitions suits a cluster, not one machine.
@@ -224,11 +230,30 @@ def _configuration(master: str | None, app_name: str, wanted: Mapping[str, str])
     is_local = master is not None and master.startswith("local")
     for name, value in {**SETTINGS, **(_LOCAL_SETTINGS if is_local else {})}.items():
         conf.setIfMissing(name, value)
+    if is_local and sys.platform == "linux" and not conf.contains(_UNIX_SOCKETS):
+        _use_unix_sockets(conf)
     # Spark's default manager adds 45 to 55 ms to each micro-batch on a local file system.
     conf.setIfMissing(_CHECKPOINT_MANAGER, f"{checkpoint_package()}.FileSystemBasedCheckpointFileManager")
     if master is not None:
         conf.setMaster(master)
     return conf
+
+
+def _use_unix_sockets(conf: "SparkConf") -> None:
+    """Connect the JVM to Python without TCP, where Linux delays an acknowledgement by 40 ms in each task.
+
+    Spark does not authenticate these connections, so the sockets get a private directory. Spark 4.0 ignores this.
+    """
+    directory = tempfile.mkdtemp(prefix="spark-")
+    atexit.register(_remove_own, directory, os.getpid())
+    if directory.isascii() and len(directory) <= _SOCKET_DIRECTORY_BYTES_MAX:
+        conf.set(_UNIX_SOCKETS, "true")
+        conf.setIfMissing(_SOCKET_DIRECTORY, directory)
+
+
+def _remove_own(directory: str, owner_pid: int) -> None:
+    if os.getpid() == owner_pid:  # A forked child also runs the exit handlers.
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 def _include_wheels(context: "SparkContext") -> None:
