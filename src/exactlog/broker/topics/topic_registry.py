@@ -42,7 +42,6 @@ from exactlog.storage.runtime import SYSTEM, Runtime
 
 _logger = logging.getLogger(__name__)
 
-_OPENING_THREADS = 4
 _TOPICS_PER_TURN = 100  # Checking them occupies the event loop for a few milliseconds.
 _RECOVERY_SECONDS_BOUNDS = [0.001, 0.01, 0.1, 0.5, 1.0, 5.0, 30.0]
 
@@ -87,6 +86,7 @@ class TopicRegistry:
 
     damage_hint = ""
     """Replaces the advice that is logged for a partition that cannot be opened."""
+    opening_thread_count = 4
 
     def __init__(
         self,
@@ -118,7 +118,7 @@ class TopicRegistry:
         self.on_sync_failed: Callable[[str], None] | None = None
         """Stops the broker. Without that, a restart would recover a partition from pages that are not on disk."""
         self._catalog_thread = runtime.thread_pool(1, thread_name_prefix="exactlog-catalog")
-        self._opening_threads = runtime.thread_pool(_OPENING_THREADS, thread_name_prefix="exactlog-open")
+        self._opening_threads = runtime.thread_pool(self.opening_thread_count, thread_name_prefix="exactlog-open")
         self._opening_jobs = make_job_runner(self._opening_threads)
         self._changing = asyncio.Lock()
         self._on_deleted: list[Callable[[Topic], None]] = []

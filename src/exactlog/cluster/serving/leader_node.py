@@ -40,6 +40,8 @@ _PREPARE_S_MAX: Final = 3.0
 
 class _LeaderTopics(TopicRegistry):
     damage_hint = "No reachable member has an intact copy. Start the members that are down; it is then opened again."
+    opening_thread_count = 1
+    """A leader's recoveries do not wait for syncs, so more threads would only compete for the interpreter lock."""
 
     def _discard_interrupted(self, entry: CatalogTopic, indexes: range) -> None:
         """Delete the files in shared entries, because a rename makes every member sync its directory twice.
