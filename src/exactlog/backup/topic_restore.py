@@ -11,6 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.backup.cut import Progress
+from exactlog.backup.group_restore import GroupOffsets, offsets_after_restore
 from exactlog.backup.reader import BackupReader
 from exactlog.backup.restore import restore_cut
 from exactlog.backup.work_directory import work_directory
@@ -20,6 +21,7 @@ from exactlog.core.backup.backup_format import Manifest, StoredTopic
 from exactlog.core.config.definition import nearest_name_hint
 from exactlog.core.journal.event_journal_format import ACTION_HEADER
 from exactlog.core.model.errors import DamageError, NotFoundError, UnsupportedError
+from exactlog.core.model.topic_name import CONSUMER_OFFSETS
 from exactlog.storage.deltalog.table_reader import TableReader, open_table
 
 _BYTES_PER_WRITE: Final = 4 * 1024 * 1024
@@ -39,10 +41,11 @@ _WHILE_WRITING: Final = {
 
 
 class DownloadedTopic(Struct, frozen=True):
-    """A topic of a cut, with a table for each partition."""
+    """A topic of a cut, with a table for each partition, and the offsets that its groups get."""
 
     stored: StoredTopic
     tables: dict[int, TableReader]
+    groups: GroupOffsets
 
 
 def find_cut_with(reader: BackupReader, topic: str, numbers: Sequence[int], progress: Progress) -> Manifest:
@@ -86,22 +89,31 @@ def find_cut_with_predecessor(reader: BackupReader, topic: str, numbers: range) 
 
 @contextmanager
 def downloaded_topic(
-    reader: BackupReader, manifest: Manifest, topic: str, *, work_dir: Path | None, progress: Progress
+    reader: BackupReader,
+    manifest: Manifest,
+    topic: str,
+    *,
+    work_dir: Path | None,
+    progress: Progress,
+    with_groups: bool = False,
 ) -> Iterator[DownloadedTopic]:
     """Restore a topic into a temporary directory. Raises as `restore_backup`, or `UnsupportedError` for a journal."""
-    entries = tuple(entry for entry in manifest.partitions if entry.topic == topic)
+    own = [entry for entry in manifest.partitions if entry.topic == topic]
+    of_offsets = [entry for entry in manifest.partitions if with_groups and entry.topic == CONSUMER_OFFSETS]
+    entries = (*own, *of_offsets)
     with reader.reading(manifest):
         stored = next(each for each in reader.catalog(manifest).topics if each.name == topic)
         size_bytes = sum(extent.file_bytes for entry in entries for extent in reader.partition(entry).extents())
     with work_directory(work_dir, prefix="exactlog-restore-") as directory:
         restore_cut(reader, replace(manifest, partitions=entries, size_bytes=size_bytes), Path(directory), progress)
-        tables = {entry.partition: open_table(Path(directory, entry.directory)) for entry in entries}
+        tables = {entry.partition: open_table(Path(directory, entry.directory)) for entry in own}
         if any(map(_is_event_journal, tables.values())):
             raise UnsupportedError(
                 f"topic {topic} holds an event journal, which refers to offsets that this restore would change",
                 hint=f"Restore cut {manifest.number} with --data-dir, serve it, and run `exactlog journal copy`.",
             )
-        yield DownloadedTopic(stored, tables)
+        offset_logs = [open_table(Path(directory, entry.directory)) for entry in of_offsets]
+        yield DownloadedTopic(stored, tables, offsets_after_restore(stored, tables, offset_logs))
 
 
 async def create_for_restore(client: Client, topic: DownloadedTopic, name: str) -> None:

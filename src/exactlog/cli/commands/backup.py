@@ -13,6 +13,7 @@ import msgspec
 
 from exactlog.backup import CutSummary, create_backup, list_cuts, restore_backup, verify_backup
 from exactlog.backup.cut import Progress as ProgressCallback
+from exactlog.backup.group_restore import commit_groups, require_stopped
 from exactlog.backup.location import open_store
 from exactlog.backup.reader import BackupReader
 from exactlog.backup.topic_restore import (
@@ -203,17 +204,26 @@ def _restore_topic(
             )
     with ExitStack() as files:
         with _progress(settings, "bytes") as progress:
-            found = files.enter_context(downloaded_topic(reader, manifest, topic, work_dir=work_dir, progress=progress))
+            found = files.enter_context(
+                downloaded_topic(
+                    reader, manifest, topic, work_dir=work_dir, progress=progress, with_groups=name == topic
+                )
+            )
+        run_with_client(settings, lambda client: require_stopped(client, found.groups))
         run_with_client(settings, lambda client: create_for_restore(client, found, name))
         try:
             with _progress(settings, "partitions") as progress:
                 count = run_with_client(settings, lambda client: write_records(client, found, name, progress))
+            groups = run_with_client(settings, lambda client: commit_groups(client, name, found.groups, settings.say))
         except BaseException:
             # Newer cuts hold the incomplete topic, so the next attempt must name this cut.
             settings.say(f"topic {name} may be incomplete; delete it, and restore again with --cut {manifest.number}")
             raise
     summary = CutSummary.of(manifest)
-    return {"cut": summary.cut, "time": summary.time, "topic": name, "partitions": len(found.tables), "records": count}
+    if groups:
+        settings.say(f"the topic's groups have their positions of {summary.time}, and repeat what they handled later")
+    counts = {"partitions": len(found.tables), "records": count, "groups": groups}
+    return {"cut": summary.cut, "time": summary.time, "topic": name, **counts}
 
 
 async def _require_new_topic(client: Client, name: str) -> None:

@@ -75,8 +75,10 @@ class Start:
             return stored.position, []
         offset = group.position.offset
         if not group.has_database:
+            is_same_topic = stored.position.topic_id in {None, self._history.topic_id}
+            cause = f"or has run without the database, and {reached}" if is_same_topic else "in a restored or new topic"
             self._report(
-                f"the group was reset to offset {offset}, or has run without the database, and {reached}",
+                f"the group was reset to offset {offset}, {cause}",
                 f"To continue at offset {offset}, run once with accept_loss=True. The handler then writes the rows of "
                 "all later records, even if the database has them.",
             )
@@ -109,7 +111,8 @@ class Start:
     def _report_change(self, change: LogChange) -> None:
         hint = "To accept the loss and continue, run once with accept_loss=True"
         if change.kind.is_other_log:
-            self._report(change.reason, f"{hint}.")
+            effect = f"It then handles every record from offset {change.resume.offset} on, even a copy of an old one"
+            self._report(change.reason, f"{hint}. {effect}.")
             return
         if self._job.database is None:
             target = f"{shlex.quote(self._job.group)} {self._topic}:{self._index}"

@@ -1,0 +1,124 @@
+"""Restores the groups' offsets in a restored topic, because a broker deletes them with the topic.
+
+Without them, a processor would handle every record again, and a load or a sink would write its rows again.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping
+from typing import TypeAlias
+
+from msgspec.structs import replace
+
+from exactlog.client.ports import Client
+from exactlog.core.backup.backup_format import StoredTopic
+from exactlog.core.group.group_record import OffsetCommitRecord, decode_record
+from exactlog.core.group.limits import is_sink_record
+from exactlog.core.group.requests import CommittedOffset
+from exactlog.core.group.share.redrive_progress_format import RedriveProgress, decode_redrive_progress, encode_skipped
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import KafkaError
+from exactlog.core.model.ids import ZERO_UUID, Offset, TopicPartition
+from exactlog.storage.deltalog.table_reader import TableReader
+
+GroupOffsets: TypeAlias = Mapping[str, Mapping[TopicPartition, CommittedOffset]]
+_ByGroup: TypeAlias = dict[str, CommittedOffset]
+
+
+def offsets_after_restore(
+    topic: StoredTopic, tables: Mapping[int, TableReader], offset_logs: Iterable[TableReader]
+) -> GroupOffsets:
+    """Return each group's offsets in a topic whose committed records are written again from offset 0."""
+    stored = _stored_offsets(topic, offset_logs)
+    groups: defaultdict[str, dict[TopicPartition, CommittedOffset]] = defaultdict(dict)
+    for index, table in tables.items():
+        for group_id, committed in _renumbered(stored[index], table).items():
+            groups[group_id][TopicPartition(topic.name, index)] = committed
+    return groups
+
+
+async def require_stopped(client: Client, groups: GroupOffsets) -> None:
+    """Raise `KafkaError` if an exactly-once group has members, which would start before it has its offsets again."""
+    exact = {group_id for group_id, offsets in groups.items() if _is_transactional(offsets)}
+    listed = await client.list_groups() if exact else ()
+    if running := [each.group_id for each in listed if each.group_id in exact and each.state not in {"Empty", "Dead"}]:
+        raise KafkaError(
+            ErrorCode.NON_EMPTY_GROUP,
+            f"nothing was restored, because these groups would handle the topic's records again: {', '.join(running)}",
+            hint="Stop their workers until the restore has finished. A killed worker leaves after its session timeout.",
+        )
+
+
+async def commit_groups(client: Client, topic: str, groups: GroupOffsets, warn: Callable[[str], None]) -> int:
+    """Commit the offsets, and return the number of groups for which the broker accepted them."""
+    count = 0
+    for group_id, offsets in sorted(groups.items()):
+        try:
+            await _commit(client, topic, group_id, offsets)
+        except KafkaError as error:
+            effect = "its loads or batches can be written again" if is_sink_record(group_id) else "it starts again"
+            wanted = ", ".join(f"{place} at {committed.offset}" for place, committed in offsets.items())
+            warn(f"the offsets of group {group_id} ({wanted}) were not restored, so {effect}: {error}")
+        else:
+            count += 1
+    return count
+
+
+async def _commit(client: Client, topic: str, group_id: str, offsets: Mapping[TopicPartition, CommittedOffset]) -> None:
+    if not _is_transactional(offsets):
+        await client.commit_offsets(group_id, {place: committed.offset for place, committed in offsets.items()})
+        return
+    async with client.transactional_producer(f"exactlog-restore-{topic}") as producer, producer.transaction():
+        for place, committed in offsets.items():
+            await producer.send_offsets(group_id, {place: committed.offset}, metadata=committed.metadata)
+
+
+def _is_transactional(offsets: Mapping[TopicPartition, CommittedOffset]) -> bool:
+    """Return whether a group commits in transactions. Only sinks and redrives keep their metadata, and both do."""
+    return any(committed.is_transactional or committed.metadata for committed in offsets.values())
+
+
+def _stored_offsets(topic: StoredTopic, offset_logs: Iterable[TableReader]) -> defaultdict[int, _ByGroup]:
+    stored: defaultdict[int, _ByGroup] = defaultdict(dict)
+    for log in offset_logs:
+        for each in log.read_stored(log.snapshot().log_start_offset):
+            decoded = decode_record(each.record.key or b"", each.record.value)
+            if not isinstance(decoded, OffsetCommitRecord) or decoded.topic_partition.topic != topic.name:
+                continue
+            by_group = stored[decoded.topic_partition.partition]
+            previous = by_group.pop(decoded.group_id, None)
+            committed = decoded.committed
+            if committed is None or committed.topic_id not in {topic.topic_id, ZERO_UUID}:
+                continue
+            if each.batch.is_transactional or (previous is not None and previous.is_transactional):
+                committed = replace(committed, is_transactional=True)
+            by_group[decoded.group_id] = committed
+    return stored
+
+
+def _renumbered(by_group: _ByGroup, table: TableReader) -> _ByGroup:
+    """Translate one partition's offsets. A reader's metadata describes the deleted topic, so only a redrive's stays."""
+    readers = {
+        group_id: decode_redrive_progress(committed.offset, committed.metadata)
+        for group_id, committed in by_group.items()
+        if not is_sink_record(group_id)
+    }
+    new = _records_before(table, {old for each in readers.values() for old in (each.offset, *each.skipped.values())})
+    renumbered = dict(by_group)
+    for group_id, old in readers.items():
+        moved = RedriveProgress(new[old.offset], {source: new[first] for source, first in old.skipped.items()})
+        renumbered[group_id] = replace(by_group[group_id], offset=Offset(moved.offset), metadata=encode_skipped(moved))
+    return renumbered
+
+
+def _records_before(table: TableReader, offsets: Iterable[int]) -> dict[int, int]:
+    """Count the committed records before each offset, in one pass."""
+    records = table.read(table.snapshot().log_start_offset)
+    record = next(records, None)
+    count = 0
+    counts = {}
+    for offset in sorted(offsets):
+        while record is not None and record.offset < offset:
+            count += 1
+            record = next(records, None)
+        counts[offset] = count
+    return counts
