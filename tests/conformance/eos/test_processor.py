@@ -36,6 +36,16 @@ def test_second_run_continues_after_the_first(broker, size, protocol):
     assert invoices(broker) == [*ORDERS, b"5"]
 
 
+@pytest.mark.parametrize(
+    "config", [{}, {"partition.assignment.strategy": "cooperative-sticky"}, {"group.protocol": "consumer"}]
+)
+def test_ordinary_run_prints_nothing(broker, capfd, config):
+    processor(broker, config=config | {"log_level": 6}).run(follow=False)
+
+    assert [line for line in capfd.readouterr().err.splitlines() if "billing" in line] == []
+    assert invoices(broker) == list(ORDERS)
+
+
 def test_run_continues_while_the_backlog_is_partly_committed(broker, monkeypatch):
     monkeypatch.setattr(backlog, "monotonic", count(step=60).__next__)  # a check is due after every batch
 

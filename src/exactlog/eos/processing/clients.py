@@ -112,13 +112,12 @@ class Clients:
         self._producer.poll(0)
 
     def assign(self, partitions: list[TopicPartition]) -> None:
-        """Accept the partitions of a rebalance. Only librdkafka knows whether it is cooperative or eager."""
-        try:
-            self.consumer.incremental_assign(partitions)
-        except KafkaException as error:
-            if error.args[0].name() != "_STATE":
-                raise
+        """Accept the partitions of a rebalance. librdkafka allows no mix of cooperative and eager strategies."""
+        strategies = str(self._settings.consumer.get("partition.assignment.strategy", ""))
+        if self.is_classic and "cooperative-sticky" not in strategies:
             self.consumer.assign(partitions)
+        else:
+            self.consumer.incremental_assign(partitions)
 
     def commit(self, batch: Sequence[Handled], offsets: list[TopicPartition]) -> None:
         """Commit a batch's output and offsets in one transaction. Raises `AbortedError` or `KafkaException`."""
