@@ -63,7 +63,8 @@ def redrive(
 
     plan, others = run_with_client(settings, prepare)
     if others:
-        settings.say(f"these groups would also read the resent jobs: {', '.join(others)}")
+        resent = "jobs" if plan.is_share_group else "records, unless they use Processor"
+        settings.say(f"these groups would also read the resent {resent}: {', '.join(others)}")
         if not (yes or dry_run):
             _confirm(plan)
     counts = run_with_client(settings, send)

@@ -199,6 +199,8 @@ def decide(
         )
         # The address stays unrecorded, so that the advice of the warning works.
         return Decision(is_skipped=True, at_address=others, under_name=equal[-1], warning=warning)
+    if with_rows:  # `--new` adds to this address's own earlier load, so the file is no moved one.
+        return Decision(is_skipped=False, at_address=at_address, under_name=file)
     warning = (
         f"loaded {file.address}, although {_described(elsewhere[-1])} was loaded under the same name with other "
         f"contents. If it is that file after a move, the rows that both have are now in topic {topic} "

@@ -52,6 +52,17 @@ def landing(tmp_path, capsys):
         yield Landing(broker, tmp_path, capsys)
 
 
+def test_changed_file_that_is_loaded_as_new_is_not_mistaken_for_its_namesake(landing):
+    for day in "12":
+        (landing.path / day).mkdir()
+        landing.put(f"{day}/fees.jsonl", f'{{"n":{day}}}')
+        landing.load("--by-path", sources=[day])
+    landing.put("2/fees.jsonl", '{"n":3}')
+
+    assert landing.load("--new", sources=["2/fees.jsonl"]) == 1
+    assert landing.messages == ""
+
+
 def test_other_options_apply_only_to_new_files(landing):
     landing.put("1.csv", "n\n5\n")
     landing.load("--infer-types")
