@@ -106,7 +106,7 @@ def test_loaded_file_stays_loaded(broker, tmp_path):
 @pytest.mark.parametrize(
     ("group", "before", "after"),
     [
-        ("readers", (4, "own"), (1, None)),
+        ("readers", (4, "own"), (1, "")),
         ("exactlog-sink-nightly", (20260106, '{"query":null}'), (20260106, '{"query":null}')),
         ("jobs.exactlog-redrive", (6, 'exactlog.redrive/1 {"t":{"0":4}}'), (2, 'exactlog.redrive/1 {"t":{"0":1}}')),
     ],
@@ -120,8 +120,7 @@ def test_positions_are_renumbered_and_batch_numbers_are_kept(broker, tmp_path, g
 
     assert delete_and_restore(broker, tmp_path) == 0
 
-    with consumer(broker, group) as reader:
-        (committed,) = reader.committed([TopicPartition("orders", 0)])
+    (committed,) = with_client(broker, lambda client: client.list_committed_offsets(group, is_stable=True)).values()
     assert (committed.offset, committed.metadata) == after
 
 
