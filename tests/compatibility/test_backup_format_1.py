@@ -11,7 +11,9 @@ from tests.support.archives import unpack
 from tests.support.transactional_clients import committed_offset
 
 
-@pytest.mark.parametrize("archive", ["backup_1.tar.gz", "backup_1e03e828.tar.gz", "backup_021ffc9e.tar.gz"])
+@pytest.mark.parametrize(
+    "archive", ["backup_1.tar.gz", "backup_1e03e828.tar.gz", "backup_021ffc9e.tar.gz", "backup_91dfe040.tar.gz"]
+)
 def test_stored_backup_restores_both_of_its_cuts_with_records(tmp_path, archive):
     unpack(Path(__file__).with_name(archive), tmp_path)
     assert verify_backup(tmp_path / "backup").cuts_checked == 3

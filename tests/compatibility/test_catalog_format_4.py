@@ -19,7 +19,9 @@ from tests.support.raw_client import offsets_and_values
 from tests.support.waiting import wait_until
 
 
-@pytest.fixture(params=["catalog_4.tar.gz", "catalog_4_accounts.tar.gz", "member_021ffc9e.tar.gz"])
+@pytest.fixture(
+    params=["catalog_4.tar.gz", "catalog_4_accounts.tar.gz", "member_021ffc9e.tar.gz", "member_91dfe040.tar.gz"]
+)
 def member(request, tmp_path):
     unpack(Path(__file__).with_name(request.param), tmp_path)
     assert format_of(tmp_path / "member") == 4

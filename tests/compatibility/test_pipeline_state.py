@@ -15,7 +15,9 @@ from tests.support.export_targets import Delta, Exporter
 from tests.support.written_topics import committed_in, committed_values
 
 
-@pytest.fixture(params=["pipeline_1.tar.gz", "pipeline_1e03e828.tar.gz", "pipeline_021ffc9e.tar.gz"])
+@pytest.fixture(
+    params=["pipeline_1.tar.gz", "pipeline_1e03e828.tar.gz", "pipeline_021ffc9e.tar.gz", "pipeline_91dfe040.tar.gz"]
+)
 def folder(request, tmp_path, monkeypatch):
     unpack(Path(__file__).with_name(request.param), tmp_path)
     monkeypatch.chdir(tmp_path)

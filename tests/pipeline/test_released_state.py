@@ -16,7 +16,8 @@ FIXTURES = PROJECT / "tests" / "compatibility"
 
 
 @pytest.mark.parametrize(
-    "archive", ["spark_1.tar.gz", "spark_2.tar.gz", "spark_1e03e828.tar.gz", "spark_021ffc9e.tar.gz"]
+    "archive",
+    ["spark_1.tar.gz", "spark_2.tar.gz", "spark_1e03e828.tar.gz", "spark_021ffc9e.tar.gz", "spark_91dfe040.tar.gz"],
 )
 def test_released_checkpoint_and_exports_resume(spark, tmp_path, archive):
     unpack(FIXTURES / archive, tmp_path)
@@ -40,7 +41,9 @@ def test_released_checkpoint_and_exports_resume(spark, tmp_path, archive):
         assert table.sort_by("offset")["value"].to_pylist() == expected
 
 
-@pytest.mark.parametrize("archive", ["spark_2.tar.gz", "spark_1e03e828.tar.gz", "spark_021ffc9e.tar.gz"])
+@pytest.mark.parametrize(
+    "archive", ["spark_2.tar.gz", "spark_1e03e828.tar.gz", "spark_021ffc9e.tar.gz", "spark_91dfe040.tar.gz"]
+)
 def test_released_upsert_and_sink_resume(spark, tmp_path, archive):
     unpack(FIXTURES / archive, tmp_path)
     with Broker(data_dir=tmp_path / "data") as broker:

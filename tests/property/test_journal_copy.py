@@ -55,7 +55,14 @@ async def test_copy_reads_and_continues_like_its_source(seed, is_trimmed):
 
 
 @pytest.mark.parametrize(
-    "name", ["journal_1.tar.gz", "journal_2.tar.gz", "journal_1e03e828.tar.gz", "journal_021ffc9e.tar.gz"]
+    "name",
+    [
+        "journal_1.tar.gz",
+        "journal_2.tar.gz",
+        "journal_1e03e828.tar.gz",
+        "journal_021ffc9e.tar.gz",
+        "journal_91dfe040.tar.gz",
+    ],
 )
 async def test_stored_topic_is_read_and_copied_to_another_log(tmp_path, name):
     unpack(Path(__file__).parents[1] / "compatibility" / name, tmp_path)
