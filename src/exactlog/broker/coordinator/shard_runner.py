@@ -52,6 +52,7 @@ _logger = logging.getLogger(__name__)
 
 _MARKER_BYTES: Final = BATCH_OVERHEAD + 17
 _LONG_LOG_FACTOR: Final = 32
+_REWRITE_BYTES_PER_S: Final = 16 * 1024
 _STOPPED: Final = "%s: the coordinator shard stopped after an internal error and will be reloaded"
 
 
@@ -117,6 +118,7 @@ class ShardRunner(Generic[AnyMachine]):
         """
         self._log_bytes = 0
         """The bytes appended since the newest rewrite began."""
+        self._next_rewrite_ms = 0
         self._live_bytes = 0
         """The bytes that the newest rewrite has appended."""
         self._rewrite: LogRewrite | None = None
@@ -456,6 +458,9 @@ class ShardRunner(Generic[AnyMachine]):
         is_long = self._log_bytes > _LONG_LOG_FACTOR * COORDINATOR_LOG_BYTES_MAX
         if self._log_bytes <= (2 if is_long else 4) * self._live_bytes:
             return True
+        # A busy shard writes those bytes many times a second, and rewrites would then take a tenth of its time.
+        if not is_long and self._clock.monotonic_ms() < self._next_rewrite_ms:
+            return True
         self._log_bytes = 0
         self._rewrite = LogRewrite(self.machine, self._partition)
         return self._append_step(self._rewrite)
@@ -469,6 +474,7 @@ class ShardRunner(Generic[AnyMachine]):
                 return False
         self._live_bytes = rewrite.live_bytes
         if rewrite.is_finished:
+            self._next_rewrite_ms = self._clock.monotonic_ms() + self._live_bytes // _REWRITE_BYTES_PER_S * 1000
             self._rewrite = None
             self._await_commit(partial(self._trim_soon, rewrite.kept_from))
         else:

@@ -328,6 +328,18 @@ async def test_large_live_state_is_rewritten_neither_after_a_restart_nor_at_the_
     assert again.partition.high_watermark - before == 800 + 300
 
 
+async def test_busy_shard_pauses_between_rewrites_unless_its_log_is_long(shard):
+    def rewritten_during(count):
+        before = shard.partition.high_watermark
+        put_large(shard, range(count), names=40)
+        return shard.partition.high_watermark - before - count
+
+    assert rewritten_during(1_000) == 40
+    shard.clock.time_ms += 2_000
+    assert rewritten_during(1_000) == 40
+    assert rewritten_during(8_000) == 40
+
+
 async def test_failed_rewrite_changes_nothing(directory, shard, monkeypatch):
     for number in range(20):
         shard.put(f"name-{number}", number)
