@@ -125,10 +125,9 @@ def found(tmp_path_factory):
             timeout=PROGRAM_SECONDS,
             check=False,
         )
-        # The export with a schema warns, because only two of the 47 committed values are JSON.
-        assert (done.returncode, done.stdout, done.stderr.count("\n")) == (0, "", 1), done.stderr
-        assert done.stderr.startswith("45 value(s) do not fit the schema")
+        assert (done.returncode, done.stdout) == (0, ""), done.stderr
         results = json.loads((place / "results.json").read_text())
+        results["warnings"] = done.stderr.splitlines()
         results["naive"] = told(naive_rows(broker.data_dir, ["orders"]))
         results["naive uncommitted"] = told(naive_rows(broker.data_dir, ["orders"], committed=False))
         results["place"] = place
@@ -224,3 +223,12 @@ def test_upsert_continues_after_an_optimize_by_spark(found):
     assert found["optimized"] == 2
     assert found["upserted"] == [["a", 5, None], ["c", 3, None], ["d", 4, "x/y é%"]]
     assert DeltaTable(found["place"] / "stock").to_pyarrow_dataset().to_table().num_rows == 3
+
+
+def test_only_hidden_records_and_values_that_do_not_fit_cause_warnings(found):
+    hidden = "this read is incomplete: an open transaction of producer 3 hides committed records"
+    (other,) = [line for line in found["warnings"] if not line.startswith(hidden)]
+    # Only two of the 47 committed values are JSON.
+    assert other.startswith("45 value(s) do not fit the schema")
+    # Two batch reads and four exports end at the open transaction. Streams do not warn.
+    assert len(found["warnings"]) == 1 + 2 + 4, found["warnings"]
