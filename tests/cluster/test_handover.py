@@ -3,8 +3,10 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from exactlog.cluster.admin import hand_over as request_handover
+from exactlog.cluster.admin import read_state, update_state
 from exactlog.cluster.protocol.etcd_access import EtcdAccess
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.serving import leader_node
@@ -71,6 +73,20 @@ def test_chosen_member_takes_over_although_it_is_late_and_etcd_fails_once(monkey
         cluster.handover(3)
 
         assert (cluster.leader, len(failed)) == (3, 1)
+
+
+def test_log_names_the_directory_of_a_chosen_member_that_was_replaced(caplog):
+    with Cluster(config=NO_FAILOVER) as cluster:
+        lost = read_state(cluster._store).cluster.members[2]
+        cluster.kill(3)
+
+        def choose_and_replace(state):
+            return replace(state, successor=lost.directory_id).with_member(replace(lost, directory_id="new"))
+
+        update_state(cluster._store, choose_and_replace)
+
+        wait_until(lambda: f"node unknown (former directory {lost.directory_id})" in caplog.text)
+        assert "node None" not in caplog.text
 
 
 @pytest.mark.slow

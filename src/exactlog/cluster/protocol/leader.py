@@ -95,10 +95,10 @@ class Leader:
         promised = (self.progress[each].lease_until for each in state.awaited if each != state.directory_id)
         self.lease_until = min(promised, default=math.inf)
 
-    def node_id(self, directory_id: str) -> int | None:
-        """Return the node id of a directory, for messages."""
+    def node_id(self, directory_id: str) -> int | str:
+        """Return the node id of a directory, for messages. A replaced directory has none, but can be in the set."""
         member = self.stored.cluster.member(directory_id)
-        return None if member is None else member.node_id
+        return f"unknown (former directory {directory_id})" if member is None else member.node_id
 
     # --- for the broker ---
 
