@@ -106,7 +106,8 @@ def _peak_mb(pid: int) -> float:
 
 def _memory_row(name: str, work: str, read: Reader) -> Row:
     side = partial(_peaks, read)
-    return Row(name, f"Peak memory in {work} of 2 GB", "MB", side, side, "200 MB", (VALUE, "tenth"), rounds_max=1)
+    description = f"Peak memory in {work} of 2 GB"
+    return Row(name, description, "MB", side, side, "Its first tenth", (VALUE, "tenth"), rounds_max=1)
 
 
 ROWS: Final = (

@@ -294,7 +294,7 @@ ROWS: Final = (
     ),
     Row(
         "spark-sink-rate",
-        "Exactly-once batch write, `flush.mode=none`",
+        "Exactly-once batch write in Spark, `flush.mode=none`",
         "rows/s",
         _side(_written, is_ours=True),
         _KAFKA_WRITE,
