@@ -117,6 +117,10 @@ test-newest: ## the same suites, on the newest versions that pyproject.toml allo
 	$(UNCOMPRESSED) $(NEWEST)/bin/python -m pip install --quiet --no-compile --upgrade --upgrade-strategy eager -r $(NEWEST)/unpinned.txt boto3
 	$(NEWEST)/bin/python -m pytest -q -n $(JOBS) @tests/dependency_suites.txt $(ARGS)
 
+.PHONY: simulate
+simulate: $(VENV)/.dev ## search new seeds for races in the libraries: make simulate ARGS='commands --minutes 20'
+	@$(BIN)/python -m tests.simulation $(or $(ARGS),commands)
+
 .PHONY: fuzz
 fuzz: $(VENV)/.fuzz compile ## fuzz each of the six parser targets with atheris for five minutes, two at a time
 	@$(BIN)/python -m tests.fuzz $(ARGS)

@@ -1,0 +1,46 @@
+"""Search for an order of events in which a library is wrong."""
+
+import argparse
+import importlib
+import os
+import secrets
+import sys
+
+from tests.simulation import virtual_time
+
+
+def parse_options():
+    parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
+    parser.add_argument("workload", choices=["commands", "feeds", "wal"])
+    parser.add_argument("--seed", type=int, help="the first seed, instead of a new one; alone, it replays that seed")
+    length = parser.add_mutually_exclusive_group()
+    length.add_argument("--seeds", type=int, help="the number of seeds")
+    length.add_argument("--minutes", type=float, help="the length of the search (default: 1)")
+    parser.add_argument("--keep-going", action="store_true", help="continue after a failure")
+    parser.add_argument("--steps", action="store_true", help="print the steps of passing seeds too")
+    parser.add_argument("--digests", action="store_true", help="print a checksum of each seed's steps")
+    parser.add_argument("--real-time", action="store_true", help="use real clocks and threads; a replay can differ")
+    parser.add_argument("--store", metavar="URL", help="a disposable event journal store; implies --real-time")
+    options = parser.parse_args()
+    options.real_time = options.real_time or options.store is not None
+    if options.seeds is None and options.minutes is None:
+        options.seeds, options.minutes = (None, 1) if options.seed is None else (1, None)
+    if options.seed is None:
+        options.seed = secrets.randbelow(10**9)
+    return options
+
+
+def main():
+    if os.environ.get("PYTHONHASHSEED") != "0":  # the order of a set of strings depends on it
+        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | {"PYTHONHASHSEED": "0"})
+    options = parse_options()
+    if not options.real_time:
+        virtual_time.install()
+    from tests.simulation.search import search
+
+    workload = importlib.import_module(f"tests.simulation.{options.workload}.workload")
+    sys.exit(0 if search(workload, options) else 1)
+
+
+if __name__ == "__main__":
+    main()
