@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from exactlog.client.transactions import ProducerFencedError, TransactionFailedError, TransactionStateError
     from exactlog.core.journal.conflict import Conflict
     from exactlog.core.journal.errors import (
+        AlreadyCommitted,
         CursorMismatch,
         EventIdReused,
         Fenced,
@@ -136,6 +137,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AbortableError",
+    "AlreadyCommitted",
     "AmbiguousTimeError",
     "ApplyFailedError",
     "AuthenticationError",
@@ -263,6 +265,7 @@ _NAMES_BY_MODULE = {
     "exactlog.client.transactions": ["ProducerFencedError", "TransactionFailedError", "TransactionStateError"],
     "exactlog.core.journal.conflict": ["Conflict"],
     "exactlog.core.journal.errors": [
+        "AlreadyCommitted",
         "CursorMismatch",
         "EventIdReused",
         "Fenced",

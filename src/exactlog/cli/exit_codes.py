@@ -82,6 +82,7 @@ _BY_CODE: Final = {
     "other-query": ExitCode.CONFLICT,
     "other-replicator": ExitCode.CONFLICT,
     "store-mismatch": ExitCode.CONFLICT,
+    "already-committed": ExitCode.CONFLICT,
     "event-id-reused": ExitCode.CONFLICT,
     "backup-conflict": ExitCode.CONFLICT,
     "directory-not-empty": ExitCode.CONFLICT,

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from exactlog.core.journal.conflict import Conflict
     from exactlog.core.journal.erasure import Erased
     from exactlog.core.journal.errors import (
+        AlreadyCommitted,
         CursorMismatch,
         EventIdReused,
         Fenced,
@@ -70,6 +71,7 @@ __all__ = [
     "ANY",
     "EXISTS",
     "NO_STREAM",
+    "AlreadyCommitted",
     "Appended",
     "BlockingJournal",
     "BlockingJournals",
@@ -133,6 +135,7 @@ _NAMES_BY_MODULE = {
     "exactlog.core.journal.conflict": ["Conflict"],
     "exactlog.core.journal.erasure": ["Erased"],
     "exactlog.core.journal.errors": [
+        "AlreadyCommitted",
         "CursorMismatch",
         "EventIdReused",
         "Fenced",

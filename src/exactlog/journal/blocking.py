@@ -139,7 +139,8 @@ class BlockingTransaction:
         loading = self._transaction.begin_update(journal.original, initial, evolve, decide, options)
         entity, queue = journal.loop.wait(loading)
         if queue is not None:
-            queue(decide_here(decide, entity.state))
+            with queue.deciding():
+                queue(decide_here(decide, entity.state))
         return entity
 
 

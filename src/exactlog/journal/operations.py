@@ -73,6 +73,8 @@ class OpenJournals:
         Raises:
             Conflict: an expectation failed. Nothing was committed.
             EventIdReused: an earlier transaction has used the key for other writes. Nothing was committed.
+            AlreadyCommitted: an earlier transaction with the key caught an error of `decide` and committed, and this
+                one decided differently.
             Fenced: another producer took the transactional id. Nothing was committed.
             Retriable: other writers were first in every attempt, or an earlier transaction is still open. Nothing was
                 committed.
@@ -85,6 +87,10 @@ class OpenJournals:
         try:
             with transaction_block(self.parts):
                 yield transaction
+        except Exception as error:
+            if transaction.key is not None:
+                transaction.key.check_uncaught(error)
+            raise
         finally:
             transaction.close()
         transaction.check_updates_ended()

@@ -18,7 +18,7 @@ from exactlog.core.journal.new_actions import NewEvent
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.append.appender import AppendOptions, Draft
-from exactlog.journal.commit.transaction_key import Step
+from exactlog.journal.commit.transaction_key import Step, recording_error
 from exactlog.journal.commit.transactor import PendingAppend, Transaction
 from exactlog.journal.entity import Entity
 from exactlog.journal.journal import Journal
@@ -28,6 +28,21 @@ from exactlog.journal.update import Decision, Update, UpdateOptions
 __all__ = ["JournalTransaction", "PendingAppend", "Transaction"]
 
 State = TypeVar("State")
+
+
+class _QueueDecision:
+    """The function that queues the decision of a loaded update."""
+
+    def __init__(self, queue: Callable[[Decision], None], step: Step | None) -> None:
+        self._queue = queue
+        self._step = step
+
+    def __call__(self, decision: Decision) -> None:
+        self._queue(decision)
+
+    def deciding(self) -> AbstractContextManager[None]:
+        """Surround the calls of `decide` and of this function, in a transaction that can have a key."""
+        return recording_error(self._step)
 
 
 class JournalTransaction(Transaction):
@@ -149,8 +164,9 @@ class JournalTransaction(Transaction):
     ) -> Entity[State]:
         entity, queue = await self.begin_update(journal, initial, evolve, decide, options)
         if queue is not None:
-            events = decide(entity.state)
-            queue(await events if isinstance(events, Awaitable) else events)
+            with queue.deciding():
+                events = decide(entity.state)
+                queue(await events if isinstance(events, Awaitable) else events)
         return entity
 
     async def begin_writing(self, journal: Journal, fold: Fold) -> AbstractContextManager[Entity[Any]]:
@@ -159,12 +175,14 @@ class JournalTransaction(Transaction):
         self._check_journal(journal)
         step = self._new_step(journal)
         queued = await self._queued_new(journal)
-        entity, expect = await journal.load_entity(fold, _events_of(queued), step=step)
+        with recording_error(step):
+            entity, expect = await journal.load_entity(fold, _events_of(queued), step=step)
 
         @contextmanager
         def block() -> Iterator[Entity[Any]]:
             try:
-                yield entity
+                with recording_error(step):
+                    yield entity
             finally:
                 events = entity.close()
             if events:
@@ -181,7 +199,7 @@ class JournalTransaction(Transaction):
         evolve: Callable[[State, object], State],
         decide: object,
         options: UpdateOptions,
-    ) -> tuple[Entity[State], Callable[[Decision], None] | None]:
+    ) -> tuple[Entity[State], _QueueDecision | None]:
         """Return the entity, and a function that queues the decision, or None for a repetition. This is internal."""
         self._check_journal(journal)
         update = journal.new_update(initial, evolve, decide, options)
@@ -196,11 +214,12 @@ class JournalTransaction(Transaction):
                 if own_key is not None:
                     self._dropped[own_key] = journal.key
                 return entity, None
-        entity = await update.load(_events_of(queued), step)
+        with recording_error(step):
+            entity = await update.load(_events_of(queued), step)
         if entity.appended is not None:
             self.note_repeat(journal.key, own_key)
             return entity, None
-        if step is not None and self.key is not None and self.key.is_repeat:  # the first attempt wrote nothing here
+        if step is not None and self.key is not None and self.key.skips_decisions:
             step.is_skipped = True
             entity.close()
             return entity, None
@@ -208,6 +227,8 @@ class JournalTransaction(Transaction):
         def queue(decision: Decision) -> None:
             events, expect = update.apply(decision)
             if events:
+                if self.key is not None:
+                    self.key.check_new_events()
                 self._check_unchanged(journal, queued)
                 pending = self._add_step(journal, journal.draft(events, expect, **update.options), step)
                 pending.is_update = True
@@ -215,7 +236,7 @@ class JournalTransaction(Transaction):
                 if update.is_snapshot_due:
                     self._due_snapshots[journal.key] = update
 
-        return entity, queue
+        return entity, _QueueDecision(queue, step)
 
     def on_committed(self) -> None:
         """Give each entity the result of its append. This is internal."""

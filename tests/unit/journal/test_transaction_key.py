@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from exactlog.client import TopicPartition
-from exactlog.journal import Conflict, EventIdReused, JournalInputError, Journals
+from exactlog.journal import AlreadyCommitted, Conflict, EventIdReused, JournalInputError, Journals
 from tests.unit.journal.test_idempotency import events_of, never, result
 
 
@@ -136,3 +136,73 @@ async def test_saga_writes_an_append_with_a_key_once(journals, journal, topic):
         await journal.append(events)
         await journals.projection(topic, topic, handle).run(follow=False)
     assert await events_of(output) == [10, 10, 20, 40]
+
+
+def charge(balance):
+    if balance == -2:
+        raise PermissionError("closed")
+    if balance < 100:
+        raise ValueError("frozen" if balance == -1 else "too low")
+    return [-100] if balance < 1000 else []
+
+
+@pytest.mark.parametrize("is_key_found_first", [True, False])
+@pytest.mark.parametrize("has_block", [True, False])
+async def test_caught_error_is_repeated_or_the_commit_is_reported(journals, topic, is_key_found_first, has_block):
+    async def checkout():
+        async with journals.transaction(idempotency_key="k") as transaction:
+            if is_key_found_first:
+                await by_update(transaction, order, 1)
+            try:
+                if has_block:
+                    async with transaction.for_writing(wallet, int, add) as entity:
+                        entity.append(*charge(entity.state))
+                else:
+                    await transaction.update(wallet, int, add, charge)
+                outcome = "paid"
+            except ValueError as error:
+                outcome = str(error)
+            pending = transaction.append(order, [0])
+        return outcome, pending.appended
+
+    order, wallet = journals[topic, "order"], journals[topic, "wallet"]
+    first = await checkout()
+    await wallet.append([50])
+    assert await checkout() == first == ("too low", first[1])
+    for change in (-51, 101, 900):  # `charge` has another message, then events, and then neither
+        await wallet.append([change])
+        with pytest.raises(AlreadyCommitted):
+            await checkout()
+    assert await events_of(wallet) == [50, -51, 101, 900]
+    assert [record.headers async for record in order.read()] == [{}] * first[1].seq_nr
+
+
+@pytest.mark.parametrize(("balance", "caught"), [(100, ValueError), (100, Exception), (-2, ValueError)])
+def test_stored_caught_error_keeps_a_blocking_repetition_out_of_the_other_branch(log_url, topic, balance, caught):
+    def repeat():
+        with journals.transaction(idempotency_key="request-18") as transaction:
+            transaction.update(journals[topic, "ann"], int, add, never)
+            with suppress(caught):
+                transaction.update(journals[topic, "ben"], int, add, charge)
+                pytest.fail("the payment was declined")
+
+    fixtures = Path(__file__).parents[2] / "compatibility"
+    headers = {
+        f"exactlog.transaction-{name}": (fixtures / f"transaction_{name}_1.txt").read_text().strip()
+        for name in ("key", "errors")
+    }
+    with Journals.open_sync(log_url) as journals:
+        journals[topic, "ann"].append([1], headers=headers)
+        repeat()
+        journals[topic, "ben"].append([balance])
+        with pytest.raises(AlreadyCommitted):
+            repeat()
+
+
+async def test_block_that_caught_an_error_and_committed_nothing_runs_afresh(journals, journal):
+    for _ in range(2):
+        await journal.append([50])
+        async with journals.transaction(idempotency_key="k") as transaction:
+            with suppress(ValueError):
+                await transaction.update(journal, int, add, charge)
+    assert await events_of(journal) == [50, 50, -100]

@@ -6,11 +6,11 @@ from uuid import UUID
 
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.new_actions import NewEvent
-from exactlog.core.journal.transaction_key_format import TRANSACTION_KEY_HEADER
+from exactlog.core.journal.transaction_key_format import CAUGHT_ERRORS_HEADER, TRANSACTION_KEY_HEADER
 from exactlog.core.journal.validation import NAME_BYTES_MAX, check_event_id_list, check_text
 
 IDEMPOTENCY_HEADER: Final = "exactlog.idempotency-key"
-_KEY_HEADERS: Final = frozenset({IDEMPOTENCY_HEADER, TRANSACTION_KEY_HEADER})
+_KEY_HEADERS: Final = frozenset({IDEMPOTENCY_HEADER, TRANSACTION_KEY_HEADER, CAUGHT_ERRORS_HEADER})
 
 
 class CommandId(NamedTuple):

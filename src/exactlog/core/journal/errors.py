@@ -96,6 +96,15 @@ class EventIdReused(JournalInputError):  # noqa: N818  named like the other erro
     code = "event-id-reused"
 
 
+class AlreadyCommitted(JournalError):  # noqa: N818  named like the other errors of this API
+    """A transaction with this key has committed after catching an error, and its repetition decided differently.
+
+    The repetition wrote nothing. The stored events show the request's outcome.
+    """
+
+    code = "already-committed"
+
+
 class ProjectionFailed(JournalError):  # noqa: N818  named like the other errors of this API
     """A projection has stopped at an event that it cannot apply. All earlier events of that partition are applied.
 

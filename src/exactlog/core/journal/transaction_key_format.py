@@ -1,4 +1,4 @@
-"""The header on each append of a transaction with an idempotency key. See `docs/formats/transaction_key_format.md`."""
+"""The headers on the appends of a transaction with an idempotency key. See `docs/formats/transaction_key_format.md`."""
 
 import re
 from collections.abc import Iterable
@@ -6,6 +6,8 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 
 TRANSACTION_KEY_HEADER: Final = "exactlog.transaction-key"
+CAUGHT_ERRORS_HEADER: Final = "exactlog.transaction-errors"
+"""It is a second header, because release 0.5.0 would not recognize a key whose value had another field."""
 VERSION: Final = 1
 
 _VALUE: Final = re.compile(
@@ -14,7 +16,7 @@ _VALUE: Final = re.compile(
 
 
 class KeyStamp(NamedTuple):
-    """The fields of the header.
+    """The fields of the key's header.
 
     Attributes:
         key: the hash of the idempotency key.
@@ -48,3 +50,20 @@ def decode_stamp(text: str) -> KeyStamp | None:
     """Parse the header. Return None for another value, which an application may have written under this name."""
     found = _VALUE.fullmatch(text)
     return None if found is None else KeyStamp(found[1], found[2], found[3], int(found[4]), int(found[5]))
+
+
+def errors_hash(transaction: str, errors: Iterable[tuple[int, BaseException]]) -> str:
+    """Hash the order of each step that raised, with its error's class name and message."""
+    texts = (f"{order} {type(error).__name__} {error}" for order, error in errors)
+    hashes = (key_hash(text.encode(errors="backslashreplace").decode()) for text in texts)
+    return key_hash(" ".join([transaction, *hashes]))[:16]
+
+
+def encode_caught_errors(transaction: str, errors: str) -> str:
+    return f"{VERSION} {transaction} {errors}"
+
+
+def decode_caught_errors(transaction: str, text: str) -> str | None:
+    """Return the hash in the header, or None if the value is not this transaction's, such as a forwarded one."""
+    prefix = encode_caught_errors(transaction, "")
+    return text.removeprefix(prefix) if text.startswith(prefix) else None

@@ -17,7 +17,13 @@ from exactlog.core.journal.expectation import Expectation
 from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey, LogPosition, SeqNr, SeqRange
 from exactlog.core.journal.new_actions import NewEvent
 from exactlog.core.journal.state import JournalState
-from exactlog.core.journal.transaction_key_format import TRANSACTION_KEY_HEADER, KeyStamp, decode_stamp
+from exactlog.core.journal.transaction_key_format import (
+    CAUGHT_ERRORS_HEADER,
+    TRANSACTION_KEY_HEADER,
+    KeyStamp,
+    decode_caught_errors,
+    decode_stamp,
+)
 from exactlog.journal.encoding.typed_events import EventCodec, TypedEvents
 from exactlog.journal.read.reading import EventReader
 from exactlog.journal.read.view import JournalView
@@ -47,6 +53,7 @@ class StoredStep(NamedTuple):
 
     stamp: KeyStamp
     original: Original
+    caught_errors: str | None  # their hash, if the block caught any
 
 
 class _Index:
@@ -74,7 +81,8 @@ class _Index:
             steps = self.steps.setdefault(stamp.key, {})
             begun = steps.get(stamp.step)
             first = begun.original.first if begun is not None and begun.stamp == stamp else row.seq_nr
-            steps[stamp.step] = StoredStep(stamp, Original(first, row.seq_nr, row.place))
+            caught = decode_caught_errors(stamp.transaction, row.headers.get(CAUGHT_ERRORS_HEADER, ""))
+            steps[stamp.step] = StoredStep(stamp, Original(first, row.seq_nr, row.place), caught)
 
     def original_of(self, command: CommandId) -> Original | None:
         if command.key in self.keys:

@@ -4,26 +4,34 @@ Each `append`, `update` and `for_writing` of a block is a *step*. Its append sto
 its journal. A block that finds the key in any of its journals is a repetition, and writes no event. It succeeds if the
 stored transaction accounts for all its steps.
 
+A block may catch the error of a step, and choose its other writes by it. Its appends then store a hash of those errors.
+A repetition that skipped such a step would take the other branch, so it decides again, and must get the same errors.
+
 A key is looked up in the state on which the append is conditional, so only one of two concurrent attempts commits.
 """
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from secrets import token_hex
 
 from msgspec.structs import replace
 
 from exactlog.core.journal.append_outcome import Appended
 from exactlog.core.journal.commands import check_idempotency_key
-from exactlog.core.journal.errors import EventIdReused
+from exactlog.core.journal.errors import AlreadyCommitted, EventIdReused, JournalError
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.transaction_key_format import (
+    CAUGHT_ERRORS_HEADER,
     TRANSACTION_KEY_HEADER,
     KeyStamp,
+    encode_caught_errors,
     encode_stamp,
+    errors_hash,
     key_hash,
     plan_hash,
 )
+from exactlog.core.model.errors import ExactlogError
 from exactlog.journal.append.event_ids import Original, StoredStep
 from exactlog.journal.commit.pending_appends import PendingAppend
 from exactlog.journal.parts import Parts
@@ -38,6 +46,7 @@ class Step:
         stored: the journal's appends with the key, when it was last looked up.
         is_skipped: whether it is an update that was not decided, because the block is a repetition.
         pending: its queued append.
+        error: the error that it raised into the block.
     """
 
     def __init__(self, key: "TransactionKey", journal: JournalKey, number: int, *, is_update: bool) -> None:
@@ -48,6 +57,7 @@ class Step:
         self.is_skipped = False
         self.stored: list[StoredStep] = []
         self.pending: PendingAppend | None = None
+        self.error: BaseException | None = None
         self._key = key
 
     @property
@@ -73,6 +83,17 @@ class Step:
         self.is_loaded = True
 
 
+@contextmanager
+def recording_error(step: Step | None) -> Iterator[None]:
+    """Surround a part of a step whose error the block could catch."""
+    try:
+        yield
+    except BaseException as error:
+        if step is not None:
+            step.error = error
+        raise
+
+
 class TransactionKey:
     """The key and the steps of one block."""
 
@@ -83,11 +104,17 @@ class TransactionKey:
         self._steps: list[Step] = []
         self._counts: Counter[JournalKey] = Counter()
         self._found: dict[str, str] = {}  # the plan of each stored transaction with the key, by its id
+        self._caught: dict[str, str] = {}  # the hash of the errors, for those of them that caught any
 
     @property
     def is_repeat(self) -> bool:
         """Whether the key has been found."""
         return bool(self._found)
+
+    @property
+    def skips_decisions(self) -> bool:
+        """Whether the block is a repetition in which an update without a stored append is known to be empty."""
+        return self.is_repeat and not self._caught
 
     @property
     def is_known_to_be_new(self) -> bool:
@@ -105,18 +132,33 @@ class TransactionKey:
         """Return a journal's appends with the key. The caller holds the journal's append lock."""
         stored = await self._parts.appender.event_ids.find_steps(journal, self._hash, view)
         self._found.update((each.stamp.transaction, each.stamp.plan) for each in stored)
+        self._caught.update((each.stamp.transaction, each.caught_errors) for each in stored if each.caught_errors)
         return stored
 
+    def check_new_events(self) -> None:
+        """Raise `AlreadyCommitted` if an update that is decided again returns events, which the first one did not."""
+        if self._caught:
+            raise self._already_committed()
+
+    def check_uncaught(self, error: Exception) -> None:
+        """Raise `AlreadyCommitted` if a repeated decision ends the block, because its error would deny the commit."""
+        is_decision = not isinstance(error, ExactlogError) and any(step.error is error for step in self._steps)
+        if self._caught and is_decision:
+            raise self._already_committed() from error
+
     def seal(self) -> None:
-        """Add the header to the appends, when the block has ended. Raises `EventIdReused`."""
+        """Add the headers to the appends, when the block has ended. Raises `EventIdReused` or `AlreadyCommitted`."""
         self._check_is_one_transaction()
         transaction = token_hex(8)
         plan = self._plan(transaction)
+        caught = {}
+        if any(step.error is not None for step in self._steps):
+            caught[CAUGHT_ERRORS_HEADER] = encode_caught_errors(transaction, self._errors(transaction))
         for order, step in enumerate(self._steps):
             if step.pending is not None:
                 draft = step.pending.draft
                 stamp = encode_stamp(KeyStamp(self._hash, transaction, plan, step.number, order))
-                step.pending.draft = replace(draft, headers={**draft.headers, TRANSACTION_KEY_HEADER: stamp})
+                step.pending.draft = replace(draft, headers={**draft.headers, **caught, TRANSACTION_KEY_HEADER: stamp})
 
     async def first_results(self, views: Mapping[JournalKey, JournalView]) -> list[tuple[PendingAppend, Appended]]:
         """Return the stored result of every append, or none if the key is new. The caller holds the append locks.
@@ -124,6 +166,7 @@ class TransactionKey:
         Raises:
             Conflict: another attempt has committed since an entity was loaded.
             EventIdReused: the stored transaction lacks a write of this block.
+            AlreadyCommitted: the stored transaction caught an error, and this block differs from it.
         """
         for journal, view in views.items():
             await self.find(journal, view)
@@ -146,13 +189,24 @@ class TransactionKey:
         self._check_is_one_transaction()
         return results
 
-    def _reused(self, how: str) -> EventIdReused:
+    def _already_committed(self) -> AlreadyCommitted:
+        return AlreadyCommitted(
+            f"the transaction with the idempotency key {self._text!r:.80} has already committed; its block caught an "
+            "error then, and this repetition decided differently, so it wrote nothing",
+            hint="do not run the request again; read its outcome from the stored events",
+        )
+
+    def _reused(self, how: str) -> JournalError:
+        if self._caught:  # an unchanged request can differ then, and a new key would run it twice
+            return self._already_committed()
         return EventIdReused(
             f"the transaction was not committed: an earlier one has used the idempotency key {self._text!r:.80}, {how}",
             hint="repeat a request unchanged, and give each new request a key of its own, such as a random UUID",
         )
 
     def _check_is_one_transaction(self) -> None:
+        if any(errors != self._errors(transaction) for transaction, errors in self._caught.items()):
+            raise self._already_committed()
         has_skipped = any(step.is_skipped for step in self._steps)
         has_other_plan = any(plan != self._plan(transaction) for transaction, plan in self._found.items())
         if len(self._found) > 1 or (has_skipped and has_other_plan):
@@ -163,3 +217,7 @@ class TransactionKey:
 
     def _plan(self, transaction: str) -> str:
         return plan_hash(transaction, (step.journal.id for step in self._steps))
+
+    def _errors(self, transaction: str) -> str:
+        raised = ((order, step.error) for order, step in enumerate(self._steps) if step.error is not None)
+        return errors_hash(transaction, raised)
