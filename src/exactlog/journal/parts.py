@@ -57,6 +57,7 @@ class Parts(Struct, frozen=True, kw_only=True):
     folds: dict[JournalKey, Fold] = {}  # of the entities that were loaded last, oldest first
     earlier_folds: dict[JournalKey, list[Fold]] = {}  # the other folds that have loaded them, newest first
     unlisted: dict[JournalKey, set[str]] = {}  # the event classes that their loads have lacked, oldest first
+    varying_folds: set[tuple[str, str]] = set()  # the names of the folds whose unusable snapshots have been reported
     update_locks: WeakValueDictionary[JournalKey, asyncio.Lock] = field(default_factory=WeakValueDictionary)
 
     @property

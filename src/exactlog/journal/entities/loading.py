@@ -27,6 +27,7 @@ from exactlog.core.model.errors import DecodeError
 from exactlog.journal.encoding.state_shape import shape_of
 from exactlog.journal.encoding.typed_events import EventCodec, TypedEvents
 from exactlog.journal.entities.fold_traits import traits_of
+from exactlog.journal.entities.snapshot_pruning import NAMESAKES_MAX
 from exactlog.journal.event_record import Snapshot, event_of
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Fold, Parts
@@ -186,7 +187,24 @@ async def _starting_point(
                 fold.names()[1],
             )
         return snapshot.seq_nr, snapshot.state, recorded.unlisted
+    if len(foreign) >= NAMESAKES_MAX and not start[0]:
+        _warn_if_varying(key, parts, fold, foreign)
     return start
+
+
+def _warn_if_varying(key: JournalKey, parts: Parts, fold: Fold, skipped: list[StoredSnapshot]) -> None:
+    """Log one warning for a fold that has had other traits at each of many snapshots."""
+    names = fold.names()
+    variants = {recorded.traits for _, recorded in skipped if _fold_names(recorded) == names}
+    if len(variants) >= NAMESAKES_MAX and names not in parts.varying_folds:
+        parts.varying_folds.add(names)
+        _log.warning(
+            "journal %s: %s cannot use its snapshots and reads all events, because its initial state or a value that "
+            "it captures keeps changing, such as a request id in a method's object; pass a plain function as evolve, "
+            "and a constant initial state",
+            key,
+            names[1],
+        )
 
 
 def _is_foreign(recorded: SnapshotMetadata, fold: Fold) -> bool:

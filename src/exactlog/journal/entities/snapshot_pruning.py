@@ -8,7 +8,7 @@ from exactlog.core.journal.snapshot_metadata_format import SnapshotMetadata, dec
 from exactlog.core.model.errors import DecodeError
 from exactlog.journal.store_ports import JournalStore
 
-_NAMESAKES_MAX: Final = 8
+NAMESAKES_MAX: Final = 8
 """The snapshots kept for other folds with the same names. A fold whose traits change would otherwise keep them all."""
 
 
@@ -29,7 +29,7 @@ async def remove_replaced(store: JournalStore, key: JournalKey, saved: SnapshotR
         except DecodeError:  # a newer release wrote it
             continue
         if _replaces(new, old):
-            if not set(old.traits) <= set(new.traits) and namesakes < _NAMESAKES_MAX:
+            if not set(old.traits) <= set(new.traits) and namesakes < NAMESAKES_MAX:
                 namesakes += 1
                 continue
             # The time protects a snapshot that has been saved under this number since.

@@ -95,3 +95,14 @@ async def test_replacing_or_borrowing_the_snapshot_of_another_fold_warns(journal
     await journal.delete(1)
     await load(journal, int, add)
     assert "another fold's snapshot" in caplog.text
+
+
+@pytest.mark.parametrize("snapshot_every", [1, None])
+@pytest.mark.parametrize(("variants", "warnings"), [(3, 0), (12, 1)])
+async def test_fold_that_always_differs_gets_one_warning(journal, caplog, snapshot_every, variants, warnings):
+    for count in range(12):
+        evolve = Scale(count % variants).evolve
+        entity = await journal.update(int, evolve, lambda _: [1], snapshot_every=snapshot_every)
+        if snapshot_every is None:
+            await journal.snapshot(entity.state, seq_nr=entity.seq_nr)
+    assert caplog.text.count("Scale.evolve cannot use its snapshots") == warnings
