@@ -71,6 +71,31 @@ def test_two_blocking_handles(exactlog_broker):
         with pytest.raises(RuntimeError):
             asyncio.get_running_loop()
 """
+FIRST_REQUESTS = """
+from concurrent.futures import ThreadPoolExecutor
+
+def view(user):
+    with journals().transaction() as transaction:
+        transaction.append(journals()["carts", user], ["closed"])
+    return journals()
+
+with ThreadPoolExecutor(8) as pool:
+    (handle,) = set(pool.map(view, range(8)))
+handle.close()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("before", "after"), [("", ""), (GEVENT, ""), ("", GEVENT)], ids=["threads", "gevent", "gevent-preload"]
+)
+def test_gunicorn_recipe_opens_one_handle_for_concurrent_requests(tmp_path, before, after):
+    guide = (Path(__file__).parents[3] / "docs" / "event-journal.md").read_text()
+    recipe = guide.split("## Django and gunicorn")[1].split("```")[1].removeprefix("python")
+    assert "127.0.0.1:9092" in recipe
+    with Broker() as broker:
+        program = before + recipe.replace("127.0.0.1:9092", broker.bootstrap_servers) + after + FIRST_REQUESTS
+        subprocess.run([sys.executable, "-c", program], cwd=tmp_path, timeout=90, check=True)
 
 
 @pytest.mark.slow
