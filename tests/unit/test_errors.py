@@ -1,6 +1,7 @@
 """`exactlog.errors` has every public error, and the libraries' errors share its base classes."""
 
 import re
+from functools import cache
 from importlib import import_module
 from pkgutil import resolve_name
 
@@ -9,10 +10,21 @@ import pytest
 from exactlog import errors
 from tests.architecture.tree import PROJECT
 
+GUIDES = PROJECT / "docs"
 PACKAGES = ("client", "eos", "journal", "log", "pipeline", "testing", "wal")
 PACKAGES_BY_PAGE = {
-    "event-*.md": ("journal",),
-    "spark*.md": ("pipeline",),
+    "changing-events.md": ("journal",),
+    "client.md": ("client",),
+    "erasure.md": ("journal",),
+    "event*.md": ("journal",),
+    "export.md": ("pipeline",),
+    "journal-stores.md": ("journal",),
+    "load.md": ("pipeline",),
+    "positions.md": ("errors",),
+    "processor.md": ("eos",),
+    "projections.md": ("journal",),
+    "spark.md": ("pipeline",),
+    "spark-jobs.md": ("pipeline", "journal"),
     "tables.md": ("log", "client"),
     "testing-your-app.md": ("testing",),
     "transaction*.md": ("eos",),
@@ -26,11 +38,16 @@ def exported_errors(package):
     return {name: each for name, each in found.items() if isinstance(each, type) and issubclass(each, Exception)}
 
 
-def errors_named_in(pattern):
+@cache
+def error_names():
+    """Return the exported errors, of which some lack the suffix `Error`, and all classes that have that suffix."""
     source = "".join(path.read_text() for path in (PROJECT / "src").rglob("*.py"))
-    folders = (PROJECT / "docs", PROJECT / "docs" / "reference")
+    return {*errors.__all__, *re.findall(r"^class (\w+Error)\(", source, re.MULTILINE)}
+
+
+def errors_named_in(pattern, folders=(GUIDES, GUIDES / "reference")):
     pages = "".join(path.read_text() for folder in folders for path in folder.glob(pattern))
-    return set(re.findall(r"`(\w+Error)`", pages)) & set(re.findall(r"^class (\w+)\(", source, re.MULTILINE))
+    return set(re.findall(r"`(\w+)`", pages)) & error_names()
 
 
 @pytest.mark.parametrize("package", PACKAGES)
@@ -50,9 +67,13 @@ def test_every_error_in_the_manual_is_exported():
 
 @pytest.mark.parametrize(("pattern", "packages"), PACKAGES_BY_PAGE.items(), ids=PACKAGES_BY_PAGE)
 def test_error_that_a_page_names_is_exported_by_its_package(pattern, packages):
-    bases = {"ExactlogError", "DataLossError", "LogChangedError"}
+    assert errors_named_in(pattern).difference({"ExactlogError"}, *map(exported_errors, packages)) == set()
 
-    assert errors_named_in(pattern).difference(bases, *map(exported_errors, packages)) == set()
+
+def test_guide_that_names_an_error_is_assigned_a_package():
+    unassigned = [page.name for page in GUIDES.glob("*.md") if not any(map(page.match, PACKAGES_BY_PAGE))]
+
+    assert [name for name in unassigned if errors_named_in(name, [GUIDES])] == []
 
 
 @pytest.mark.parametrize(

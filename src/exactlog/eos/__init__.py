@@ -9,7 +9,7 @@
 only when it is used.
 """
 
-from exactlog.core.model.errors import ConfigError
+from exactlog.core.model.errors import ConfigError, DataLossError, LogChangedError
 from exactlog.eos.blocks import SyncTransaction, Transaction, transaction, transaction_sync
 from exactlog.eos.errors import (
     AbortableError,
@@ -25,13 +25,16 @@ from exactlog.eos.errors import (
 from exactlog.eos.processing.batch import ProcessorTransaction
 from exactlog.eos.processing.processor import Processor
 from exactlog.eos.processing.status import ProcessorStatus
+from exactlog.sql.errors import StoreAccessError, StoreRejectedError
 
 __all__ = [
     "AbortableError",
     "ConfigError",
+    "DataLossError",
     "FatalError",
     "FencedError",
     "InputLostError",
+    "LogChangedError",
     "OutcomeUnknownError",
     "Processor",
     "ProcessorStatus",
@@ -39,6 +42,8 @@ __all__ = [
     "RebalancedError",
     "RecordFailedError",
     "RetriableError",
+    "StoreAccessError",
+    "StoreRejectedError",
     "SyncTransaction",
     "Transaction",
     "TransactionError",

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from exactlog.core.journal.expectation import ANY, EXISTS, NO_STREAM, Expectation
     from exactlog.core.journal.keys import LogPosition
     from exactlog.core.journal.projection_format import FailedEvent
-    from exactlog.core.model.errors import UnavailableError
+    from exactlog.core.model.errors import DecodeError, UnavailableError
     from exactlog.journal.blocking import BlockingJournal, BlockingJournals, BlockingProjection, BlockingTransaction
     from exactlog.journal.encoding.typed_events import EventCodec, TypedEvents
     from exactlog.journal.entity import Entity
@@ -79,6 +79,7 @@ __all__ = [
     "BlockingTransaction",
     "Conflict",
     "CursorMismatch",
+    "DecodeError",
     "DriverMissingError",
     "Entity",
     "Envelope",
@@ -156,7 +157,7 @@ _NAMES_BY_MODULE = {
     "exactlog.core.journal.expectation": ["ANY", "EXISTS", "NO_STREAM", "Expectation"],
     "exactlog.core.journal.keys": ["LogPosition"],
     "exactlog.core.journal.projection_format": ["FailedEvent"],
-    "exactlog.core.model.errors": ["UnavailableError"],
+    "exactlog.core.model.errors": ["DecodeError", "UnavailableError"],
     "exactlog.journal.blocking": ["BlockingJournal", "BlockingJournals", "BlockingProjection", "BlockingTransaction"],
     "exactlog.journal.encoding.typed_events": ["EventCodec", "TypedEvents"],
     "exactlog.journal.entity": ["Entity"],

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from exactlog.lazy_exports import lazy_exports
 
 if TYPE_CHECKING:
+    from exactlog.core.model.errors import DataLossError
     from exactlog.core.wal.bounds import Excluded, Included, Max, Min
     from exactlog.core.wal.errors import (
         ApplyFailedError,
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
 __all__ = [
     "ApplyFailedError",
     "CleanResult",
+    "DataLossError",
     "EmptyBatchError",
     "EntryTooLargeError",
     "Excluded",
@@ -85,6 +87,7 @@ __all__ = [
 ]
 
 _NAMES_BY_MODULE = {
+    "exactlog.core.model.errors": ["DataLossError"],
     "exactlog.core.wal.bounds": ["Excluded", "Included", "Max", "Min"],
     "exactlog.core.wal.errors": [
         "ApplyFailedError",
