@@ -172,7 +172,7 @@ async def remove_if_overtaken(parts: Parts, key: JournalKey, row: SnapshotRow, *
 
 async def _erased_to(parts: Parts, key: JournalKey, view: JournalView, journal: JournalState) -> int:
     erased_to = 0
-    async for record in retained_actions(parts, key, view):
+    for record in await retained_actions(parts, key, view):
         action = record.action
         if isinstance(action, Delete) and action.erase and action.expect.record_id == journal.record_id:
             erased_to = max(erased_to, action.to)

@@ -6,10 +6,11 @@ of the records that it has used, although they come later in the log.
 
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from typing import Final, NamedTuple
 
 from exactlog.client.ports import Client, ConsumedRecord
+from exactlog.core.model.errors import OffsetOutOfRangeError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.record.control_record_format import decode_marker
 from exactlog.journal.log.closing import closing
@@ -39,16 +40,22 @@ class CommitMarkers:
     async def of(self, committed: ConsumedRecord) -> CommitMarker:
         """Return the marker of a committed transactional record. Successive calls must be in log order."""
         offset = committed.record.offset
-        if self._records is None or offset > self._position + _SKIPPED_OFFSETS_MIN:
-            await self.aclose()
-            records = self._client.consume({self._topic_partition: Offset(offset)}, include_control=True)
-            self._records = await self._stack.enter_async_context(closing(records))
+        if self._records is not None and offset <= self._position + _SKIPPED_OFFSETS_MIN:
+            with suppress(OffsetOutOfRangeError):  # a trim may have removed only the records before this one
+                return await self._read_on(self._records, committed)
+        await self.aclose()
+        records = self._client.consume({self._topic_partition: Offset(offset)}, include_control=True)
+        self._records = await self._stack.enter_async_context(closing(records))
+        return await self._read_on(records, committed)
+
+    async def _read_on(self, records: AsyncIterator[ConsumedRecord], committed: ConsumedRecord) -> CommitMarker:
+        offset = committed.record.offset
         markers = self._markers[committed.batch.producer_id]
         while not markers or markers[0].offset < offset:
             if markers:
                 markers.popleft()
                 continue
-            found = await anext(self._records)
+            found = await anext(records)
             self._position = found.record.offset + 1
             if found.batch.is_control and (marker := decode_marker(found.record)) is not None and marker.is_commit:
                 self._markers[found.batch.producer_id].append(

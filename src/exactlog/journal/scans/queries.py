@@ -3,6 +3,7 @@
 import heapq
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator
+from functools import partial
 
 from msgspec import Struct
 
@@ -13,7 +14,7 @@ from exactlog.core.journal.validation import check_text, check_topic
 from exactlog.journal.event_record import EventRecord, event_record_of
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Parts
-from exactlog.journal.scans.topic_tail import EVERY_EVENT, changed_journals
+from exactlog.journal.scans.topic_tail import EVERY_EVENT, TopicTail, query_with_tail
 from exactlog.journal.store_ports import EventualJournal, TagSearch
 from exactlog.journal.stores.counted_rows import CountedRows
 
@@ -34,7 +35,7 @@ async def journal_ids(parts: Parts, topic: str) -> AsyncIterator[str]:
     """See `Journals.ids`."""
     if not await parts.topics.exists(check_topic(topic)):
         return
-    changed = await changed_journals(parts, topic)
+    changed = await query_with_tail(parts, topic, TopicTail.changed_journals)
     async with closing(parts.store.ids(topic)) as stored:
         async for key_id in stored:
             if key_id not in changed:
@@ -49,13 +50,18 @@ async def tagged_events(parts: Parts, topic: str, tag: str) -> AsyncIterator[Tag
     check_text("the tag", tag)
     if not await parts.topics.exists(check_topic(topic)):
         return
-    changed = await changed_journals(parts, topic, tag=tag)
-    found = await _stored_rows(parts.store, topic, tag)
-    for key_id, journal in changed.items():
-        stored = [row for row in found.get(key_id, ()) if row.place.offset <= journal.stored_to]
-        found[key_id] = _not_deleted(stored + journal.rows, journal.state)
+    found = await query_with_tail(parts, topic, partial(_tagged_rows, parts.store, topic, tag), tag=tag)
     for key_id, row in _in_log_order(found):
         yield TaggedEvent(key_id, event_record_of(JournalKey(topic, key_id), row, parts.codec))
+
+
+async def _tagged_rows(store: EventualJournal, topic: str, tag: str, tail: TopicTail) -> dict[str, list[EventRow]]:
+    """Return the undeleted events that have the tag, by journal id."""
+    found = await _stored_rows(store, topic, tag)
+    for key_id, journal in (await tail.changed_journals()).items():
+        stored = [row for row in found.get(key_id, ()) if row.place.offset <= journal.stored_to]
+        found[key_id] = _not_deleted(stored + journal.rows, journal.state)
+    return found
 
 
 async def _stored_rows(store: EventualJournal, topic: str, tag: str) -> dict[str, list[EventRow]]:

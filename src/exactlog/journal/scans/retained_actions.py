@@ -5,7 +5,7 @@ it started. If the log still has that record, the actions before it are purged, 
 Otherwise no retained purge took effect, and the state before the first retained action is unknown.
 """
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 from functools import reduce
 
 from msgspec.structs import replace
@@ -16,21 +16,29 @@ from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.read_plan import OffsetRange
 from exactlog.core.journal.state import JournalState, next_free_seq_nr
 from exactlog.journal.log.closing import closing
+from exactlog.journal.log.trim_retry import retry_after_trim
 from exactlog.journal.parts import Parts
 from exactlog.journal.read.view import JournalView
 
 
 async def retained_actions(
     parts: Parts, key: JournalKey, view: JournalView, *, including: int | None = None
-) -> AsyncIterator[ActionRecord]:
-    """Yield the retained actions of a view. Raise `HeadLost` if the offset `including` is no longer retained."""
-    history = (await parts.client.describe_histories([view.topic_partition]))[view.topic_partition]
-    start = history.intact_start
-    offsets = OffsetRange(start if including is None else min(start, including), _end_of(view))
-    if offsets.start < offsets.end:
-        async with closing(parts.log.actions(view.topic_partition, offsets, key.id)) as records:
-            async for record in records:
-                yield record
+) -> list[ActionRecord]:
+    """Return a view's retained actions without their events. Raise `HeadLost` if the offset `including` is deleted."""
+    topic_partition = view.topic_partition
+
+    async def read() -> list[ActionRecord]:
+        start = (await parts.client.describe_histories([topic_partition]))[topic_partition].intact_start
+        offsets = OffsetRange(start if including is None else min(start, including), _end_of(view))
+        if offsets.start >= offsets.end:
+            return []
+        async with closing(parts.log.actions(topic_partition, offsets, key.id)) as records:
+            return [_without_events(record) async for record in records]
+
+    async def is_lost() -> bool:
+        return including is not None and including < await parts.log.start(topic_partition)
+
+    return await retry_after_trim(read, is_lost=is_lost)
 
 
 class RetainedJournal:
@@ -54,9 +62,7 @@ class RetainedJournal:
         """Load the journal of an action. This reads the whole partition, unless the journal does not exist."""
         view, records = await parts.views.load(record.key), []
         if view.state is not None:
-            async for each in retained_actions(parts, record.key, view, including=record.offset):
-                action = each.action
-                records.append(replace(each, action=replace(action, payload=b"")) if type(action) is Append else each)
+            records = await retained_actions(parts, record.key, view, including=record.offset)
         return cls(view.state, records, _end_of(view))
 
     def state_before(self, offset: int) -> JournalState | None:
@@ -98,6 +104,11 @@ class RetainedJournal:
             for each in self._records
             if isinstance(each.action, Append) and each.action.range.last <= delete_to
         }
+
+
+def _without_events(record: ActionRecord) -> ActionRecord:
+    action = record.action
+    return replace(record, action=replace(action, payload=b"")) if type(action) is Append else record
 
 
 def _end_of(view: JournalView) -> int:

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Final
 
-from exactlog.client.ports import Client, IsolationLevel, LogTruncatedError
+from exactlog.client.ports import Client, ConsumedRecord, IsolationLevel, LogTruncatedError
 from exactlog.core.journal.errors import CursorMismatch, HeadLost, JournalInputError
 from exactlog.core.journal.projection_format import Progress
 from exactlog.core.journal.validation import check_integer, check_topic
@@ -59,6 +59,7 @@ class Subscription:
                 )
             self._from_position, self._after_seq_nr = int(cursor[1]), int(cursor[2])
             self._cursor = parse_origin(cursor[3], offset=self._from_position + bool(self._after_seq_nr))
+        self._position = self._from_position  # the first offset that is not delivered completely
 
     async def events(self, *, is_followed: bool) -> AsyncIterator[SubscribedEvent]:
         """Yield the events up to the current end of the topic, or forever if `is_followed`.
@@ -100,10 +101,11 @@ class Subscription:
                 ) from error
 
     def _trimmed(self, log_start: int) -> HeadLost:
+        resume = f"pass from_position={log_start}" if log_start > self._position else "resume after the last cursor"
         return HeadLost(
             f"cannot subscribe to topic {self._topic}: records before offset {log_start} were deleted",
             hint="keep retention.ms and retention.bytes at -1; to continue without these records, use a store that has "
-            f"them and pass from_position={log_start}",
+            f"them and {resume}",
         )
 
     def _check_position(self, history: PartitionHistory) -> None:
@@ -131,11 +133,8 @@ class Subscription:
             intact_from=history.intact_from,
             erasures=self._reports_erasures,
         )
-        records = client.consume(
-            {topic_partition: Offset(max(history.start_offset, min(self._from_position, end)))},
-            ends=None if is_followed else {topic_partition: Offset(end)},
-            isolation=IsolationLevel.READ_COMMITTED,
-        )
+        first = max(history.start_offset, min(self._from_position, end))
+        records = self._records(client, first, None if is_followed else end)
         start = Progress(ReadPosition(self._from_position), self._after_seq_nr)
         origin, origin_of = "", (-1, -1)  # the last origin, and its epoch and stable end
         last = CommitMarker(-1, -1)  # the last marker that an earlier record needs
@@ -159,3 +158,23 @@ class Subscription:
                         raise step.error
                     assert step.event is not None
                     yield step.event
+
+    async def _records(self, client: Client, start: int, end: int | None) -> AsyncIterator[ConsumedRecord]:
+        """Yield the committed records. Continue after a trim that has removed only markers from the position on."""
+        topic_partition = self._topic_partition
+        ends = None if end is None else {topic_partition: Offset(end)}
+        while True:
+            starts = {topic_partition: Offset(start)}
+            records = client.consume(starts, ends=ends, isolation=IsolationLevel.READ_COMMITTED)
+            try:
+                async with closing(records):
+                    async for found in records:
+                        yield found
+                        start = found.record.offset + 1
+                        self._position = max(self._position, start)
+            except OffsetOutOfRangeError as error:
+                if error.oldest <= start or await self._parts.log.start(topic_partition) > self._position:
+                    raise
+                start = error.oldest
+            else:
+                return

@@ -12,11 +12,13 @@ end of the log, which shows every delete and purge that the store can have appli
 them may have interfered, if the store fails, or once its lookups have cost as much as a replay.
 
 A trimmed topic cannot be replayed. There, the journal's retained actions decide (see `retained_actions.py`).
+The first trim can come at any time, so only the replay itself shows that it is possible.
 """
 
 import logging
 from collections.abc import AsyncIterator
 from enum import Enum, auto
+from functools import partial
 from typing import Final, NamedTuple
 
 from exactlog.client.ports import Client, IsolationLevel
@@ -30,6 +32,7 @@ from exactlog.core.journal.state import JournalState, next_free_seq_nr
 from exactlog.core.model.errors import DecodeError, ExactlogError, OffsetOutOfRangeError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.log.closing import closing
+from exactlog.journal.log.trim_retry import retry_after_trim, store_lacks_records
 from exactlog.journal.parts import Parts
 from exactlog.journal.scans.retained_actions import RetainedJournal
 
@@ -70,7 +73,7 @@ class SubscriptionStates:
         client: the client for reading the topic.
         topic_partition: the topic's only partition.
         end: the end of the topic when the subscription started. Purges before it hide the events that they removed.
-        intact_from: the first offset from which the topic has all its records. A replay is possible only if it is 0.
+        intact_from: the first offset from which the topic had all its records at that time.
         erasures: whether purges and erasures are delivered too.
         keeps_purged: deliver purged events too, unless they were erased.
         accepts_loss: assume the likely outcome of an append if the evidence was deleted, instead of raising `HeadLost`.
@@ -120,7 +123,7 @@ class SubscriptionStates:
         append = record.action
         if not isinstance(append, Append):
             return None
-        may_have_effect = is_delivered or self._intact_from > 0
+        may_have_effect = is_delivered or (self._intact_from > 0 and not self._knows_state(record))
         if not self._is_purged(record) and not (may_have_effect and append.erased_to >= from_seq_nr):
             return None
         if self._erased_at.get(record.key.id, 0) < record.offset:
@@ -129,9 +132,12 @@ class SubscriptionStates:
             return Missed.ERASED
         return Missed.GAP
 
+    def _knows_state(self, record: ActionRecord) -> bool:
+        return self._is_replayed or record.key.id in self._states
+
     async def _apply(self, record: ActionRecord) -> int | None:
         key_id, action = record.key.id, record.action
-        if not self._is_replayed and key_id not in self._states:
+        while not self._knows_state(record):
             if not isinstance(action, Append) or self._is_purged(record):
                 return None
             outcome = await self._look_up(record, action)
@@ -157,9 +163,12 @@ class SubscriptionStates:
         if pointer is None or pointer.offset + 1 < intact_from:
             return None
         self._intact_from = intact_from
-        outcome = await self._look_up(record, append)
-        if outcome is None:
-            raise OffsetOutOfRangeError(str(self.topic_partition), oldest=intact_from)
+        outcome = await self._from_store(record, append)
+        await self._read_ahead(record.offset)
+        if not self._is_certain(record, append, outcome):
+            outcome = _from_evidence(await RetainedJournal.load(self._parts, record), record, append, outcome)
+        if outcome is None:  # an ordinary trim looks the same, so only evidence overrules the known state
+            return None
         if outcome.after is not None:
             self._states[record.key.id] = outcome.after
         return outcome.first_seq_nr
@@ -169,7 +178,7 @@ class SubscriptionStates:
         assert isinstance(record.action, Delete | Purge)
         if record.action.expect.is_any:
             return True
-        if not self._is_replayed and record.key.id not in self._states:
+        while not self._knows_state(record):
             if self._intact_from:
                 journal = await RetainedJournal.load(self._parts, record)
                 if record.offset < journal.live_from:
@@ -204,15 +213,22 @@ class SubscriptionStates:
         await self._read_ahead(record.offset)
         if self._is_purged(record):
             return _Outcome()
-        key_id = record.key.id
-        may_be_purged = self._last_purge.get(key_id, 0) > record.offset
-        may_be_deleted = self._deleted_to.get(key_id, 0) >= append.range.first
-        if outcome is not None and not may_be_purged and not (outcome.is_from_rows and may_be_deleted):
+        if self._is_certain(record, append, outcome):
             return outcome
         return await self._from_retained(record, append, outcome) if self._intact_from else None
 
+    def _is_certain(self, record: ActionRecord, append: Append, stored: _Outcome | None) -> bool:
+        """Return whether no delete or purge that was read ahead can have falsified an outcome from the store."""
+        may_be_purged = self._last_purge.get(record.key.id, 0) > record.offset
+        may_be_deleted = self._deleted_to.get(record.key.id, 0) >= append.range.first
+        return stored is not None and not may_be_purged and not (stored.is_from_rows and may_be_deleted)
+
     async def _from_store(self, record: ActionRecord, append: Append) -> _Outcome | None:
         """Return the outcome that holds unless a later delete or purge has changed the store, or None if in doubt."""
+        is_lost = partial(store_lacks_records, self._parts.log, self._parts.store, [self.topic_partition])
+        return await retry_after_trim(partial(self._from_store_once, record, append), is_lost=is_lost)
+
+    async def _from_store_once(self, record: ActionRecord, append: Append) -> _Outcome | None:
         stored = await self._parts.views.stored(record.key)
         if stored.head is not None and stored.head.offset >= record.offset:
             return await self._from_rows(record, append, stored.head)
@@ -240,10 +256,7 @@ class SubscriptionStates:
         if journal.state is None or record.offset < journal.live_from:
             self._purged_at[record.key.id] = journal.live_from
             return _Outcome()
-        if journal.live_from:
-            before = journal.state_before(record.offset)
-            return _Outcome(_first_seq_nr(record, before), apply_action(before, record))
-        if stored is not None and (certain := _despite_delete(stored, append, journal.state.delete_to)) is not None:
+        if (certain := _from_evidence(journal, record, append, stored)) is not None:
             return certain
         if append.erased_to >= append.range.last or not journal.assumed_history(record):
             return _Outcome()
@@ -285,19 +298,30 @@ class SubscriptionStates:
     # --- the replay ---------------------------------------------------------------------------------------------------
 
     async def _replay(self, offset: int) -> None:
-        """Compute the states before `offset`, and find the purges that take effect between it and `end`."""
+        """Learn the states of all journals before `offset`, or else that the topic has been trimmed."""
         if self._intact_from:
             raise OffsetOutOfRangeError(str(self.topic_partition), oldest=self._intact_from)
-        self._states = {}
+        try:
+            self._states = await self._fold_topic(offset)
+        except OffsetOutOfRangeError as error:
+            if not 0 < error.oldest <= offset:
+                raise
+            self._intact_from = error.oldest
+        else:
+            self._is_replayed = True
+
+    async def _fold_topic(self, offset: int) -> dict[str, JournalState]:
+        """Return the states before `offset`, and note the purges that take effect between it and `end`."""
+        states: dict[str, JournalState] = {}
         async for record in self._actions(0, offset):
-            _apply(self._states, record)
-        ahead = dict(self._states)
+            _apply(states, record)
+        ahead = dict(states)
         async for record in self._actions(offset, self._end):
             before = _apply(ahead, record)
             action = record.action
             if isinstance(action, Purge) and action.expect.holds(before) and self._hides_events(action):
                 self._purged_at[record.key.id] = record.offset
-        self._is_replayed = True
+        return states
 
     def _actions(self, start: int, end: int) -> AsyncIterator[ActionRecord]:
         return committed_actions(self._client, self.topic_partition, start, end)
@@ -318,6 +342,18 @@ async def committed_actions(
                 continue
             if action is not None:
                 yield action
+
+
+def _from_evidence(
+    journal: RetainedJournal, record: ActionRecord, append: Append, stored: _Outcome | None
+) -> _Outcome | None:
+    """Return the outcome of an append if the retained actions or the remaining rows prove it, and otherwise None."""
+    if journal.state is None or record.offset < journal.live_from:
+        return None
+    if journal.live_from:
+        before = journal.state_before(record.offset)
+        return _Outcome(_first_seq_nr(record, before), apply_action(before, record))
+    return None if stored is None else _despite_delete(stored, append, journal.state.delete_to)
 
 
 def _despite_delete(stored: _Outcome, append: Append, delete_to: int) -> _Outcome | None:

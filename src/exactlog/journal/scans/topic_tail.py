@@ -1,23 +1,36 @@
-"""Folds the unreplicated tail of a topic for all of its journals, in one pass over each partition."""
+"""Folds the unreplicated tail of a topic for all of its journals, in one pass over each partition.
+
+The store keeps changing during a query. Later appends do no harm, but a later delete or purge removes rows on which the
+fold relies. So after its last read of the store, a query looks for these in the log, and reads their journals again.
+"""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
 
 from exactlog.core.journal.actions import ActionRecord, Append, Mark
-from exactlog.core.journal.errors import Retriable
+from exactlog.core.journal.errors import JournalDeleted, Retriable
 from exactlog.core.journal.event_journal_format import decode_action
 from exactlog.core.journal.event_rows import rows_of
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.head_summary import add_action, empty_summary, settle
 from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqRange
 from exactlog.core.journal.read_plan import OffsetRange
-from exactlog.core.journal.state import next_free_seq_nr
+from exactlog.core.journal.state import JournalState, next_free_seq_nr
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.closing import closing
+from exactlog.journal.log.trim_retry import retry_after_trim, store_lacks_records
 from exactlog.journal.parts import Parts
 from exactlog.journal.read.view import StoredState
 
+Result = TypeVar("Result")
+
 EVERY_EVENT = SeqRange(SEQ_NR_MIN, SEQ_NR_MAX)
+_RELOADS_MAX: Final = 10
 
 
-class ChangedJournal:
+class ChangedJournal(NamedTuple):
     """A journal that has unreplicated actions.
 
     Attributes:
@@ -25,6 +38,14 @@ class ChangedJournal:
         rows: its events after `stored_to` that have the tag. Some may be deleted.
         stored_to: the offset up to which the store has its events.
     """
+
+    state: JournalState | None
+    rows: list[EventRow]
+    stored_to: int
+
+
+class _JournalFold:
+    """Computes the attributes of a `ChangedJournal`."""
 
     def __init__(self, stored: StoredState) -> None:
         self.state = self._before = None if stored.head is None else stored.head.state
@@ -49,35 +70,77 @@ class ChangedJournal:
             self.rows += [row for row in rows_of(record) if row.seq_nr >= first and tag in row.event.tags]
 
 
-async def changed_journals(parts: Parts, topic: str, *, tag: str | None = None) -> dict[str, ChangedJournal]:
-    """Return the journals with unreplicated actions, by id. The store is up to date for all other journals.
+class TopicTail:
+    """The unreplicated actions of a topic, for one attempt of a query. It collects the events that have `tag`."""
 
-    Args:
-        parts: the journal's components.
-        topic: a topic that exists.
-        tag: collect the unreplicated events with this tag.
+    def __init__(self, parts: Parts, tag: str | None) -> None:
+        self._parts = parts
+        self._tag = tag
+        self._folds: dict[JournalKey, _JournalFold] = {}
+        self._ends: dict[TopicPartition, int] = {}
 
-    Raises:
-        ExactlogError: see `ViewLoader.load`.
-    """
-    changed: dict[str, ChangedJournal] = {}
+    async def fold(self, partitions: Sequence[TopicPartition]) -> None:
+        """Apply the actions from the store's pointers to the current ends."""
+        for topic_partition in partitions:
+            offsets = await _unreplicated(self._parts, topic_partition)
+            self._ends[topic_partition] = offsets.end
+            async with closing(self._actions(topic_partition, offsets)) as records:
+                async for record in records:
+                    if record.key not in self._folds:
+                        self._folds[record.key] = _JournalFold(await self._parts.views.stored(record.key))
+                    self._folds[record.key].apply(record, self._tag)
+
+    async def changed_journals(self) -> dict[str, ChangedJournal]:
+        """Return, by id, the journals for which the store's rows that were read since `fold` are not enough."""
+        changed = {key.id: ChangedJournal(fold.state, fold.rows, fold.stored_to) for key, fold in self._folds.items()}
+        unreliable = [key for key, fold in self._folds.items() if fold.is_in_doubt]
+        for topic_partition, end in self._ends.items():
+            later = OffsetRange(end, await self._parts.log.stable_end(topic_partition))
+            records = self._actions(topic_partition, later)
+            unreliable += [record.key async for record in records if not isinstance(record.action, Append)]
+        for key in dict.fromkeys(unreliable):
+            changed[key.id] = await self._reload(key)
+        return changed
+
+    async def _reload(self, key: JournalKey) -> ChangedJournal:
+        """Read one journal in the ordinary way, which also waits until the store has resolved a doubt."""
+        for _ in range(_RELOADS_MAX):
+            view = await self._parts.views.load(key)
+            if self._tag is None:
+                return ChangedJournal(view.state, [], -1)
+            with suppress(JournalDeleted):
+                rows = self._parts.reader.read_view(key, view, EVERY_EVENT)
+                return ChangedJournal(view.state, [row async for row in rows if self._tag in row.event.tags], -1)
+        raise Retriable(
+            f"cannot query topic {key.topic}: events of journal {key} were deleted during each of {_RELOADS_MAX} reads",
+            hint="repeat the query",
+        )
+
+    async def _actions(self, topic_partition: TopicPartition, offsets: OffsetRange) -> AsyncIterator[ActionRecord]:
+        """Yield the appends, deletes and purges of a range."""
+        if offsets.start >= offsets.end:
+            return
+        async with closing(self._parts.log.records(topic_partition, offsets)) as records:
+            async for record in records:
+                action = decode_action(topic_partition, record)
+                if action is not None and not isinstance(action.action, Mark):
+                    yield action
+
+
+async def query_with_tail(
+    parts: Parts, topic: str, query: Callable[[TopicTail], Awaitable[Result]], *, tag: str | None = None
+) -> Result:
+    """Fold the tail of an existing topic, and return the result of `query`. Raises the errors of `ViewLoader.load`."""
     await parts.log.partition_of(JournalKey(topic, ""))  # raises if the partition count has changed
-    for partition in range(await parts.client.partition_count(topic, may_create=False)):
-        topic_partition = TopicPartition(topic, partition)
-        offsets = await _unreplicated(parts, topic_partition)
-        if await _fold(parts, topic_partition, offsets, changed, tag=tag, adds_journals=True):
-            # A head row that was read during the scan may reflect a later purge, which the fold must then see too.
-            later = OffsetRange(offsets.end, await parts.log.stable_end(topic_partition))
-            await _fold(parts, topic_partition, later, changed, tag=tag, adds_journals=False)
-    for key_id, journal in changed.items():
-        if journal.is_in_doubt:  # an ordinary read waits until the store has resolved it
-            key = JournalKey(topic, key_id)
-            view = await parts.views.load(key)
-            journal.state, journal.stored_to = view.state, -1
-            if tag is not None:
-                rows = parts.reader.read_view(key, view, EVERY_EVENT)
-                journal.rows = [row async for row in rows if tag in row.event.tags]
-    return changed
+    count = await parts.client.partition_count(topic, may_create=False)
+    partitions = [TopicPartition(topic, partition) for partition in range(count)]
+
+    async def attempt() -> Result:
+        tail = TopicTail(parts, tag)
+        await tail.fold(partitions)
+        return await query(tail)
+
+    return await retry_after_trim(attempt, is_lost=partial(store_lacks_records, parts.log, parts.store, partitions))
 
 
 async def _unreplicated(parts: Parts, topic_partition: TopicPartition) -> OffsetRange:
@@ -93,27 +156,3 @@ async def _unreplicated(parts: Parts, topic_partition: TopicPartition) -> Offset
             hint="`exactlog txn list` shows the open transaction; retry when it has ended",
         )
     return OffsetRange(start, end)
-
-
-async def _fold(
-    parts: Parts,
-    topic_partition: TopicPartition,
-    offsets: OffsetRange,
-    changed: dict[str, ChangedJournal],
-    *,
-    tag: str | None,
-    adds_journals: bool,
-) -> bool:
-    """Apply the actions of a range to `changed`. Return False if the range is empty."""
-    if offsets.start >= offsets.end:
-        return False
-    async with closing(parts.log.records(topic_partition, offsets)) as records:
-        async for record in records:
-            action = decode_action(topic_partition, record)
-            if action is None or isinstance(action.action, Mark):
-                continue
-            if adds_journals and action.key.id not in changed:
-                changed[action.key.id] = ChangedJournal(await parts.views.stored(action.key))
-            if (journal := changed.get(action.key.id)) is not None:
-                journal.apply(action, tag)
-    return True

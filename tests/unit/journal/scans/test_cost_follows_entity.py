@@ -7,43 +7,15 @@ import pytest
 from exactlog.client.wire.fetched_batches import FetchedBatch
 from exactlog.core.journal.actions import Delete, Purge
 from exactlog.core.journal.errors import Retriable
-from exactlog.core.journal.event_journal_format import encode_action
 from exactlog.core.journal.expectation import ANY, EXISTS, NO_STREAM, Expectation
 from exactlog.core.journal.keys import JournalKey
-from exactlog.core.journal.new_actions import NewEvent, new_append
-from exactlog.core.journal.payload import TextPayload
-from exactlog.core.model.ids import TopicPartition
 from exactlog.journal import Journals, JournalSettings
 from exactlog.journal.metrics import Spared
-from exactlog.journal.replication.partition_replicator import PartitionReplicator
-from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.scans import subscription_states
-from exactlog.node.clock import SystemClock
+from tests.unit.journal.interleaving import replicate
+from tests.unit.journal.scans.raw_actions import BATCH_RECORDS, append, fillers, write
 
-BATCH_RECORDS = 50
 FEW_SUMMARIES = JournalSettings(cache_steps_max=20)
-
-
-def append(text, after=0, expect=ANY, count=1):
-    return new_append([NewEvent(TextPayload(text))] * count, last_seq_nr=after, expect=expect)
-
-
-def fillers(count, prefix="other"):
-    return [(f"{prefix}-{number}", append("filler")) for number in range(count)]
-
-
-async def write(journals, topic, actions):
-    for start in range(0, len(actions), BATCH_RECORDS):
-        batch = actions[start : start + BATCH_RECORDS]
-        records = [encode_action(JournalKey(topic, key_id), action, timestamp_ms=1) for key_id, action in batch]
-        await journals.parts.client.produce(topic, records, partition=0)
-
-
-async def replicate(journals, topic, before):
-    parts = journals.parts
-    journal = parts.store.topic(topic).partition(0)
-    replicator = PartitionReplicator(TopicPartition(topic, 0), journal, parts.log, SystemClock(), ReplicationMetrics())
-    await replicator.catch_up(before)
 
 
 @pytest.fixture
