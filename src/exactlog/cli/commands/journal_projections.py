@@ -46,9 +46,9 @@ def projections(settings: Settings, /, *, name: str | None, database: str | None
             for each in names:
                 async with aclosing(target_of(journals.parts, each, database)) as target:
                     entries = await target.entries()
-                if HEADER_KEY in entries:
-                    topic = decode_header(entries[HEADER_KEY]).topic
-                    found.append((each, topic, await status_of(client, topic, entries)))
+                    if HEADER_KEY in entries:
+                        topic = decode_header(entries[HEADER_KEY]).topic
+                        found.append((each, topic, await status_of(client, topic, entries, target.entries)))
         if not found:
             raise NotFoundError(
                 f"{'the log' if database is None else 'the database'} has no projection" + (f" {name}" if name else ""),

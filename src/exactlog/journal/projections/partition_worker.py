@@ -8,7 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from exactlog.core.journal.erasure import Erased
-from exactlog.core.journal.errors import ProjectionFailed
+from exactlog.core.journal.errors import Fenced, ProjectionFailed
 from exactlog.core.journal.projection_format import HEADER_KEY, FailedEvent, Progress, decode_header, progress_of
 from exactlog.core.log.positions import ChangeKind, PartitionHistory, check_position
 from exactlog.core.model.backoff import Backoff
@@ -123,6 +123,12 @@ class PartitionWorker:
             self._note_progress()
             if self._progress is None:
                 self._first_progress = progress_of(await self._entries(), self.topic_partition.partition)
+
+    async def verify_if_trimmed(self, history: PartitionHistory) -> None:
+        """Raise `Fenced` if the log starts after the loaded position, and another worker has taken over since."""
+        assert self._claim is not None, "the partition is claimed"
+        if self.offset < history.intact_from and not await self._claim.is_current():
+            raise Fenced(f"another worker has moved the position of projection {self._definition.name}")
 
     async def _entries(self) -> dict[str, str]:
         entries = await self._target.entries()

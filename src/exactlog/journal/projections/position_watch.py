@@ -28,15 +28,18 @@ class PositionWatch:
         self._entries: dict[str, str] = {}
         self._outage: Retriable | None = None
         self._next_poll_at = 0.0
+        self._polls = 0  # the number that have started
+        self._entries_poll = 0  # the one that returned the entries
 
     async def wait_for(self, written: Appended | LogPosition, timeout_s: float) -> None:
         """See `Projection.wait_for`."""
         target = self._target = self._target or self._new_target()
         self._callers += 1
+        earlier_polls = self._polls  # they may show the positions from before a rebuild
         try:
             async with asyncio.timeout(timeout_s):
                 await self._poll(target)
-                while not self._is_applied(written):
+                while self._entries_poll <= earlier_polls or not self._is_applied(written):
                     await asyncio.sleep(_POLL_S)
                     await self._poll(target)
         except TimeoutError:
@@ -57,8 +60,10 @@ class PositionWatch:
         async with self._lock:
             if time.monotonic() < self._next_poll_at:
                 return
+            self._polls += 1
             try:
                 self._entries = await target.entries()
+                self._entries_poll = self._polls
                 self._outage = None
             except Retriable as error:
                 self._outage = error

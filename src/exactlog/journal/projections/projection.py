@@ -264,7 +264,7 @@ class Projection:
             entries = await target.entries()
             if HEADER_KEY in entries:
                 checked_header(entries[HEADER_KEY], name=self._definition.name, topic=self._definition.topic)
-            statuses = await status_of(client, self._definition.topic, entries)
+            statuses = await status_of(client, self._definition.topic, entries, target.entries)
             if not entries and isinstance(target, SqlTarget) and await target.has_lost_positions():
                 return [replace(status, problem="the stored positions were deleted") for status in statuses]
             return statuses

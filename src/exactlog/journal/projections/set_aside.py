@@ -4,7 +4,7 @@ import logging
 from functools import partial
 
 from exactlog.core.journal.actions import Append
-from exactlog.core.journal.errors import HeadLost
+from exactlog.core.journal.errors import HeadLost, JournalDeleted
 from exactlog.core.journal.event_rows import rows_of
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey, SeqNr, SeqRange
@@ -53,7 +53,7 @@ class SetAsideRetry:
                 view = await self._parts.views.load(key)
                 event = await self._event(key, view, failed)
                 await self._target.resolve(failed, partial(self._apply, key, view, event))
-            except ContentionError as error:
+            except (ContentionError, JournalDeleted) as error:
                 _log.info("projection %s repeats a retry: %s", self._definition.name, error)
             except RejectedError as rejected:
                 if not conflicts.is_contention(rejected.cause):

@@ -1,6 +1,6 @@
 """Reports a projection's stored positions and its lag."""
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 
 from msgspec import Struct
 
@@ -43,13 +43,28 @@ class PartitionStatus(HasOffsetLag, Struct, frozen=True, kw_only=True):
     missed: int = 0
 
 
-async def status_of(client: Client, topic: str, entries: Mapping[str, str]) -> list[PartitionStatus]:
-    """Compare stored entries with a topic's partitions. Stored partitions that no longer exist are included."""
+async def status_of(
+    client: Client,
+    topic: str,
+    entries: Mapping[str, str],
+    reload: Callable[[], Awaitable[Mapping[str, str]]] | None = None,
+) -> list[PartitionStatus]:
+    """Compare stored entries with a topic's partitions. Stored partitions that no longer exist are included.
+
+    A position before the log start is checked with `reload`, because a worker may have moved it before the trim.
+    """
     try:
         count = len((await client.describe_topic(topic, configs="none")).partitions)
     except NotFoundError:
         count = 0
     histories = await client.describe_histories([TopicPartition(topic, number) for number in range(count)])
+    trimmed = [
+        each.partition for each, history in histories.items() if _offset(entries, each.partition) < history.intact_from
+    ]
+    if trimmed and reload is not None:
+        newer = await reload()
+        if any(_offset(newer, number) > _offset(entries, number) for number in trimmed):
+            return await status_of(client, topic, newer, reload)
     set_aside, statuses = decode_set_aside(entries), []
     classes = decode_header(entries[HEADER_KEY]).classes if HEADER_KEY in entries else ()
     for number in sorted({*range(count), *partitions_of(entries)}):
@@ -68,6 +83,11 @@ async def status_of(client: Client, topic: str, entries: Mapping[str, str]) -> l
             )
         )
     return statuses
+
+
+def _offset(entries: Mapping[str, str], partition: int) -> int:
+    progress = progress_of(entries, partition)
+    return 0 if progress is None else progress.position.offset
 
 
 def _problem(progress: Progress, history: PartitionHistory | None, classes: tuple[str, ...]) -> str | None:

@@ -314,6 +314,7 @@ class Worker:
         ]
         for each, history in (await self._client.describe_histories(ready)).items():
             accepts_loss = self._accepts_loss and each not in self._checked
+            await self._workers[each].verify_if_trimmed(history)
             if not self._workers[each].is_started:
                 self._workers[each].checked_progress(history, accepts_loss=accepts_loss)  # its errors come first
                 await check_store(self._definition.name, self._parts.store, each, history)
