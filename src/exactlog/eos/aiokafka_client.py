@@ -46,6 +46,7 @@ class AiokafkaClient:
         self._consumer = consumer
         self._deliveries = _Deliveries()
         self._positions_at_begin: Mapping[PartitionKey, int] = {}
+        self.producer_key = id(producer)
         self.has_consumer = consumer is not None
         if self.has_consumer:
             self._check_consumer()

@@ -3,7 +3,8 @@
 import asyncio
 import inspect
 import sys
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Mapping
+from contextlib import contextmanager
 from time import sleep
 from types import TracebackType
 from typing import Any, Self, TypeVar
@@ -16,6 +17,7 @@ from exactlog.eos.confluent_client import ConfluentClient, called
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.errors import TransactionError
 from exactlog.eos.input_records import Records
+from exactlog.eos.producer_turns import Turn
 from exactlog.eos.steps import Steps, finished
 
 Result = TypeVar("Result")
@@ -48,7 +50,7 @@ def transaction(
 
     Args:
         producer: a `confluent_kafka.Producer` with a `transactional.id`, or a started `aiokafka.AIOKafkaProducer` with
-            a `transactional_id`. It runs one transaction at a time.
+            a `transactional_id`. Threads and tasks may share it for blocks without a consumer, which take turns.
         consumer: an optional consumer of the same library, in a group and without auto-commit. confluent-kafka does not
             expose its settings, so set `enable.auto.commit` to false yourself. Otherwise a failed block raises
             `InputLostError` if auto-commit has passed its records.
@@ -56,13 +58,15 @@ def transaction(
             block commits their offsets. It raises `RebalancedError` if one is listed twice, is already committed, or
             was read before a rewind or a rebalance, and `InputLostError` if unread records before them were deleted.
             Without them, it commits the consumer's positions.
-        timeout_ms: the limit for each step. Keep it below the transaction timeout, or the coordinator aborts first.
+        timeout_ms: the limit for each step, including the wait for a turn. Keep it below the transaction timeout, or
+            the coordinator aborts first.
         retries: how often `run` repeats its work. It must be 0 for a `with` block, whose body runs only once.
 
     Raises:
         TypeError: the objects come from an unsupported library, or from two libraries.
         ConfigError: an aiokafka consumer has no group or has auto-commit enabled, or `records` is given without a
-            consumer or with `retries`.
+            consumer or with `retries`. A block raises it if it is nested in another block of its producer, or overlaps
+            one while either has a consumer.
         TransactionError: raised by the block; see `exactlog.eos.errors`.
     """
     client: TransactionalClient
@@ -99,6 +103,8 @@ def transaction_sync(
 class _Block:
     """The code that the async and blocking transactions share."""
 
+    _turn: Turn
+
     def __init__(
         self, client: TransactionalClient, *, timeout_ms: int, retries: int, records: Records | None = None
     ) -> None:
@@ -130,6 +136,17 @@ class _Block:
     def _reject_retries(self) -> None:
         if self._retries:
             raise ConfigError("the body of a `with` block cannot be run again", hint="use run(work), or retries=0")
+
+    @contextmanager
+    def _entering(self) -> Iterator[Turn]:
+        """Yield a new turn, which the block keeps only if it begins."""
+        turn = Turn(self._client, timeout_ms=self._timeout_ms)
+        try:
+            yield turn
+        except BaseException:
+            turn.end()
+            raise
+        self._turn = turn
 
     def _may_run_again(self, error: TransactionError, attempt: int) -> bool:
         return error.retryable and attempt < self._retries
@@ -179,18 +196,26 @@ class Transaction(_Block):
 
     async def __aenter__(self) -> Self:
         self._reject_retries()
+        with self._entering() as turn:
+            await turn.take()
+            await self._begin()
+        return self
+
+    async def _begin(self) -> None:
         self._steps = self._new_steps()
         try:
             await uninterrupted(self._steps.begin())
         except asyncio.CancelledError as error:
             await uninterrupted(self._steps.end(error))
             raise
-        return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await uninterrupted(self._steps.end(error))
+        try:
+            await uninterrupted(self._steps.end(error))
+        finally:
+            self._turn.end()
 
 
 class SyncTransaction(_Block):
@@ -223,14 +248,19 @@ class SyncTransaction(_Block):
 
     def __enter__(self) -> Self:
         self._reject_retries()
-        self._steps = self._new_steps()
-        finished(self._steps.begin())
+        with self._entering() as turn:
+            turn.take_blocking()
+            self._steps = self._new_steps()
+            finished(self._steps.begin())
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        finished(self._steps.end(error))
+        try:
+            finished(self._steps.end(error))
+        finally:
+            self._turn.end()
 
 
 def _check_records(records: object, *, has_consumer: bool, retries: int) -> None:

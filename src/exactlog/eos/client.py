@@ -34,6 +34,7 @@ class TransactionalClient(Protocol):
     """
 
     has_consumer: bool
+    producer_key: int  # equal for the adapters of one producer
 
     async def begin(self, *, timeout_s: float) -> None:
         """Begin a transaction."""

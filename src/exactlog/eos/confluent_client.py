@@ -34,6 +34,7 @@ class ConfluentClient:
         self._consumer = consumer
         self._call = call
         self._delivery_errors: list[Any] = []
+        self.producer_key = id(producer)
         self.has_consumer = consumer is not None
 
     async def begin(self, *, timeout_s: float) -> None:

@@ -48,6 +48,7 @@ class Steps:
         self._state = ConsumerState()
         self._unstarted_sends = 0
         self._running_sends = 0
+        self._has_ended = False
         self.offsets: dict[PartitionKey, int] | None = None
 
     async def begin(self) -> None:
@@ -114,6 +115,8 @@ class Steps:
     async def send_now(self, message: Message) -> None:
         """Send a record without counting the call. A blocking block uses this, possibly from several threads."""
         doing = f"cannot send to {message.topic}"
+        if self._has_ended:  # the record would join the transaction of the producer's next block
+            raise ConfigError(f"{doing}, because the block has ended", hint="wait for its tasks and threads inside it")
         await self._typed(doing, self._client.send(message, timeout_s=self._timeout_s))
 
     async def _finish_sends(self) -> None:
@@ -138,6 +141,7 @@ class Steps:
 
     async def _commit(self) -> None:
         await self._finish_sends()
+        self._has_ended = True
         await self._typed("a record was not delivered", self._client.deliver(timeout_s=self._timeout_s))
         if self._membership is None:
             await self._end_with_commit()
@@ -216,6 +220,7 @@ class Steps:
 
     async def _undo(self, error: BaseException) -> None:
         """Abort and rewind where that is safe, and report a failure of either to the caller."""
+        self._has_ended = True
         try:
             if isinstance(error, FatalError):
                 await self._abort_if_possible(error)

@@ -18,6 +18,7 @@ class ScriptedClient:
 
     def __init__(self, *, has_consumer=True):
         self.has_consumer = has_consumer
+        self.producer_key = id(self)
         self.asked = []
         self.failures = {}
         self.offset = 17
