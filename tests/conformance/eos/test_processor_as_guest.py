@@ -6,8 +6,9 @@ import signal
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
-from threading import get_ident
+from threading import Event, get_ident
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -16,8 +17,10 @@ import pytest
 from exactlog.eos import ProcessorStatus, RecordFailedError
 from exactlog.eos.processing import handler_tasks
 from exactlog.eos.processing.sigterm import stopping_on_sigterm
+from exactlog.testing import Broker
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import ORDERS, copy, fail_at_two, invoices, processor
+from tests.http.support import with_client
 from tests.support.waiting import TIMEOUT_S, wait_until
 
 broker = processors.broker
@@ -43,6 +46,53 @@ async def main():
 
 asyncio.run(main())
 """
+FORKING_SERVER = """
+import os, sys, sqlalchemy
+from exactlog.eos import Processor
+
+def bill(order, transaction):
+    assert "parent" not in transaction.db.info
+    transaction.send("invoices", order.value())
+
+engine = sqlalchemy.create_engine(sys.argv[2])
+with engine.connect() as connection:
+    connection.info["parent"] = True
+billing = Processor({"bootstrap.servers": sys.argv[1]}, group="billing", topics="orders", handle=bill, database=engine)
+for _ in range(2):
+    if os.fork() == 0:
+        billing.run(follow=False)
+        sys.exit()
+assert [os.wait()[1], os.wait()[1]] == [0, 0]
+"""
+
+
+@pytest.mark.parametrize("interval_ms", [1_000, pytest.param(300_000, marks=pytest.mark.slow)])
+def test_hanging_handler_is_named_and_is_unhealthy_after_the_poll_interval(interval_ms):
+    released = Event()
+    with Broker(config={"group.min.session.timeout.ms": 1_000}) as broker, ThreadPoolExecutor() as threads:
+        broker.produce("orders", "tea")
+        billing = processor(broker, lambda *_: released.wait(), {"max.poll.interval.ms": interval_ms})
+        threads.submit(billing.run)
+        try:
+            wait_until(lambda: "offset 0 of orders-0" in (billing.status().waiting_for or ""))
+            assert billing.status().is_running
+            assert billing.status().is_healthy == (interval_ms == 300_000)
+            released.set()
+            wait_until(lambda: billing.status().is_healthy and billing.status().waiting_for is None)
+        finally:
+            released.set()
+            billing.stop()
+
+    assert not billing.status().is_healthy
+
+
+@pytest.mark.slow
+def test_forked_children_share_neither_a_transactional_id_nor_a_connection(broker, tmp_path):
+    command = [sys.executable, "-c", FORKING_SERVER, broker.bootstrap_servers, f"sqlite:///{tmp_path}/shop.db"]
+    subprocess.run(command, check=True, timeout=2 * TIMEOUT_S)
+
+    assert invoices(broker) == ORDERS
+    assert len(with_client(broker.bootstrap_servers, lambda client: client.list_transactions())) == 2
 
 
 async def test_status_and_log_show_the_start_and_the_error(broker, caplog):

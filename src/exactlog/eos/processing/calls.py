@@ -43,8 +43,17 @@ class Calls:
         after_each: Callable[[list[Output]], None] | None = None,
     ) -> Outcome:
         """Handle at least one record, and more until one fails, the time is up or the output is large."""
+        try:
+            return self._handle(records, seconds, db, after_each)
+        finally:
+            self._job.call = None
+
+    def _handle(
+        self, records: Sequence[Any], seconds: float, db: object, after_each: Callable[[list[Output]], None] | None
+    ) -> Outcome:
         job = self._job
-        deadline = monotonic() + seconds
+        now = monotonic()
+        deadline = now + seconds
         handled: list[Handled] = []
         size_bytes = 0
         transaction: ProcessorTransaction | None
@@ -58,6 +67,7 @@ class Calls:
                 continue
             transaction = ProcessorTransaction(db)
             outputs = transaction._outputs
+            job.call = (record, now)
             try:
                 result = job.handle(record, transaction)
                 if result is None or result is SENT or not inspect.isawaitable(result):
@@ -69,13 +79,15 @@ class Calls:
                     self._finish(result, reference)
                     size_bytes += sum(len(output[1] or b"") for output in outputs)
                 if after_each is not None:
+                    job.call = None  # a wait for the broker or the database is an outage
                     after_each(outputs)
             except (Exception, CancelledError) as error:  # noqa: BLE001  the user's code
                 if transaction is not None:
                     transaction._late_sends = []  # nothing is lost, because this call's output is discarded
                 return Outcome(handled, error)
             handled.append((record, outputs))
-            if size_bytes >= BATCH_BYTES_MAX or job.is_stopping or monotonic() >= deadline:
+            now = monotonic()
+            if size_bytes >= BATCH_BYTES_MAX or job.is_stopping or now >= deadline:
                 break
         return Outcome(handled)
 

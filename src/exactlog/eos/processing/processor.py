@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import logging
+import os
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -10,13 +11,15 @@ from contextlib import closing, contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final
 
 from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.core.model.flags import check_flags
 from exactlog.eos.blocks import uninterrupted
 from exactlog.eos.processing.batch import ProcessorTransaction
-from exactlog.eos.processing.settings import NAME, Job, Wait, client_settings, selects
+from exactlog.eos.processing.failures import describe
+from exactlog.eos.processing.settings import NAME, Job, Wait, client_settings, selects, transactional_id
 from exactlog.eos.processing.sigterm import stopping_on_sigterm
 from exactlog.eos.processing.status import ProcessorStatus, Waits
 from exactlog.extras import naming_missing_extra
@@ -27,6 +30,9 @@ if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
 
 _logger = logging.getLogger("exactlog.eos")
+
+_SLOW_CALL_S: Final = 5.0
+_POLL_INTERVAL_MS_DEFAULT: Final = 300_000
 
 
 class Processor:
@@ -92,6 +98,7 @@ class Processor:
             _check_database(database, handle)
         self._error: BaseException | None = None
         self._running = threading.Lock()
+        self._process_id = os.getpid()
         self._job = Job(
             settings=client_settings(config, group=group, name=name, librdkafka=librdkafka),
             group=group,
@@ -167,8 +174,20 @@ class Processor:
 
     def status(self) -> ProcessorStatus:
         """Return the processor's state, for a health check. It never blocks, and any thread may call it."""
+        if self._process_id != os.getpid():  # a fork does not copy the thread of a run
+            return ProcessorStatus(is_running=False, waiting_for=None, error=None)
+        job = self._job
+        waiting_for = job.waits.oldest()
+        is_stuck = False
+        if (call := job.call) is not None:
+            record, began = call
+            age_s = monotonic() - began
+            is_stuck = age_s * 1000 > int(job.settings.consumer.get("max.poll.interval.ms", _POLL_INTERVAL_MS_DEFAULT))
+            if is_stuck or age_s > _SLOW_CALL_S:
+                slow = f"the handler, which has spent {age_s:.0f} s on {describe(record)}"
+                waiting_for = slow if waiting_for is None else f"{slow}, and {waiting_for}"
         return ProcessorStatus(
-            is_running=self._running.locked(), waiting_for=self._job.waits.oldest(), error=self._error
+            is_running=self._running.locked(), waiting_for=waiting_for, error=self._error, is_stuck=is_stuck
         )
 
     def _run(self, wait: Wait, *, follow: bool) -> None:
@@ -176,8 +195,23 @@ class Processor:
 
         run(self._job, wait, follow=follow)
 
+    def _separate_from_parent(self) -> None:
+        """Replace the state that a forked child must not share with its parent and its siblings."""
+        job = self._job
+        self._running = threading.Lock()
+        job.call = None
+        job.waits.clear()
+        if not job.is_named:
+            job.settings.producer["transactional.id"] = transactional_id(job.group, None)
+        if job.database is not None and not isinstance(job.database, str):
+            engine: Any = getattr(job.database, "sync_engine", job.database)
+            engine.dispose(close=False)  # the pool's connections belong to the parent
+        self._process_id = os.getpid()
+
     @contextmanager
     def _one_run(self, *, accept_loss: bool, is_guest: bool) -> Iterator[None]:
+        if self._process_id != os.getpid():
+            self._separate_from_parent()
         if not self._running.acquire(blocking=False):
             raise ConfigError("the processor is already running", hint="Create one Processor for each thread.")
         job = self._job

@@ -74,11 +74,16 @@ class Job:
     waits: Waits
     accepts_loss: bool = False
     is_stopping: bool = False
+    call: tuple[Any, float] | None = None  # the record that is being handled, and the time at which that began
 
 
 def selects(subscription: str, topic: str) -> bool:
     """Return whether an entry of `topics` selects a topic. As in librdkafka, `^` begins a regular expression."""
     return bool(re.match(subscription, topic)) if subscription.startswith("^") else subscription == topic
+
+
+def transactional_id(group: str, name: str | None) -> str:
+    return f"{group}-{name or uuid4()}"
 
 
 def client_settings(config: Mapping[str, Any], *, group: str, name: str | None, librdkafka: int) -> ClientSettings:
@@ -95,7 +100,7 @@ def client_settings(config: Mapping[str, Any], *, group: str, name: str | None, 
         "topic.metadata.propagation.max.ms": timeout_ms // 2,  # a missing topic is reported as such, not as a timeout
         **{key: value for key, value in config.items() if not key.startswith(_CONSUMER_PREFIXES)},
         "transaction.timeout.ms": timeout_ms,
-        "transactional.id": f"{group}-{name or uuid4()}",
+        "transactional.id": transactional_id(group, name),
         "delivery.report.only.error": True,
     }
     if "queue.buffering.max.ms" not in producer:  # another name for the same setting

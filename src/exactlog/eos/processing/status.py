@@ -17,13 +17,21 @@ class ProcessorStatus:
 
     Attributes:
         is_running: whether a run is in progress. A processor that waits is still running.
-        waiting_for: describes the outage or the retry that delays it, or is None.
+        waiting_for: describes the outage, the retry or the handler call of over five seconds that delays it,
+            or is None.
         error: the exception that ended the last run, or None.
+        is_stuck: whether the current call of the handler has outlasted `max.poll.interval.ms`.
     """
 
     is_running: bool
     waiting_for: str | None
     error: BaseException | None
+    is_stuck: bool = False
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether it is running and not stuck. This stays true in an outage, because a restart would not help."""
+        return self.is_running and not self.is_stuck
 
 
 class Waits:
