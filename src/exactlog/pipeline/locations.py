@@ -157,17 +157,24 @@ class Location(Struct, frozen=True):
                 return
 
     def delete_files(self, names: Iterable[str]) -> None:
-        """Delete files by their paths inside this directory. Missing ones are skipped."""
+        """Delete files by their paths inside this directory. Missing ones are skipped.
+
+        A file that may not be deleted does not stop the others. Its error is raised at the end.
+        """
         files = [self.child(name) for name in names]
-        if self.is_local:
-            for file in files:
-                file.delete()
-            return
+        first_error = None
         for start in range(0, len(files), _DELETES_PER_STEP):
             step = files[start : start + _DELETES_PER_STEP]
-            if not self._delete_in_bulk(step):
+            if self.is_local:
+                errors = list(map(_try_to_delete, step))
+            elif self._delete_in_bulk(step):
+                continue
+            else:
                 with ThreadPoolExecutor(_DELETE_THREADS) as pool:
-                    list(pool.map(Location.delete, step))
+                    errors = list(pool.map(_try_to_delete, step))
+            first_error = first_error or next(filter(None, errors), None)
+        if first_error is not None:
+            raise first_error
 
     def _delete_in_bulk(self, files: "Sequence[Location]") -> bool:
         """Return False if files may remain. Some stores lack the request, and Azure fails it for a missing object."""
@@ -190,6 +197,16 @@ class Location(Struct, frozen=True):
             yield
         except OSError as error:
             raise StorageError(f"cannot {action} {self}: {first_line(error)}", hint=self._hint) from safe_cause(error)
+
+
+def _try_to_delete(file: Location) -> StorageError | None:
+    """Return the error of a file that remains. Raise it in an outage, in which every other file would time out too."""
+    try:
+        file.delete()
+    except StorageError as error:
+        file.info()
+        return error
+    return None
 
 
 @lru_cache(maxsize=8)

@@ -45,3 +45,14 @@ def test_missing_file_differs_from_an_unreadable_one(tmp_path):
     assert (root.child("none").read(), root.child("none").list_files()) == (None, [])
     with pytest.raises(StorageError, match=tmp_path.name):
         root.read()
+
+
+def test_file_that_cannot_be_deleted_does_not_stop_later_batches(tmp_path):
+    (tmp_path / "directory").mkdir()
+    for name in ("second", "last"):
+        (tmp_path / name).touch()
+
+    with pytest.raises(StorageError, match="directory"):
+        parse_location(tmp_path).delete_files(["directory", "second", *map(str, range(1000)), "last"])
+
+    assert [path.name for path in tmp_path.iterdir()] == ["directory"]
