@@ -12,7 +12,8 @@ from deltalake import DeltaTable
 from exactlog.pipeline import export_parquet
 from exactlog.pipeline.export.columns.export_columns import export_columns
 from exactlog.pipeline.export.delta.checkpoints import superseded
-from exactlog.pipeline.export.delta.log import LOG, RETENTION, checkpoint_name, commit_name
+from exactlog.pipeline.export.delta.log import LOG, checkpoint_name, commit_name
+from exactlog.pipeline.export.delta.retention import FILE_RETENTION
 from exactlog.pipeline.export.run import following
 from exactlog.pipeline.export.state import ExportState
 from exactlog.pipeline.locations import parse_location
@@ -75,7 +76,7 @@ def test_scheduled_run_deletes_delta_history_only_with_a_stated_retention(kind, 
                 if "remove" in action:
                     action["remove"]["deletionTimestamp"] -= 8 * 86_400_000
                 if "metaData" in action and not is_new:
-                    del action["metaData"]["configuration"][RETENTION]
+                    del action["metaData"]["configuration"][FILE_RETENTION]
             path.write_text("\n".join(map(json.dumps, actions)))
 
         kind.run(SparkInProcess(), follow=follow, **options)

@@ -19,7 +19,7 @@ _IN_USE_S: Final = 3600
 _LOG_FILE: Final = re.compile(r"(?P<version>\d{20})\.(?P<kind>json|checkpoint\.parquet)")
 
 
-def delete_superseded(table: Location, *, now_s: float) -> None:
+def delete_superseded(table: Location, *, now_s: float, kept_s: float) -> None:
     """Delete checkpoints, but no version. Other writers' checkpoints in several parts or with a UUID are ignored."""
     newest = last_checkpoint(table)  # A later one may be incomplete.
     commits = set()
@@ -33,7 +33,8 @@ def delete_superseded(table: Location, *, now_s: float) -> None:
             commits.add(version)
         elif version <= newest:
             written_at[version] = file.mtime_ns / 1e9
-    table.child(LOG).delete_files(map(checkpoint_name, superseded(written_at, commits, now_s=now_s)))
+    due = (each for each in superseded(written_at, commits, now_s=now_s) if written_at[each] < now_s - kept_s)
+    table.child(LOG).delete_files(map(checkpoint_name, due))
 
 
 def superseded(written_at: Mapping[int, float], commits: Collection[int], *, now_s: float) -> list[int]:

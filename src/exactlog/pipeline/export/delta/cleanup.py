@@ -2,34 +2,17 @@
 
 import math
 import re
+import time
 from functools import partial
 from typing import Final
 
-from exactlog.pipeline.export.delta.log import RETENTION, DeltaLog
+from exactlog.pipeline.export.delta.log import DeltaLog
 from exactlog.pipeline.export.table.rewrite import CHANGE_FOLDER
-
-RETENTION_S_DEFAULT: Final = 7 * 24 * 3600
-"""Delta's default for `delta.deletedFileRetentionDuration`."""
 
 _UNLISTED_HOURS_MIN: Final = 24
 """The age at which a file that the log does not name cannot belong to a commit in progress. Most replaced files are
 deleted in this way, because a checkpoint forgets them as soon as their retention ends."""
-_INTERVAL: Final = re.compile(r"(?:interval\s+)?(\d+)\s+(second|minute|hour|day|week)s?")
-_SECONDS: Final = {"second": 1, "minute": 60, "hour": 3600, "day": 86_400, "week": 604_800}
-
-
-def has_retention(log: DeltaLog) -> bool:
-    """Return whether the table states its retention, as each new table does."""
-    return RETENTION in log.table.metadata().configuration
-
-
-def retention_s(log: DeltaLog) -> int:
-    """Return how long the table keeps the files of its earlier versions. An unknown notation counts as a century."""
-    text = log.table.metadata().configuration.get(RETENTION)
-    if text is None:
-        return RETENTION_S_DEFAULT
-    match = _INTERVAL.fullmatch(text.strip().lower())
-    return 36_500 * _SECONDS["day"] if match is None else int(match[1]) * _SECONDS[match[2]]
+_HOUR_S: Final = 3600
 
 
 def vacuum(log: DeltaLog) -> None:
@@ -38,9 +21,11 @@ def vacuum(log: DeltaLog) -> None:
     Delta's own vacuum would also delete any other old file under the table's directory, such as those of a table in a
     subdirectory. With a short retention, it would delete the files that a concurrent run is about to commit.
     """
-    kept_s = retention_s(log)
-    # delta-rs takes only whole hours, and without them it falls back to a week if it cannot parse the setting.
-    hours = None if kept_s < _SECONDS["hour"] else math.ceil(kept_s / _SECONDS["hour"])
+    kept_s = log.retention().files_s
+    if kept_s >= time.time():  # No file is that old, and delta-rs cannot compute every such date.
+        return
+    # delta-rs takes only whole hours, and without them it reads the setting itself.
+    hours = None if kept_s < _HOUR_S else math.ceil(kept_s / _HOUR_S)
     find = partial(log.table.vacuum, dry_run=True, enforce_retention_duration=False)
     with log.location.errors("list"):
         unused = {*find(hours), *find(max(hours or 0, _UNLISTED_HOURS_MIN), full=True)}

@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.export.delta.commit_file import create_commit_file, is_respelled
+from exactlog.pipeline.export.delta.retention import CHECKPOINT_RETENTION, FILE_RETENTION, LOG_RETENTION, Retention
 from exactlog.pipeline.export.table.files import StoredFile, WrittenFile, sync_files, sync_path
 from exactlog.pipeline.export.table.target import TargetError, make_directory, unknown_outcome
 from exactlog.pipeline.locations import Location, StorageError
@@ -31,7 +32,6 @@ if TYPE_CHECKING:
 _log = logging.getLogger("exactlog.pipeline")
 
 LOG: Final = "_delta_log"
-RETENTION: Final = "delta.deletedFileRetentionDuration"
 _COMMIT_ID: Final = "exactlogCommitId"
 _CHECKPOINT_INTERVAL: Final = 10
 """Spark's default. With that of delta-rs, which is 100, each load would read 50 commits on average."""
@@ -55,6 +55,7 @@ class Change(Struct, frozen=True, kw_only=True):
         new_schema: if given, the commit replaces the schema, and `removed` lists all files.
         new_fields: if given, the commit only adds these columns, or their new nested fields.
         new_protocol: if given, the commit holds this `protocol` action.
+        new_settings: the table properties that get another value.
     """
 
     added: Sequence[WrittenFile] = ()
@@ -65,6 +66,7 @@ class Change(Struct, frozen=True, kw_only=True):
     new_schema: "Schema | None" = None
     new_fields: "Sequence[Field]" = ()
     new_protocol: Mapping[str, object] | None = None
+    new_settings: Mapping[str, str] = {}
 
 
 class DeltaLog:
@@ -122,6 +124,9 @@ class DeltaLog:
         from pyspark.sql.types import StructType  # noqa: PLC0415  optional dependency
 
         return StructType.fromJson(json.loads(self.table.schema().to_json()))
+
+    def retention(self) -> Retention:
+        return Retention(self.table.metadata().configuration)
 
     def create(self, schema: "Schema", partition_by: Sequence[str]) -> None:
         """Write version 0, unless another run was first."""
@@ -182,7 +187,10 @@ class DeltaLog:
                     list(change.new_fields), commit_properties=properties, post_commithook_properties=hooks
                 )
             elif (
-                change.new_protocol or change.changes or any(is_respelled(file.logged_path) for file in change.removed)
+                change.new_protocol
+                or change.new_settings
+                or change.changes
+                or any(is_respelled(file.logged_path) for file in change.removed)
             ):
                 self._write_commit_file(change, version, commit_id)
             else:
@@ -218,10 +226,12 @@ class DeltaLog:
         ]
         if change.new_protocol is not None:
             actions.append({"protocol": change.new_protocol})
-        if change.new_schema is not None:
+        if change.new_schema is not None or change.new_settings:
+            schema = change.new_schema or self.table.schema()
+            settings = {**metadata.configuration, **change.new_settings}
             described = {"id": metadata.id, "name": metadata.name, "description": metadata.description}
-            stored = {"format": {"provider": "parquet", "options": {}}, "schemaString": change.new_schema.to_json()}
-            rest = {"partitionColumns": metadata.partition_columns, "configuration": metadata.configuration}
+            stored = {"format": {"provider": "parquet", "options": {}}, "schemaString": schema.to_json()}
+            rest = {"partitionColumns": metadata.partition_columns, "configuration": settings}
             actions.append({"metaData": {**described, **stored, **rest, "createdTime": metadata.created_time}})
         for file in change.added:
             own = {"path": file.path, "modificationTime": file.modified_ms, "stats": file.stats}
@@ -238,14 +248,27 @@ class DeltaLog:
         """Write a checkpoint and delete expired commits, if they are due."""
         settings = self.table.metadata().configuration
         interval = max(1, int(settings.get("delta.checkpointInterval", _CHECKPOINT_INTERVAL)))
-        if version % interval:
+        if version % interval or not self.retention().allows_checkpoints:
             return
         self.table.create_checkpoint()
         sync_files(self.location, [f"{LOG}/{checkpoint_name(self.table.version())}", f"{LOG}/_last_checkpoint"])
-        is_cleaned = settings.get("delta.enableExpiredLogCleanup", "true").lower() == "true"
-        if is_cleaned and version % (interval * _CHECKPOINTS_PER_CLEANUP) == 0:
-            self.table.cleanup_metadata()
+        if version % (interval * _CHECKPOINTS_PER_CLEANUP) == 0:
+            self._delete_expired_commits()
         self._stamp = None  # Only a new snapshot starts from the checkpoint.
+
+    def _delete_expired_commits(self) -> None:
+        retention = self.retention()
+        if not (retention.cleans_log and retention.allows_deletion) or retention.log_s >= time.time():
+            return
+        if retention.checkpoints_s > retention.log_s:  # delta-rs deletes the checkpoints with the commits.
+            _log.warning(
+                "the export deletes no commits of %s, because its %s is longer than its %s",
+                self.location,
+                CHECKPOINT_RETENTION,
+                LOG_RETENTION,
+            )
+            return
+        self.table.cleanup_metadata()
 
     def _id_of_commit(self, version: int, error: Exception) -> str | None:
         """Return the id in the commit of a version, or None if another program wrote it."""
@@ -331,7 +354,7 @@ def _create(location: Location, schema: "Schema", partition_by: Sequence[str]) -
         schema,
         [],
         partition_by=list(partition_by),
-        configuration={RETENTION: "interval 7 days"},
+        configuration={FILE_RETENTION: "interval 7 days"},
         storage_options=storage_options(location),
         commit_properties=CommitProperties(max_commit_retries=0),
     )

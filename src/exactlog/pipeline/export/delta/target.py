@@ -9,6 +9,7 @@ import logging
 import re
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -60,6 +61,7 @@ from exactlog.pipeline.export.table.rewrite import (
 from exactlog.pipeline.export.table.target import (
     REJECTIONS,
     MergeOutcome,
+    TargetError,
     commit_attempts,
     conflict_at,
     make_directory,
@@ -158,6 +160,7 @@ class DeltaTarget:
         self._transact(partial(self._change_of_schema, columns), columns)
         # A rejected change leaves the target usable.
         self._columns = columns
+        self._respell_retention()
         if self._is_upsert and self._upserts is None:
             self._upserts = Upserts(self._location, self._layout)
             self._vacuum_upsert_state()
@@ -202,18 +205,26 @@ class DeltaTarget:
             if files_to_merge(self._log.files(), is_upsert=self._is_upsert):
                 self._transact(self._compaction, self._wanted)
             self._compacted_version = self._log.table.version()
-        interval_s = min(_VACUUM_INTERVAL_S_MAX, cleanup.retention_s(self._log))
-        if self._vacuumed_at is None or time.monotonic() - self._vacuumed_at >= interval_s:
-            self._vacuumed_at = time.monotonic()
+        interval_s = min(_VACUUM_INTERVAL_S_MAX, self._log.retention().files_s)
+        is_due = self._vacuumed_at is None or time.monotonic() - self._vacuumed_at >= interval_s
+        if is_due:
             self._load()
-            checkpoints.delete_superseded(self._location, now_s=time.time())
-            if not (is_following or cleanup.has_retention(self._log)):
-                return
-            try:
-                cleanup.vacuum(self._log)
-            except LibraryError as error:
-                raise DeltaError(f"the vacuum of {self._location} failed: {first_line(error)}") from safe_cause(error)
-            self._vacuum_upsert_state()
+        self._respell_retention()
+        retention = self._log.retention()
+        if retention.unreadable:
+            effect = "" if retention.allows_checkpoints else " and writes no checkpoints"
+            raise TargetError(
+                f"it deletes no history of {self._location}{effect} until each of {retention.unreadable} is a duration "
+                "without months or years, such as 'interval 365 days'"
+            )
+        if is_due and retention.allows_deletion:
+            self._vacuumed_at = time.monotonic()
+            with ExitStack() as steps:  # Each step runs, even if another meets a file that it may not delete.
+                if is_following or retention.is_stated:
+                    steps.callback(self._vacuum_upsert_state)
+                    steps.callback(self._vacuum)
+                if retention.cleans_log:
+                    checkpoints.delete_superseded(self._location, now_s=time.time(), kept_s=retention.checkpoints_s)
 
     def version(self) -> int | None:
         return self._log.table.version()
@@ -368,10 +379,29 @@ class DeltaTarget:
         removed = compact(self._log.files(), rewrites, is_upsert=self._is_upsert)
         return Change(added=rewrites.added, removed=removed, is_data_change=False) if removed else None
 
+    def _respell_retention(self) -> None:
+        def prepare(_: Rewrites) -> Change | None:
+            settings = self._log.retention().respelled
+            return Change(new_settings=settings) if settings else None
+
+        if respelled := self._log.retention().respelled:
+            self._transact(prepare, self._wanted)
+            _log.warning(
+                "the export stored the unchanged retention of %s as %s, because delta-rs misreads other spellings",
+                self._location,
+                respelled,
+            )
+
+    def _vacuum(self) -> None:
+        try:
+            cleanup.vacuum(self._log)
+        except LibraryError as error:
+            raise DeltaError(f"the vacuum of {self._location} failed: {first_line(error)}") from safe_cause(error)
+
     def _vacuum_upsert_state(self) -> None:
         if self._upserts is not None:
             marks_id = self._progress.marks_id(self._log.table)
-            self._upserts.vacuum(marks_id, retention_s=cleanup.retention_s(self._log))
+            self._upserts.vacuum(marks_id, retention_s=self._log.retention().files_s)
 
 
 def _delta_schema(columns: StructType) -> Schema:

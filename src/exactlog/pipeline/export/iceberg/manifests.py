@@ -7,6 +7,7 @@ from collections.abc import Collection, Sequence
 from pyiceberg.manifest import ManifestEntry, ManifestEntryStatus, ManifestFile
 from pyiceberg.table import Table, Transaction
 from pyiceberg.table.snapshots import Operation, Snapshot, Summary
+from pyiceberg.table.update import SetSnapshotRefUpdate, TableUpdate, UpdatesAndRequirements
 from pyiceberg.table.update.snapshot import _MergeAppendFiles
 from pyiceberg.typedef import EMPTY_DICT
 
@@ -112,6 +113,17 @@ class NewSnapshot(_MergeAppendFiles):
                 data_file=entry.data_file,
             )
         )
+
+    def _commit(self) -> UpdatesAndRequirements:
+        updates, requirements = super()._commit()
+        return tuple(map(self._with_branch_retention, updates)), requirements
+
+    def _with_branch_retention(self, update: TableUpdate) -> TableUpdate:
+        """Repeat the retention of the branch, which pyiceberg drops when it moves the branch."""
+        if not isinstance(update, SetSnapshotRefUpdate) or (ref := self._table.refs().get(update.ref_name)) is None:
+            return update
+        names = ("min_snapshots_to_keep", "max_snapshot_age_ms", "max_ref_age_ms")
+        return update.model_copy(update={name: getattr(ref, name) for name in names})
 
     def _existing_manifests(self) -> list[ManifestFile]:
         return self._kept

@@ -88,6 +88,11 @@ def recorded_progress(table: Table, *, shown: str) -> IcebergProgress:
     return _in_snapshots(table, shown) or _decoded(table.properties.get(PROGRESS), shown)
 
 
+def retained_marks(table: Table, *, shown: str) -> set[int]:
+    """Return the ids of the marks that an upsert needs after a rollback to any snapshot."""
+    return {_decoded(each.summary[PROGRESS], shown).marks for each in table.snapshots() if each.summary is not None}
+
+
 def _in_snapshots(table: Table, shown: str) -> IcebergProgress | None:
     for snapshot in ancestors_of(table.current_snapshot(), table.metadata):
         if snapshot.summary is not None and (text := snapshot.summary[PROGRESS]) is not None:

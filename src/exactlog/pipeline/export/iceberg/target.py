@@ -38,7 +38,7 @@ from exactlog.pipeline.export.iceberg.catalog import (
 from exactlog.pipeline.export.iceberg.compression import codec_property, with_table_codec
 from exactlog.pipeline.export.iceberg.files import data_files, stored_files
 from exactlog.pipeline.export.iceberg.manifests import Manifests, NewSnapshot
-from exactlog.pipeline.export.iceberg.progress import IcebergProgress, read_progress, recorded_progress
+from exactlog.pipeline.export.iceberg.progress import IcebergProgress, read_progress, recorded_progress, retained_marks
 from exactlog.pipeline.export.iceberg.schema import (
     describe_spec,
     iceberg_schema,
@@ -210,13 +210,17 @@ class IcebergTarget:
                 self._compacted_version = self.version()
             if not cleanup.deletes_history(self._table, is_following=is_following):
                 return
-            if cleanup.due_snapshots(self._table):
-                self._expire_snapshots()
+            if due := cleanup.due_snapshots(self._table):
+                # No requirement of a commit notices a new tag. So the slow reads come before the deciding load.
+                self._manifests.reachable(self._table, due)
+                self._expire_snapshots(is_following=is_following)
             if self._vacuumed_at is None or time.monotonic() - self._vacuumed_at >= _VACUUM_INTERVAL_S:
                 self._vacuumed_at = time.monotonic()
                 self._load()
-                self._delete_unused(cleanup.old_files(self._store.location()))
-                self._vacuum_upsert_state()
+                try:
+                    self._delete_unused(cleanup.old_files(self._store.location()))
+                finally:
+                    self._vacuum_upsert_state()
 
     def version(self) -> int | None:
         snapshot = self._table.current_snapshot()
@@ -350,15 +354,17 @@ class IcebergTarget:
         if self._has_planned_layout() and (small := compact(self._files(), rewrites, is_upsert=self._options.upsert)):
             self._add_snapshot(transaction, Operation.REPLACE, self._progress, added=rewrites.added, removed=small)
 
-    def _expire_snapshots(self) -> None:
+    def _expire_snapshots(self, *, is_following: bool) -> None:
         paths: set[str] = set()
 
         def prepare(transaction: Transaction, _: Rewrites) -> None:
+            if not cleanup.deletes_history(self._table, is_following=is_following):
+                return
             if due := cleanup.due_snapshots(self._table):
                 paths.update(self._manifests.reachable(self._table, due))
                 update = RemoveSnapshotsUpdate.model_validate({"snapshot-ids": [each.snapshot_id for each in due]})
-                head = {"ref": "main", "snapshot-id": self._table.metadata.current_snapshot_id}
-                transaction._stage((update,), (AssertRefSnapshotId.model_validate(head),))  # noqa: SLF001  no public call notices a rollback
+                refs = [{"ref": name, "snapshot-id": ref.snapshot_id} for name, ref in self._table.refs().items()]
+                transaction._stage((update,), tuple(map(AssertRefSnapshotId.model_validate, refs)))  # noqa: SLF001  no public call notices a rollback
 
         self._transact(prepare, self._wanted)
         self._delete_unused(paths)
@@ -368,7 +374,11 @@ class IcebergTarget:
 
     def _vacuum_upsert_state(self) -> None:
         if self._options.upsert:
-            self._upserts.vacuum(self._progress.marks, retention_s=cleanup.retention_ms(self._table) // 1000)
+            self._upserts.vacuum(
+                self._progress.marks,
+                retention_s=cleanup.retention_ms(self._table) / 1000,
+                retained_ids=retained_marks(self._table, shown=str(self._address)),
+            )
 
     def _change_schema(self, columns: ExportColumns, transaction: Transaction, rewrites: Rewrites) -> None:
         """Give the table the wanted columns. One that readers cannot widen gets a new id, and needs a rewrite."""

@@ -73,11 +73,12 @@ class Marks:
         files = tasks.run(partial(self._filter, topics=list(topics)), self._files(manifest_id))
         return self._write_manifest([file for file in files if file is not None])
 
-    def vacuum(self, manifest_id: int, *, before_s: float) -> None:
-        """Delete the files that neither the current set needs, nor any set that was current since a time."""
+    def vacuum(self, manifest_id: int, *, before_s: float, retained_ids: Collection[int]) -> None:
+        """Delete the files that no set needs which is current, is retained, or was current since a time."""
         old = [each for each in self.folder.list_files() if each.mtime_ns < before_s * 1e9]
         manifests = sorted((each for each in old if each.extension == "json"), key=lambda each: each.mtime_ns)
-        kept_ids = {manifest_id, *(int(each.base_name.removesuffix(".json")) for each in manifests[-1:])}
+        old_ids = [int(each.base_name.removesuffix(".json")) for each in manifests]
+        kept_ids = {manifest_id, *old_ids[-1:], *set(old_ids).intersection(retained_ids)}
         kept = {f"{each}.json" for each in kept_ids} | {file.name for each in kept_ids for file in self._files(each)}
         self.folder.delete_files(each.base_name for each in old if each.base_name not in kept)
 

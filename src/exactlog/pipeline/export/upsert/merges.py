@@ -15,7 +15,7 @@ import math
 import time
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from itertools import accumulate
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -108,10 +108,10 @@ class Upserts:
         marks = [file for result in results for file in result.marks]
         return removed, self._marks.add(marks_id, marks, rewrites.tasks)
 
-    def vacuum(self, marks_id: int, *, retention_s: int) -> None:
+    def vacuum(self, marks_id: int, *, retention_s: float, retained_ids: Collection[int] = ()) -> None:
         """Delete the marks that no retained version needs, and the staged files of killed runs."""
         now = time.time()
-        self._marks.vacuum(marks_id, before_s=now - max(_ABANDONED_S, retention_s))
+        self._marks.vacuum(marks_id, before_s=now - max(_ABANDONED_S, retention_s), retained_ids=retained_ids)
         abandoned = (file for file in self.staging.root.list_files() if file.mtime_ns < (now - _ABANDONED_S) * 1e9)
         self.staging.root.delete_files(file.base_name for file in abandoned)
 
