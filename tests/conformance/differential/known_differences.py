@@ -98,6 +98,7 @@ EMPTY_ENTRY = "an empty entry of a request is returned"
 CURRENT_START = "a share group's start offset includes its latest acknowledgements"
 RELEASED_FIRST = "a ShareFetch applies its acknowledgements before it acquires records"
 WHOLE_RANGES = "acquired ranges are not split by the batch size"
+FORGOTTEN_ID = "a static member without a member id is unknown, not fenced"
 MESSAGES = "errors have a message where Kafka sends none"
 
 
@@ -181,6 +182,7 @@ TRANSACTIONS = (
 )
 
 REST = (
+    _known("Heartbeat", FORGOTTEN_ID, "beats of a static member", "*.Heartbeat/error_code", theirs="82", ours="25"),
     *(
         _known(api, ACL_UNKNOWN, "* 0", f"1.{api}", theirs="the connection is closed")
         for api in ("DescribeAcls", "CreateAcls", "DeleteAcls")

@@ -121,8 +121,12 @@ class ClassicGroup:
             self.leader_id = new.member_id
 
     def check_member(self, member_id: str, group_instance_id: str | None) -> ErrorCode:
-        """Check that the member exists and, if it is static, still holds its group instance id."""
-        if group_instance_id is not None:
+        """Check that the member exists and, if it is static, still holds its group instance id.
+
+        A request without a member id is unknown, not fenced. librdkafka sends such requests once an outage has
+        outlasted its session, and fencing would stop it although it has no successor.
+        """
+        if group_instance_id is not None and member_id:
             holder = self.static_members.get(group_instance_id)
             if holder is not None and holder != member_id:
                 return ErrorCode.FENCED_INSTANCE_ID
@@ -192,12 +196,20 @@ class ClassicGroup:
         if not self.is_consumer_group:
             return None
         subscribed: set[str] = set()
+        for member in self.members.values():
+            if (topics := self.subscription_of(member)) is None:
+                return None
+            subscribed |= topics
+        return frozenset(subscribed)
+
+    def subscription_of(self, member: Member) -> frozenset[str] | None:
+        """Return the topics that a member subscribes to, or None if its metadata is not a subscription."""
+        if not self.is_consumer_group:
+            return None
         try:
-            for member in self.members.values():
-                subscribed |= decode_subscribed_topics(member.metadata_for(self.protocol_name) or b"")
+            return decode_subscribed_topics(member.metadata_for(self.protocol_name) or b"")
         except DecodeError:
             return None
-        return frozenset(subscribed)
 
     def topics_in_use(self, topics: Iterable[str]) -> set[str]:
         """Return those of `topics` that a member subscribes to, or all of them if a subscription is malformed."""

@@ -170,7 +170,7 @@ def _check_generation(group: ConsumerGroup, request: SyncRequest | HeartbeatRequ
 
 
 def _check_member(group: ConsumerGroup, member_id: str, instance_id: str | None) -> ErrorCode:
-    holder = member_id if instance_id is None else group.static_members.get(instance_id)
+    holder = member_id if instance_id is None or not member_id else group.static_members.get(instance_id)
     if holder not in {None, member_id}:
         return ErrorCode.FENCED_INSTANCE_ID
     return ErrorCode.NONE if holder in group.classic_members else ErrorCode.UNKNOWN_MEMBER_ID

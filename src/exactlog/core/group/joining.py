@@ -132,7 +132,10 @@ def _add(group: ClassicGroup, request: JoinRequest, waiter: Waiter, member_id: s
 
 
 def _rejoin_static(group: ClassicGroup, request: JoinRequest, waiter: Waiter, member_id: str, draft: Draft) -> None:
-    """Handle a static member that returns without its member id. It gets a new id and keeps its assignment."""
+    """Handle a static member that returns without its member id. It gets a new id.
+
+    It keeps its assignment without a rebalance, unless it subscribes to other topics or changes the group's protocol.
+    """
     old_leader_id = group.leader_id
     old = group.members[group.static_members[request.group_instance_id or ""]]
     _fence(group, old.member_id, draft)
@@ -145,7 +148,8 @@ def _rejoin_static(group: ClassicGroup, request: JoinRequest, waiter: Waiter, me
     )
     group.replace_static_member(old.member_id, new)
     restart_session(group, new, draft)
-    if group.state is GroupState.STABLE and group.select_protocol() == group.protocol_name:
+    keeps_protocol = group.state is GroupState.STABLE and group.select_protocol() == group.protocol_name
+    if keeps_protocol and group.subscription_of(old) == group.subscription_of(new):
         draft.record(group.record({member.member_id: member.assignment for member in group.members.values()}))
         is_leader = group.leader_id == member_id
         if request.may_skip_assignment:

@@ -114,6 +114,7 @@ def test_static_member_keeps_its_partitions_in_both_directions():
     group = classic_group(instance_id="i")
     assert group.enter("a", instance_id="i").assignment == group.of(0, 1, 2, 3)
     assert group.heartbeat("i-id1", 1, instance_id="i") is ErrorCode.FENCED_INSTANCE_ID
+    assert group.heartbeat("", 1, instance_id="i") is ErrorCode.UNKNOWN_MEMBER_ID
 
     back = group.join(protocols=owning(), instance_id="i").outcome
     assert group.sync(back.member_id, back.generation_id).outcome.assignment == EVERYTHING

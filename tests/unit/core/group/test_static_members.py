@@ -3,6 +3,7 @@
 from exactlog.core.group.timer_keys import SessionTimer
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.limits import JOIN_AGAIN_WAIT_LEAST_MS
+from exactlog.core.protocol.consumer_protocol_format import encode_subscription
 from tests.support.group_runtime import REBALANCE_MS, SESSION_MS, GroupRuntime
 
 
@@ -78,6 +79,27 @@ def test_replaced_member_is_fenced_in_every_request():
     assert group.heartbeat(former, 1) is ErrorCode.UNKNOWN_MEMBER_ID
     assert SessionTimer("g", former) not in group.due
     assert SessionTimer("g", present) in group.due
+
+
+def test_member_that_forgot_its_id_is_unknown_instead_of_fenced():
+    group, _ = static_group("a")
+
+    assert group.heartbeat("", 1, instance_id="a") is ErrorCode.UNKNOWN_MEMBER_ID
+    assert group.sync("", 1, instance_id="a").error_code is ErrorCode.UNKNOWN_MEMBER_ID
+    for generation_id in (1, -1):
+        committed = group.commit_offset(1, member_id="", generation_id=generation_id, group_instance_id="a")
+        assert committed.outcome.errors == (ErrorCode.UNKNOWN_MEMBER_ID,)
+
+
+def test_returning_member_triggers_a_rebalance_only_with_other_topics():
+    def subscribing(*topics):
+        return (("range", encode_subscription(topics)),)
+
+    group, _ = static_group("a", protocols=subscribing("orders", "refunds"))
+
+    assert group.join(instance_id="a", protocols=subscribing("refunds", "orders")).outcome.generation_id == 1
+    changed = group.join(instance_id="a", protocols=subscribing("orders", "returns")).outcome
+    assert (changed.generation_id, changed.skip_assignment) == (2, False)
 
 
 def test_duplicate_instance_fences_a_waiting_join():

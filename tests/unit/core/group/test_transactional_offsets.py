@@ -381,7 +381,7 @@ def test_member_commits_in_its_generation():
         ({"member_id": "stranger"}, ErrorCode.UNKNOWN_MEMBER_ID),
         ({"generation_id": 1}, ErrorCode.UNKNOWN_MEMBER_ID),
         ({"group_instance_id": "nobody"}, ErrorCode.UNKNOWN_MEMBER_ID),
-        ({"group_instance_id": "static", "generation_id": 1}, ErrorCode.FENCED_INSTANCE_ID),
+        ({"group_instance_id": "static", "generation_id": 1}, ErrorCode.UNKNOWN_MEMBER_ID),
         ({"group_instance_id": "static", "member_id": "stranger"}, ErrorCode.FENCED_INSTANCE_ID),
     ],
 )
