@@ -110,6 +110,10 @@ class ApacheKafka(JavaServer):
             NoResponseError: the broker did not restart.
         """
         self.kill()
+        self.restart()
+
+    def restart(self) -> None:
+        """Start a killed broker again, with the same folder and port."""
         self._run()
 
     def _run(self) -> None:

@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from math import inf
 from time import monotonic
 from typing import Any, Final
 
@@ -32,6 +33,7 @@ _BAD_RECORD: Final = frozenset(
 )
 _MISSING_TOPIC: Final = frozenset({"UNKNOWN_TOPIC_OR_PART", "_UNKNOWN_TOPIC"})
 _FENCED: Final = frozenset({"_FENCED", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH", "FENCED_INSTANCE_ID"})
+_NOT_A_MEMBER: Final = frozenset({"UNKNOWN_MEMBER_ID", "ILLEGAL_GENERATION", "FENCED_INSTANCE_ID"})
 _PERMANENT: Final = frozenset(
     {
         *(f"{resource}_AUTHORIZATION_FAILED" for resource in ("TOPIC", "GROUP", "CLUSTER", "TRANSACTIONAL_ID")),
@@ -67,6 +69,10 @@ class Clients:
         self._settings = settings = job.settings
         self.is_classic = str(settings.consumer.get("group.protocol", "classic")).lower() == "classic"
         self._timeout_s = settings.producer["transaction.timeout.ms"] / 1000
+        self._is_static = "group.instance.id" in settings.consumer
+        self._member_id: str | None = None  # at the last assignment
+        self._input_topic = job.topics[0]
+        self._transaction_expires_at = inf
         self._reports = _Reports(settings.producer.get("error_cb"))
         self._callbacks = {"error_cb": self._reports.on_error, "on_delivery": self._reports.on_delivery}
         try:
@@ -118,6 +124,11 @@ class Clients:
             self.consumer.assign(partitions)
         else:
             self.consumer.incremental_assign(partitions)
+        if partitions:
+            self._input_topic = partitions[0].topic
+        previous_id, self._member_id = self._member_id, self.consumer.memberid()
+        if self._is_static and previous_id and previous_id != self._member_id:
+            self._check_producer()  # a static member that rejoins without its id displaces even its successor
 
     def commit(self, batch: Sequence[Handled], offsets: list[TopicPartition]) -> None:
         """Commit a batch's output and offsets in one transaction. Raises `AbortedError` or `KafkaException`."""
@@ -127,6 +138,7 @@ class Clients:
             raise AbortedError("the consumer was removed from its group")
         self._reports.undelivered = None
         self._producer.begin_transaction()
+        self._transaction_expires_at = monotonic() + self._timeout_s
         try:
             self._produce(batch)
             self._producer.send_offsets_to_transaction(offsets, membership, self._timeout_s)
@@ -219,26 +231,52 @@ class Clients:
         if error.name() in _MISSING_TOPIC:
             _logger.warning("The processor waits for a topic: %s", error.str())
             return
-        if error.name() != "_FATAL":
+        if error.name() != "_FATAL" or self._is_static:  # fencing is the only fatal error of the classic protocol
             raise KafkaException(error)
-        if "group.instance.id" in self._settings.consumer:  # its only fatal error with the classic protocol
-            raise self._replaced(error)
         raise FatalError(f"the consumer failed: {error.str()}")
 
     def check_not_replaced(self, error: KafkaError) -> None:
         """Raise `FencedError` if a processor with the same name has taken over, so that the two do not take turns.
 
-        A transaction timeout also fences the producer. Only a successor fences the static group member as well.
+        Only a successor fences both clients. A transaction timeout fences the producer alone. Apache Kafka fences the
+        consumer alone after an outage, because librdkafka forgets its member id and still sends heartbeats.
         """
+        if error.name() == "_FATAL" and self._is_static:
+            try:
+                self._check_producer()
+            except KafkaException:
+                if self.consumer.memberid():  # then another consumer has really joined under this name
+                    raise self._replaced(error) from None
         if error.name() not in _FENCED:
             return
-        if "group.instance.id" not in self._settings.consumer:
+        if not self._is_static:
             raise self._replaced(error)
+        if monotonic() >= self._transaction_expires_at and not self.consumer.memberid():
+            return  # one outage has ended both the transaction and the session
         deadline = monotonic() + 1 + 2 * int(self._settings.consumer["heartbeat.interval.ms"]) / 1000
         while monotonic() < deadline:
             message = self.consumer.poll(POLL_S)
             if message is not None and message.error() and message.error().name() == "_FATAL":
                 raise self._replaced(error)
+
+    def _check_producer(self) -> None:
+        """Raise `FencedError` if the idle producer is fenced, and `KafkaException` if that is unknown.
+
+        An empty transaction sends no request, so this adds an offset, and then aborts.
+        """
+        with suppress(KafkaException):  # `reported_error` may have begun one; the next call repeats any other error
+            self._producer.begin_transaction()
+        offsets = [TopicPartition(self._input_topic, 0, 0)]
+        membership = self.consumer.consumer_group_metadata()
+        try:
+            self._producer.send_offsets_to_transaction(offsets, membership, self._timeout_s)
+        except KafkaException as failure:
+            error = failure.args[0]
+            if error.fatal() and error.name() in _FENCED:
+                raise self._replaced(error) from None
+            if error.name() not in _NOT_A_MEMBER:  # the group checks the member after the producer was accepted
+                raise
+        self._producer.abort_transaction(self._timeout_s)
 
     def _replaced(self, error: KafkaError) -> FencedError:
         return FencedError(
