@@ -117,6 +117,18 @@ def test_isolated_member_reports_no_leader_and_closes_so_that_clients_try_anothe
         session.drop()
 
 
+@pytest.mark.quick
+def test_member_without_a_leader_lists_the_brokers_and_closes_only_after_a_repetition(cluster):
+    follower = a_follower(cluster)
+    cluster.isolate(follower)
+    wait_until(lambda: follower not in cluster.in_sync)
+    with RawClient(host_and_port(cluster, follower)[1]) as client:
+        for _ in range(2):
+            response = client.ask(MetadataRequest(topics=()), 9)
+            assert (sorted(each.node_id for each in response.brokers), response.controller_id) == ([1, 2, 3], -1)
+        assert client.is_closed()
+
+
 def test_find_coordinator_after_a_waiting_request_gets_a_retriable_error_before_the_close():
     # With the default minimum of two, the follower cannot serve without the killed leader.
     with Cluster(size=2, config=FAST) as cluster, RawClient(host_and_port(cluster, 2)[1]) as client:

@@ -47,7 +47,7 @@ class GroupDescription(NamedTuple):
 
 
 class Membership(NamedTuple):
-    """The settings of a group member."""
+    """The settings of a group member. After a commit, it does not poll while the file `busy_file` exists."""
 
     topics: list[str]
     group: str
@@ -55,6 +55,7 @@ class Membership(NamedTuple):
     assignor: str = "range"
     instance_id: str | None = None
     session_timeout_ms: int = SESSION_TIMEOUT_MS
+    busy_file: str = ""
 
 
 class Copying(NamedTuple):

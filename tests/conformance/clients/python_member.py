@@ -7,7 +7,9 @@ import asyncio
 import faulthandler
 import logging
 import sys
+import time
 import warnings
+from pathlib import Path
 
 import aiokafka
 import confluent_kafka as confluent
@@ -24,6 +26,11 @@ from tests.conformance.clients.member_events import Wanted, membership, say, say
 HEARTBEAT_MS = 500
 POLL_MS = 100
 STANDS_STILL_S = 50  # a poll that takes this long dumps the member's stack traces
+
+
+def stay_busy(wanted):
+    while Path(wanted.busy_file).is_file():
+        time.sleep(POLL_MS / 1_000)
 
 
 def be_confluent(bootstrap_servers, wanted):
@@ -53,6 +60,7 @@ def be_confluent(bootstrap_servers, wanted):
             say_records([(each.topic(), each.partition(), each.offset(), each.value()) for each in messages])
             consumer.commit(asynchronous=False)
             say("committed", len(messages))
+            stay_busy(wanted)
     consumer.close()
 
 
@@ -100,6 +108,7 @@ def be_kafka_python(bootstrap_servers, wanted):
             say_records([(each.topic, each.partition, each.offset, each.value) for each in messages])
             consumer.commit()
             say("committed", len(messages))
+            stay_busy(wanted)
     consumer.close()
 
 
@@ -139,6 +148,7 @@ async def be_aiokafka(bootstrap_servers, wanted):
             say_records([(each.topic, each.partition, each.offset, each.value) for each in messages])
             await consumer.commit()
             say("committed", len(messages))
+            await asyncio.to_thread(stay_busy, wanted)
     await consumer.stop()
 
 

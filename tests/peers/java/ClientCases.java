@@ -42,6 +42,7 @@ import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
 import java.io.BufferedReader;
+import java.io.File;
 import java.io.IOException;
 import java.io.InputStreamReader;
 import java.io.PrintStream;
@@ -422,6 +423,8 @@ public class ClientCases {
                     say(Map.of("records", records));
                     consumer.commitSync(PATIENCE);
                     say(Map.of("committed", records.size()));
+                    while (new File(wanted.get("busy_file").asText()).isFile())
+                        Thread.sleep(100);
                 }
             }
         }

@@ -7,6 +7,10 @@ seconds for the next one. If that is this member, they are forwarded to its own 
 A connection whose request found no leader is closed, because this member may be cut off, and the Java client tries no
 other member while the connection is open. FindCoordinator gets its error first, also if it is queued after that
 request, because aiokafka treats a close during FindCoordinator as fatal.
+
+A connection's first Metadata request for brokers only does not wait for a leader. Clients start with it, and librdkafka
+does not repeat it after a close. It then loses the Metadata request of its join, and has no partitions for five
+minutes. Later ones wait like any request, so that a client that looks for the controller leaves a cut-off member.
 """
 
 import asyncio
@@ -97,6 +101,7 @@ class FollowerFront:
         self._membership = membership
         self._forwarder = forwarder
         self._closing_count = 0  # connections that are about to be closed
+        self._bootstrapped: set[int] = set()  # connections that got the list of brokers while there was no leader
 
     def handlers(self) -> dict[int, Handler]:
         """Return the handlers that replace the ordinary ones. An API that is not listed here is forwarded."""
@@ -162,6 +167,10 @@ class FollowerFront:
                     return decode(APIS[key].response, version, response, body)
                 if was_sent and key not in _REPEATABLE:
                     break  # its outcome is unknown, and only a closed connection says so
+            if _wants_only_brokers(request, context) and context.connection_id not in self._bootstrapped:
+                self._bootstrapped.add(context.connection_id)
+                context.when_abandoned(partial(self._bootstrapped.discard, context.connection_id))
+                return self._response_without_leader(request, context)
             if now() >= deadline:  # after the attempt, because a takeover can block the loop beyond the deadline
                 break
             await sleep(POLL_S)
@@ -187,7 +196,7 @@ class FollowerFront:
         if request.api_key in (ApiKey.FIND_COORDINATOR, ApiKey.INIT_PRODUCER_ID):
             reason = "The cluster has no leader."
             return reject(request, Rejection(ErrorCode.COORDINATOR_NOT_AVAILABLE, reason, context.api_version))
-        if not isinstance(request, MetadataRequest) or not request.topics:
+        if not isinstance(request, MetadataRequest) or not (request.topics or _wants_only_brokers(request, context)):
             return None  # an empty list of topics would imply that all of them were deleted
         view = context.view()
         return MetadataResponse(
@@ -201,9 +210,14 @@ class FollowerFront:
                 MetadataResponseTopic(
                     error_code=ErrorCode.LEADER_NOT_AVAILABLE, name=topic.name or "", topic_id=topic.topic_id
                 )
-                for topic in request.topics
+                for topic in request.topics or ()
             ),
         )
+
+
+def _wants_only_brokers(request: Message, context: RequestContext) -> bool:
+    """Return whether this is a Metadata request without topics. In version 0, an empty list means all topics."""
+    return isinstance(request, MetadataRequest) and request.topics == () and context.api_version > 0
 
 
 def _produce(request: ProduceRequest, context: RequestContext) -> Response:

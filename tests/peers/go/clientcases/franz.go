@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"strconv"
 	"strings"
 	"time"
@@ -422,10 +423,18 @@ func (f *franz) beMember(ctx context.Context, wanted membership) error {
 			} else {
 				say(map[string]any{"committed": len(records)})
 			}
+			for exists(wanted.BusyFile) {
+				time.Sleep(100 * time.Millisecond)
+			}
 		}
 		client.AllowRebalance()
 	}
 	return nil
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
 }
 
 func number(text string) int32 {

@@ -93,6 +93,7 @@ type membership struct {
 	Assignor         string   `json:"assignor"`
 	InstanceID       *string  `json:"instance_id"`
 	ClientID         string   `json:"client_id"`
+	BusyFile         string   `json:"busy_file"`
 	SessionTimeoutMS int      `json:"session_timeout_ms"`
 }
 
