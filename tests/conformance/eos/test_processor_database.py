@@ -61,9 +61,9 @@ class Books:
         execute = getattr(transaction.db, "exec_driver_sql", transaction.db.execute)
         return execute(f"INSERT INTO billed VALUES ({self.calls[-1]})")
 
-    def run(self, broker, handle=None, *, accept_loss=False, **options):
+    def run(self, broker, handle=None, *, accept_loss=False, refill=False, **options):
         billing = processor(broker, handle or self.bill, **{"database": self.url, "retries": 0, **options})
-        billing.run(follow=False, accept_loss=accept_loss)
+        billing.run(follow=False, accept_loss=accept_loss, refill=refill)
 
 
 @pytest.fixture

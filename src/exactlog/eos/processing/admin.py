@@ -6,7 +6,7 @@ from concurrent.futures import Future, wait
 from typing import Any, Final
 from uuid import UUID
 
-from confluent_kafka import KafkaException, TopicCollection, TopicPartition
+from confluent_kafka import ConsumerGroupTopicPartitions, KafkaException, TopicCollection, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, OffsetSpec  # type: ignore[attr-defined]
 from confluent_kafka.cimpl import NewTopic
 
@@ -68,6 +68,16 @@ class Admin:
     def describe(self, topic: str) -> Any:
         requests = self._connected().describe_topics(TopicCollection([topic]), request_timeout=TIMEOUT_S)
         return self._result(requests[topic])
+
+    def group_offsets(self, group: str) -> list[TopicPartition]:
+        """Return all of a group's committed offsets, without waiting for open transactions."""
+        wanted = [ConsumerGroupTopicPartitions(group)]
+        requests = self._connected().list_consumer_group_offsets(wanted, request_timeout=TIMEOUT_S)
+        offsets: list[TopicPartition] = self._result(requests[group]).topic_partitions or []
+        for each in offsets:
+            if each.error is not None:
+                raise KafkaException(each.error)
+        return offsets
 
     def ranges(self, partitions: Collection[PartitionKey]) -> dict[PartitionKey, PartitionHistory]:
         """Return histories that have only the topic's id and the range of offsets."""

@@ -126,6 +126,14 @@ def partition_of(record: Any) -> PartitionKey:
     return record.topic(), record.partition()
 
 
+def headers_of(record: Any) -> Any:
+    try:
+        return record.headers()
+    except (SystemError, UnicodeDecodeError):  # confluent-kafka cannot return a name that is not UTF-8
+        record.set_headers([])
+        return []
+
+
 def last_records(batch: Iterable[Handled]) -> dict[PartitionKey, Any]:
     return {(record.topic(), record.partition()): record for record, _ in batch}
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from exactlog.core.group.share.dead_letter_format import is_redriven_for_another_group
 from exactlog.core.model.errors import ConfigError
-from exactlog.eos.processing.batch import BATCH_BYTES_MAX, SENT, Handled, Output, ProcessorTransaction
+from exactlog.eos.processing.batch import BATCH_BYTES_MAX, SENT, Handled, Output, ProcessorTransaction, headers_of
 from exactlog.eos.processing.handler_tasks import complete
 from exactlog.eos.processing.settings import Job, Wait
 
@@ -58,10 +58,7 @@ class Calls:
         size_bytes = 0
         transaction: ProcessorTransaction | None
         for record in records:
-            try:
-                headers = record.headers()
-            except (SystemError, UnicodeDecodeError):  # confluent-kafka cannot return a name that is not UTF-8
-                record.set_headers(headers := [])
+            headers = headers_of(record)
             if headers and is_redriven_for_another_group(headers, group_id=job.group, topic=record.topic()):
                 handled.append((record, []))
                 continue
@@ -78,6 +75,8 @@ class Calls:
                     transaction = None  # from here on, only the user's code keeps it alive
                     self._finish(result, reference)
                     size_bytes += sum(len(output[1] or b"") for output in outputs)
+                if job.discards_output:
+                    outputs.clear()
                 if after_each is not None:
                     job.call = None  # a wait for the broker or the database is an outage
                     after_each(outputs)

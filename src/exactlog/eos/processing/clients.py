@@ -56,9 +56,13 @@ class DatabaseOutageError(Exception):
     """The processor's database is unavailable. The last transaction there may or may not be committed."""
 
 
-def restart(reason: str) -> KafkaException:
+class PositionsChangedError(KafkaException):
+    """The database has other positions than this worker last saw, so it has called no handler."""
+
+
+def restart(reason: str, kind: type[KafkaException] = KafkaException) -> KafkaException:
     """Return the exception that makes a run replace its clients, and continue from the stored positions."""
-    return KafkaException(KafkaError(KafkaError._FAIL, reason))  # noqa: SLF001  a public client-side code
+    return kind(KafkaError(KafkaError._FAIL, reason))  # noqa: SLF001  a public client-side code
 
 
 class Clients:

@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from math import inf
-from time import monotonic, sleep
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from confluent_kafka import OFFSET_END, TopicPartition
@@ -32,7 +32,6 @@ from exactlog.eos.processing.backlog import Backlog
 from exactlog.eos.processing.batch import Handled, Output, partition_of
 from exactlog.eos.processing.calls import Calls
 from exactlog.eos.processing.clients import (
-    POLL_S,
     AbortedError,
     Clients,
     DatabaseOutageError,
@@ -72,9 +71,7 @@ class RunState:
 
     def back_off(self) -> None:
         self.failures += 1
-        for _ in range(round(retry_pause_s(self.failures) / POLL_S)):
-            if not self.job.is_stopping:
-                sleep(POLL_S)
+        self.job.pause(retry_pause_s(self.failures))
 
 
 class Loop:
@@ -99,7 +96,6 @@ class Loop:
         self._database_retry_at = 0.0
 
     def run(self) -> None:
-        self._positions.identify_cluster(self._clients.consumer)
         self._clients.consumer.subscribe(
             list(self._job.topics), on_assign=self._assign, on_revoke=self._discard, on_lost=self._discard
         )
@@ -242,6 +238,7 @@ class Loop:
         deadline = 0.0 if self._batch else monotonic() + BATCH_DURATION_S_MAX
         try:
             while ready and not self._job.is_stopping:
+                self._positions.check_database_after_outage()
                 records = ready[: max(self._job.batch_records_max - len(self._batch), 1)]
                 handled, error = self._state.calls.handle(records, deadline - monotonic())
                 self._add(handled)

@@ -9,14 +9,15 @@ from confluent_kafka import KafkaException, TopicPartition
 
 from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_tombstones
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.admin import TIMEOUT_S
+from exactlog.eos.processing.admin import TIMEOUT_S, Admin
 from exactlog.eos.processing.batch import Handled, last_records, position_after
 from exactlog.eos.processing.clients import POLL_S, restart
+from exactlog.eos.processing.gaps import gaps_between, group_offsets
 from exactlog.eos.processing.histories import Histories
 from exactlog.eos.processing.processor_format import GroupOffset, decode_metadata, encode_metadata
 from exactlog.eos.processing.settings import Job
 from exactlog.eos.processing.stable_offsets import stable_offsets
-from exactlog.eos.processing.starts import Start
+from exactlog.eos.processing.starts import Start, report_gap
 
 if TYPE_CHECKING:
     from exactlog.eos.processing.sql_progress import SqlProgress
@@ -38,11 +39,13 @@ class Positions:
         unsaved: positions that the next transaction commits without a record: a start, or an end after markers.
     """
 
-    def __init__(self, job: Job, histories: Histories, sql: "SqlProgress | None") -> None:
+    def __init__(self, job: Job, admin: Admin, histories: Histories, sql: "SqlProgress | None") -> None:
         self.unsaved: dict[PartitionKey, ReadPosition] = {}
         self._job = job
         self._source = histories
+        self._admin = admin
         self._sql = sql
+        self._checked_outage_count = 0
         self._cluster_id = ""
         self._reached: dict[PartitionKey, ReadPosition] = {}  # also of revoked partitions
         self._histories: dict[PartitionKey, PartitionHistory] = {}  # of the partitions that are being read
@@ -51,7 +54,7 @@ class Positions:
         self._checked_at = monotonic()
         self._check_duration_s = 0.0
 
-    def identify_cluster(self, consumer: Any) -> None:
+    def identify_cluster(self, consumer: Any) -> str:
         """Read the cluster's id, before the consumer subscribes.
 
         Inside a rebalance callback, `list_topics` clears confluent-kafka's state of the surrounding poll. The next
@@ -59,6 +62,7 @@ class Positions:
         """
         topic = next((each for each in self._job.topics if not each.startswith("^")), None)
         self._cluster_id = consumer.list_topics(topic, 2 * TIMEOUT_S).cluster_id or ""
+        return self._cluster_id
 
     def start(self, consumer: Any, partitions: Collection[PartitionKey]) -> dict[PartitionKey, int]:
         """Return the offsets at which to start, except for unavailable partitions. Raises `DatabaseOutageError`."""
@@ -81,6 +85,7 @@ class Positions:
                 each: start.with_database(self._sql.label, groups.get(each), stored.get(each))
                 for each, start in starts.items()
             }
+            self._check_database(self._sql)
             self._sql.save(progress)
             positions = {each: progress[each].position for each in starts}
         for partition, position in positions.items():
@@ -93,6 +98,19 @@ class Positions:
         has_backlog = any(position.offset < histories[each].end_offset for each, position in positions.items())
         self._save_at = monotonic() + _SAVE_DELAY_S if has_backlog else 0.0
         return {each: position.offset for each, position in positions.items()}
+
+    def check_database_after_outage(self) -> None:
+        """Notice a failover that has lost only the rows of other workers. Raises `DatabaseOutageError`."""
+        if self._sql is not None and self._sql.outage_count > self._checked_outage_count:
+            self._check_database(self._sql)
+
+    def _check_database(self, sql: "SqlProgress") -> None:
+        """Check the other workers' partitions too, because a handler can read their rows."""
+        if self._job.may_refill or not self._job.accepts_loss:
+            groups = group_offsets(self._job, self._admin, self._cluster_id)
+            for partition, gap in gaps_between(sql.read_all(), groups).items():
+                report_gap(self._job, partition, gap, sql.label)
+        self._checked_outage_count = sql.outage_count
 
     def _group_offsets(
         self, consumer: Any, partitions: Collection[PartitionKey]

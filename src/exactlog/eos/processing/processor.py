@@ -113,7 +113,7 @@ class Processor:
             waits=Waits(group),
         )
 
-    def run(self, *, follow: bool = True, accept_loss: bool = False) -> None:
+    def run(self, *, follow: bool = True, accept_loss: bool = False, refill: bool = False) -> None:
         """Process records until `stop` is called or, in the main thread, until SIGTERM.
 
         An async handler runs on an event loop that lasts for this call.
@@ -121,7 +121,9 @@ class Processor:
         Args:
             follow: if false, return once the group has committed all records that the topics have now.
             accept_loss: for this run, log a `DataLossError` or `LogChangedError` and continue. With a database, also
-                drop stored output that the broker rejects.
+                drop stored output that the broker rejects, and let a refill leave out a record that keeps failing.
+            refill: if the database went back, first handle the records that it lacks again. Their rows are committed,
+                and their output is not sent. Records with a dead letter are skipped.
 
         Raises:
             DataLossError: records were deleted before the group had read them.
@@ -131,7 +133,7 @@ class Processor:
             FatalError: the broker rejects the login, a permission or a setting, or an output topic does not exist.
             RetriableError: the broker could not be reached in the first 30 seconds.
         """
-        check_flags(follow=follow, accept_loss=accept_loss)
+        check_flags(follow=follow, accept_loss=accept_loss, refill=refill)
         runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
 
         def wait(work: Coroutine[Any, Any, object]) -> object:
@@ -140,7 +142,7 @@ class Processor:
                 raise _BlockedLoop
             return runner.get_loop().run_until_complete(work)
 
-        with self._one_run(accept_loss=accept_loss, is_guest=False), closing(runner):
+        with self._one_run(accept_loss=accept_loss, refill=refill, is_guest=False), closing(runner):
             try:
                 self._run(wait, follow=follow)
             except _BlockedLoop:
@@ -149,19 +151,19 @@ class Processor:
                     hint="Use `await processor.run_async()`.",
                 ) from None
 
-    async def run_async(self, *, follow: bool = True, accept_loss: bool = False) -> None:
+    async def run_async(self, *, follow: bool = True, accept_loss: bool = False, refill: bool = False) -> None:
         """Like `run`, but in a thread, with an async handler on the caller's event loop. Cancelling acts as `stop`.
 
         If SIGTERM has its default action, and the process still lives 10 seconds after it, the signal is raised again.
         """
-        check_flags(follow=follow, accept_loss=accept_loss)
+        check_flags(follow=follow, accept_loss=accept_loss, refill=refill)
         loop = asyncio.get_running_loop()
 
         def wait(work: Coroutine[Any, Any, object]) -> object:
             return asyncio.run_coroutine_threadsafe(work, loop).result()
 
         with (
-            self._one_run(accept_loss=accept_loss, is_guest=True),
+            self._one_run(accept_loss=accept_loss, refill=refill, is_guest=True),
             ThreadPoolExecutor(1, "exactlog-processor") as thread,
         ):
             run = partial(self._run, wait, follow=follow)
@@ -209,13 +211,16 @@ class Processor:
         self._process_id = os.getpid()
 
     @contextmanager
-    def _one_run(self, *, accept_loss: bool, is_guest: bool) -> Iterator[None]:
+    def _one_run(self, *, accept_loss: bool, refill: bool, is_guest: bool) -> Iterator[None]:
+        if refill and self._job.database is None:
+            raise ConfigError("refill=True repairs a database, and the processor has none", hint="Pass database=.")
         if self._process_id != os.getpid():
             self._separate_from_parent()
         if not self._running.acquire(blocking=False):
             raise ConfigError("the processor is already running", hint="Create one Processor for each thread.")
         job = self._job
         job.accepts_loss = accept_loss
+        job.may_refill = refill
         if job.is_stopping and self._error is not None:
             _logger.warning(
                 "The processor of group %s returns immediately, because stop() was called after its last run had "

@@ -13,6 +13,7 @@ from exactlog.eos.processing.clients import Clients, raise_if_permanent
 from exactlog.eos.processing.histories import Histories
 from exactlog.eos.processing.loop import Loop, RunState
 from exactlog.eos.processing.positions import Positions
+from exactlog.eos.processing.refill import Refill
 from exactlog.eos.processing.settings import Job, Wait
 
 _logger = logging.getLogger("exactlog.eos")
@@ -24,18 +25,21 @@ def run(job: Job, wait: Wait, *, follow: bool) -> None:
     with ExitStack() as stack:
         admin = stack.enter_context(closing(Admin(job.settings.admin)))
         histories = stack.enter_context(closing(Histories(job, admin)))
+        refill = None
         if job.database is None:
-            state = RunState(job, Positions(job, histories, None), Calls(job, wait))
+            state = RunState(job, Positions(job, admin, histories, None), Calls(job, wait))
         else:
             from exactlog.eos.processing.sql_calls import SqlCalls  # noqa: PLC0415  imports the database drivers
 
             sql = SqlCalls(job, admin, wait)
             stack.callback(sql.progress.close)
-            state = RunState(job, Positions(job, histories, sql.progress), sql, sql)
-        _run_loops(state, admin, follow=follow)
+            state = RunState(job, Positions(job, admin, histories, sql.progress), sql, sql)
+            if job.may_refill:
+                refill = Refill(job, sql, admin, histories)
+        _run_loops(state, admin, refill, follow=follow)
 
 
-def _run_loops(state: RunState, admin: Admin, *, follow: bool) -> None:
+def _run_loops(state: RunState, admin: Admin, refill: Refill | None, *, follow: bool) -> None:
     job = state.job
     has_connected = False  # then the settings work, so a later failure to connect is an outage
     while not job.is_stopping:
@@ -50,6 +54,9 @@ def _run_loops(state: RunState, admin: Admin, *, follow: bool) -> None:
                 if not follow and state.backlog is None:
                     state.backlog = Backlog(clients.consumer, job.topics)
                 job.waits.clear()
+                cluster_id = state.positions.identify_cluster(clients.consumer)
+                if refill is not None:
+                    refill.run(cluster_id)
                 Loop(state, clients).run()
             except Exception as error:
                 if (reported := clients.reported_error(error)) is None:

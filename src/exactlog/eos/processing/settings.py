@@ -3,6 +3,7 @@
 import re
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
+from time import sleep
 from typing import Any, Final, NamedTuple, TypeAlias
 from uuid import uuid4
 
@@ -14,6 +15,7 @@ Wait: TypeAlias = Callable[[Coroutine[Any, Any, Any]], Any]
 """Runs a coroutine on the handlers' event loop, and returns its result."""
 
 NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")  # Kafka's rule for topics and static members
+_PAUSE_STEP_S: Final = 0.1
 _TRUE: Final = ("true", "t", "1")
 _FALSE: Final = ("false", "f", "0")
 _EARLIEST: Final = ("earliest", "smallest", "beginning")
@@ -73,8 +75,16 @@ class Job:
     database: object
     waits: Waits
     accepts_loss: bool = False
+    may_refill: bool = False
+    discards_output: bool = False
     is_stopping: bool = False
     call: tuple[Any, float] | None = None  # the record that is being handled, and the time at which that began
+
+    def pause(self, seconds: float) -> None:
+        """Sleep, but only until a stop."""
+        for _ in range(round(seconds / _PAUSE_STEP_S)):
+            if not self.is_stopping:
+                sleep(_PAUSE_STEP_S)
 
 
 def selects(subscription: str, topic: str) -> bool:

@@ -15,7 +15,7 @@ from exactlog.core.journal.errors import Retriable
 from exactlog.core.log.positions import ReadPosition
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.batch import Handled, StoredRecord, last_records, position_after
-from exactlog.eos.processing.clients import DatabaseOutageError, restart
+from exactlog.eos.processing.clients import DatabaseOutageError, PositionsChangedError, restart
 from exactlog.eos.processing.processor_format import Progress, decode_progress, encode_progress
 from exactlog.sql.database import Database
 from exactlog.sql.failures import translating_errors
@@ -31,6 +31,7 @@ class SqlProgress:
 
     def __init__(self, database: Database, group: str, enter: Callable[[Callable[[], Any]], Any]) -> None:
         self.label = database.label
+        self.outage_count = 0
         self._database = database
         self._group = group
         self._name = f"processor:{group}"  # a projection's name has no colon
@@ -52,6 +53,7 @@ class SqlProgress:
         try:
             return cast("Result", self._enter(translated))
         except Retriable as error:
+            self.outage_count += 1
             raise DatabaseOutageError(str(error)) from error
 
     @contextmanager
@@ -60,7 +62,7 @@ class SqlProgress:
         changes: dict[PartitionKey, Progress] = {}
         with self._database.transaction(self._name, is_exclusive=True):
             if not self._table.exists() or any(self._table.get(_key(each)) != self._rows[each] for each in partitions):
-                raise restart(f"its positions in {self.label} have changed")
+                raise restart(f"its positions in {self.label} have changed", PositionsChangedError)
             yield changes
             rows = {each: encode_progress(progress) for each, progress in changes.items()}
             for partition, row in rows.items():
@@ -82,6 +84,16 @@ class SqlProgress:
         rows = self.run(read)
         self._rows |= rows
         return {each: decode_progress(row) for each, row in rows.items() if row is not None}
+
+    def read_all(self) -> dict[PartitionKey, Progress]:
+        """Return the group's progress in every partition. Unlike `load`, this does not prepare for writing it."""
+
+        def read() -> dict[str, str]:
+            with self._database.transaction(self._name, is_exclusive=True):
+                return self._table.entries() if self._table.exists() else {}
+
+        rows = [(key.partition("/"), row) for key, row in self.run(read).items()]
+        return {(topic, int(index)): decode_progress(row) for (topic, _, index), row in rows if index}
 
     def save(self, progress: Mapping[PartitionKey, Progress]) -> None:
         def write() -> None:

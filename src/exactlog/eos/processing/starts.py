@@ -6,6 +6,8 @@ import shlex
 from exactlog.core.log.positions import LogChange, PartitionHistory, ReadPosition, check_continuity, check_position
 from exactlog.core.model.errors import DataLossError, ExactlogError, LogChangedError
 from exactlog.eos.consumer_state import PartitionKey
+from exactlog.eos.processing.clients import restart
+from exactlog.eos.processing.gaps import Gap, gap_between
 from exactlog.eos.processing.processor_format import GroupOffset, Progress, Unsent, print_group_offset
 from exactlog.eos.processing.settings import Job
 
@@ -51,17 +53,10 @@ class Start:
 
         The database commits first, so the group's offset is normally from `stored.sent` up to `stored.position`.
         """
-        lacking_rows = (
-            "Check that all workers use the same database, and that migrations keep its table of positions. To "
-            "continue without the missing rows, run once with accept_loss=True."
-        )
+        if gap := gap_between(stored, group):
+            report_gap(self._job, (self._topic, self._index), gap, label)
+            return gap.end, []
         if stored is None:
-            if group is not None and group.has_database:
-                self._report(
-                    f"the group has committed offset {group.position.offset} with a database, but {label} has no "
-                    "position, so it is empty or is another one",
-                    lacking_rows,
-                )
             return group and group.position, []
         if stored.replaces == print_group_offset(group):
             return stored.position, stored.unsent
@@ -81,11 +76,6 @@ class Start:
                 f"the group was reset to offset {offset}, {cause}",
                 f"To continue at offset {offset}, run once with accept_loss=True. The handler then writes the rows of "
                 "all later records, even if the database has them.",
-            )
-            return group.position, []
-        if offset > stored.position.offset or group.position.topic_id != stored.position.topic_id:
-            self._report(
-                f"the database went back: the group has committed offset {offset}, but {reached}", lacking_rows
             )
             return group.position, []
         if offset < stored.sent:
@@ -120,6 +110,31 @@ class Start:
         self._report(change.reason, f"{hint}.", DataLossError)
 
     def _report(self, reason: str, hint: str, error: type[ExactlogError] = LogChangedError) -> None:
-        if not self._job.accepts_loss:
-            raise error(f"group {self._job.group} cannot continue in {self._name}: {reason}", hint=hint)
-        _logger.warning("Group %s accepts a loss in %s: %s.", self._job.group, self._name, reason)
+        report_loss(self._job, (self._topic, self._index), reason, hint, error)
+
+
+def report_gap(job: Job, partition: PartitionKey, gap: Gap, label: str) -> None:
+    """Return only if the missing rows are accepted. A run that may refill them does so when it restarts."""
+    committed = f"the group has committed offset {gap.end.offset}"
+    if gap.start is None:
+        reason = f"{committed} with a database, but {label} has no position, so it is empty, older or another one"
+    else:
+        reason = f"the database went back: {committed}, but {label} is at offset {gap.start.offset}"
+    if job.may_refill:
+        raise restart(reason)
+    hint = (
+        "After a restore or a failover, run with refill=True, which writes the missing rows. Otherwise check that all "
+        "workers use the same database, and that migrations keep its table of positions. To continue without the "
+        "missing rows, run once with accept_loss=True."
+    )
+    report_loss(job, partition, reason, hint)
+
+
+def report_loss(
+    job: Job, partition: PartitionKey, reason: str, hint: str, error: type[ExactlogError] = LogChangedError
+) -> None:
+    """Raise the error, or log the reason if the run accepts losses."""
+    name = f"{partition[0]}-{partition[1]}"
+    if not job.accepts_loss:
+        raise error(f"group {job.group} cannot continue in {name}: {reason}", hint=hint)
+    _logger.warning("Group %s accepts a loss in %s: %s.", job.group, name, reason)

@@ -87,7 +87,7 @@ def processor_letter_headers(
     return [*kept, *((name, str(value).encode(errors="replace")) for name, value in fields.items())]
 
 
-def decode_dead_letter(record: Record) -> DeadLetter | None:
+def decode_dead_letter(record: Record | NewRecord) -> DeadLetter | None:
     """Return the dead letter in a record, or None if it is some other record."""
     # The failed record may itself be a dead letter, so only the last set of headers counts.
     start = max((index for index, (name, _) in enumerate(record.headers) if name == _TOPIC), default=None)

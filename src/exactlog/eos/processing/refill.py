@@ -1,0 +1,172 @@
+"""Writes the rows that a restored database lacks, before the worker joins its group.
+
+A refill never writes to the log, and has no state of its own. Each batch moves the database's position toward the
+group's offset, so after a kill the remaining gap is found like the first one. Several workers may try at the same time:
+the check of positions in each SQL transaction lets one of them continue, and the others wait while it advances.
+"""
+
+import logging
+from collections.abc import Collection, Mapping
+from contextlib import closing
+from typing import TYPE_CHECKING, Final
+
+from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_continuity
+from exactlog.core.model.errors import DataLossError, LogChangedError
+from exactlog.eos.consumer_state import PartitionKey
+from exactlog.eos.processing.admin import Admin
+from exactlog.eos.processing.clients import DatabaseOutageError, PositionsChangedError, restart
+from exactlog.eos.processing.gaps import Gap, gaps_between, group_offsets
+from exactlog.eos.processing.histories import Histories
+from exactlog.eos.processing.processor_format import Progress
+from exactlog.eos.processing.refill_batches import ACCEPT_LOSS, Batches
+from exactlog.eos.processing.refill_letters import Letters
+from exactlog.eos.processing.refill_reader import RangeReader
+from exactlog.eos.processing.settings import Job
+from exactlog.eos.processing.starts import report_loss
+
+if TYPE_CHECKING:
+    from exactlog.eos.processing.sql_calls import SqlCalls
+
+
+_logger = logging.getLogger("exactlog.eos")
+
+_PAUSE_S: Final = 1.0
+
+
+class Refill:
+    """Plans a refill, and checks that the log has what it needs. It raises `KafkaException` to be run again."""
+
+    def __init__(self, job: Job, sql: "SqlCalls", admin: Admin, histories: Histories) -> None:
+        self._job = job
+        self._sql = sql
+        self._progress = sql.progress
+        self._admin = admin
+        self._histories = histories
+
+    def run(self, cluster_id: str) -> None:
+        """Return when no partition of the topics has a gap, or after a stop."""
+        job = self._job
+        job.discards_output = True
+        try:
+            while not job.is_stopping:
+                try:
+                    if not self._fill_gaps(cluster_id):
+                        return
+                except DatabaseOutageError as outage:
+                    job.waits.begin("refill", str(outage))
+                    job.pause(_PAUSE_S)
+        finally:
+            job.discards_output = False
+            job.waits.end("refill")
+
+    def _fill_gaps(self, cluster_id: str) -> bool:
+        """Make one attempt, and return whether there was a gap."""
+        job, label = self._job, self._progress.label
+        groups = group_offsets(job, self._admin, cluster_id)
+        if not self._progress.read_all():
+            raise LogChangedError(
+                f"group {job.group} cannot refill {label}, because it has no position of the group",
+                hint="Check that it is the right database, and restore a backup with its table exactlog_projections. "
+                "A new group starts without refill=True.",
+            )
+        stored = self._progress.load(groups)
+        if not (gaps := gaps_between(stored, groups)):
+            return False
+        job.waits.begin("refill", f"the refill of {label}", is_logged=False)
+        try:
+            self._fill(gaps, stored)
+        except PositionsChangedError:
+            self._wait_for_other_worker(gaps)
+        return True
+
+    def _wait_for_other_worker(self, gaps: Mapping[PartitionKey, Gap]) -> None:
+        self._job.waits.begin("refill", f"another worker's refill of {self._progress.label}", is_logged=False)
+        earlier = None
+        while not self._job.is_stopping:
+            stored = self._progress.load(gaps)
+            offsets = {each: min(row.position.offset, gaps[each].end.offset) for each, row in stored.items()}
+            if offsets == earlier:  # it has finished, or has died
+                return
+            earlier = offsets
+            self._job.pause(_PAUSE_S)
+
+    def _fill(self, gaps: Mapping[PartitionKey, Gap], stored: Mapping[PartitionKey, Progress]) -> None:
+        job = self._job
+        histories = self._fetch(gaps)
+        starts = {each: self._start_of(each, gap, histories[each]) for each, gap in gaps.items()}
+        ranges = {each: range(starts[each].offset, gap.end.offset) for each, gap in gaps.items()}
+        letters = self._read_letters(ranges)
+        # The restored output was sent long ago. `sent` stays, so that this changes no row of a running refill.
+        sent = {each: min(stored[each].sent, start.offset) if each in stored else 0 for each, start in starts.items()}
+        self._progress.save({each: Progress(start, sent[each], []) for each, start in starts.items()})
+        _logger.info(
+            "Group %s refills %s with %d offsets.", job.group, self._progress.label, sum(map(len, ranges.values()))
+        )
+        with closing(RangeReader(job, ranges)) as reader:
+            batches = Batches(job, self._sql, reader, letters)
+            while reader.unfinished and not job.is_stopping:
+                reader.poll()
+                self._check_unchanged({each: gaps[each] for each in reader.unfinished if ranges[each]}, histories)
+                batches.handle_ready()
+                if ends := {each: gaps[each].end for each in reader.take_finished()}:
+                    self._progress.save({each: Progress(end, end.offset, []) for each, end in ends.items()})
+            if not reader.unfinished:
+                _logger.info("Group %s has refilled %s.", job.group, self._progress.label)
+
+    def _start_of(self, partition: PartitionKey, gap: Gap, history: PartitionHistory) -> ReadPosition:
+        """Return the position from which to refill. An accepted loss moves it, at most to the end of the gap."""
+        start = gap.start or history.begin(0)
+        hint = f"Restore a newer backup. To continue without the rows of those records, {ACCEPT_LOSS}."
+        if change := check_continuity(start, history) or check_continuity(gap.end, history):
+            report_loss(self._job, partition, f"a refill cannot read the missing records: {change.reason}", hint)
+            return gap.end
+        lost_end = min(self._intact_from(partition, history), gap.end.offset)
+        if start.offset < lost_end:
+            reason = f"a refill needs offsets {start.offset} to {lost_end - 1}, which were deleted or may be compacted"
+            report_loss(self._job, partition, reason, hint, DataLossError)
+        if max(start.offset, history.start_offset) >= gap.end.offset:
+            return gap.end
+        return start if start.offset >= history.start_offset else history.advance(start, history.start_offset)
+
+    def _intact_from(self, partition: PartitionKey, history: PartitionHistory) -> int:
+        is_unreported = history.deleted_records_end is None  # Apache Kafka does not say how far it has compacted
+        if is_unreported and "compact" in self._admin.configs(partition[0]).get("cleanup.policy", ""):
+            return history.end_offset
+        return history.intact_from
+
+    def _check_unchanged(
+        self, gaps: Mapping[PartitionKey, Gap], planned: Mapping[PartitionKey, PartitionHistory]
+    ) -> None:
+        """Start again after a change that the consumer does not report, before the records that it read are used."""
+        for partition, history in self._fetch(gaps).items():
+            is_compacted = history.compacted_end > planned[partition].compacted_end
+            if is_compacted or check_continuity(gaps[partition].end, history):
+                raise restart("the log has changed during the refill")
+
+    def _read_letters(self, ranges: Mapping[PartitionKey, range]) -> Letters:
+        """Read up to the high watermarks, which follow every letter that was committed with the group's offsets."""
+        job = self._job
+        if (topic := job.dead_letter_topic) is None:
+            return Letters(job.group, ranges, {})
+        histories = self._fetch([(topic, each.id) for each in self._admin.describe(topic).partitions])
+        trimmed = {each: start for each, history in histories.items() if (start := self._intact_from(each, history))}
+        letters = Letters(job.group, ranges, trimmed)
+        whole = {each: range(history.start_offset, history.end_offset) for each, history in histories.items()}
+        with closing(RangeReader(job, whole)) as reader:
+            while reader.unfinished and not job.is_stopping:
+                reader.poll()
+                for message in reader.inbox.ready:
+                    letters.add(message)
+                reader.inbox.ready.clear()
+                reader.take_finished()
+        return letters
+
+    def _fetch(self, partitions: Collection[PartitionKey]) -> dict[PartitionKey, PartitionHistory]:
+        results = self._histories.fetch(partitions) if partitions else {}
+        histories = {}
+        for topic, index in partitions:
+            result = results.get((topic, index), "the processor is stopping")
+            if isinstance(result, str):
+                raise restart(f"the refill cannot read {topic}-{index}: {result}")
+            histories[topic, index] = result
+        return histories

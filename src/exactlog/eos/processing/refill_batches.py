@@ -1,0 +1,90 @@
+"""Calls the handler for the records of a refill, and decides about those that fail."""
+
+import logging
+from collections import Counter
+from itertools import takewhile
+from typing import TYPE_CHECKING, Any, Final
+
+from exactlog.core.model.errors import DataLossError
+from exactlog.eos.consumer_state import PartitionKey
+from exactlog.eos.processing import failures
+from exactlog.eos.processing.batch import Handled, partition_of
+from exactlog.eos.processing.loop import BATCH_DURATION_S_MAX
+from exactlog.eos.processing.refill_letters import Letters
+from exactlog.eos.processing.refill_reader import RangeReader
+from exactlog.eos.processing.settings import Job
+from exactlog.eos.processing.starts import report_loss
+
+if TYPE_CHECKING:
+    from exactlog.eos.processing.sql_calls import SqlCalls
+
+# ruff: noqa: ANN401  a Message's accessors are typed as optional
+
+_logger = logging.getLogger("exactlog.eos")
+
+ACCEPT_LOSS: Final = "run once with refill=True and accept_loss=True"
+
+
+class Batches:
+    """Handles the records of one attempt."""
+
+    def __init__(self, job: Job, sql: "SqlCalls", reader: RangeReader, letters: Letters) -> None:
+        self._job = job
+        self._sql = sql
+        self._reader = reader
+        self._inbox = reader.inbox
+        self._letters = letters
+        self._begun: set[PartitionKey] = set()
+        self._failures: Counter[PartitionKey] = Counter()  # of each partition's first record, since the last new rows
+
+    def handle_ready(self) -> None:
+        ready = self._inbox.ready
+        has_letter = self._letters.has_one_for
+        for record in ready:
+            if partition_of(record) not in self._begun:
+                self._check_letters(record)
+        while ready and not self._job.is_stopping:
+            if failed := list(takewhile(has_letter, ready)):
+                self._skip(failed)
+                continue
+            records = list(takewhile(lambda each: not has_letter(each), ready[: self._job.batch_records_max]))
+            handled, error = self._sql.handle(records, BATCH_DURATION_S_MAX)
+            self._inbox.remove(handled)
+            if handled:
+                self._failures.clear()
+            if error is not None and not self._job.is_stopping:
+                self._handle_failure(ready[0], error)
+
+    def _check_letters(self, first: Any) -> None:
+        self._begun.add(partition_of(first))
+        if self._letters.may_lack_one_from(first):
+            report_loss(
+                self._job,
+                partition_of(first),
+                f"letters were deleted from {self._job.dead_letter_topic}, so a refill cannot tell which records from "
+                f"offset {first.offset()} on had failed",
+                f"If the deleted letters are older than the backup, {ACCEPT_LOSS}. Otherwise that would write the "
+                "rows of a redriven record twice.",
+                DataLossError,
+            )
+
+    def _handle_failure(self, record: Any, error: BaseException) -> None:
+        """Retry while another partition can advance, because the record may need rows that it once found there."""
+        job = self._job
+        partition = partition_of(record)
+        is_awaited = failures.is_awaited(job, error)
+        self._failures[partition] += not is_awaited
+        if self._failures[partition] <= job.retries or self._reader.unfinished - self._failures.keys():
+            self._inbox.delay(partition, f"a retry of {failures.describe(record)}: {failures.reason_of(error)}")
+        elif job.accepts_loss:
+            _logger.error("The refill leaves out the rows of %s.", failures.describe(record), exc_info=error)
+            del self._failures[partition]
+            self._skip([record])
+        else:  # its output is committed, so the redrive of a letter would send that again
+            hint = f"Fix the handler, and run the refill again. To leave out this record's rows, {ACCEPT_LOSS}."
+            raise failures.record_failed(record, error, hint) from error
+
+    def _skip(self, records: list[Any]) -> None:
+        skipped: list[Handled] = [(each, []) for each in records]
+        self._sql.progress.save(self._sql.progress.after(skipped))
+        self._inbox.remove(skipped)
