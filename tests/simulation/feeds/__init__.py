@@ -1,0 +1,1 @@
+"""Reads a whole topic in every way, while it is written, replicated and trimmed."""
