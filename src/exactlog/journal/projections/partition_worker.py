@@ -124,10 +124,9 @@ class PartitionWorker:
             if self._progress is None:
                 self._first_progress = progress_of(await self._entries(), self.topic_partition.partition)
 
-    async def verify_if_trimmed(self, history: PartitionHistory) -> None:
-        """Raise `Fenced` if the log starts after the loaded position, and another worker has taken over since."""
-        assert self._claim is not None, "the partition is claimed"
-        if self.offset < history.intact_from and not await self._claim.is_current():
+    async def verify_claim(self) -> None:
+        """Raise `Fenced` if another worker has taken the partition since it was claimed."""
+        if self._claim is not None and not await self._claim.is_current():
             raise Fenced(f"another worker has moved the position of projection {self._definition.name}")
 
     async def _entries(self) -> dict[str, str]:

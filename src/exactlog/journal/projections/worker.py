@@ -23,6 +23,7 @@ from exactlog.client.ports import (
     LogTruncatedError,
 )
 from exactlog.client.tasks import all_of, stop_task
+from exactlog.core.journal.errors import HeadLost
 from exactlog.core.journal.projection_format import HEADER_KEY, decode_progress, partitions_of, position_key
 from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.error_code import ErrorCode
@@ -194,7 +195,11 @@ class Worker:
             await self._note_handler()
             ends = await self._extend()
             results = [await worker.advance() for worker in self._workers.values() if not self._must_rejoin()]
+        except HeadLost:
+            await self._verify_claims()
+            raise
         except OffsetOutOfRangeError as error:
+            await self._verify_claims()
             if is_repeated:
                 raise replay_impossible(name, topic, error.oldest) from error
             self._was_out_of_range = True  # the next turn checks the position and the store, to find the cause
@@ -207,6 +212,11 @@ class Worker:
             raise
         self._show_lag(ends)
         return any(results)
+
+    async def _verify_claims(self) -> None:
+        """Raise `Fenced` instead of a loss if another worker may have applied the records before they were deleted."""
+        for worker in self._workers.values():
+            await worker.verify_claim()
 
     async def _open(self) -> str:
         """Create or update the stored state, and return the workers' group."""
@@ -314,7 +324,6 @@ class Worker:
         ]
         for each, history in (await self._client.describe_histories(ready)).items():
             accepts_loss = self._accepts_loss and each not in self._checked
-            await self._workers[each].verify_if_trimmed(history)
             if not self._workers[each].is_started:
                 self._workers[each].checked_progress(history, accepts_loss=accepts_loss)  # its errors come first
                 await check_store(self._definition.name, self._parts.store, each, history)

@@ -166,7 +166,7 @@ class SubscriptionStates:
         outcome = await self._from_store(record, append)
         await self._read_ahead(record.offset)
         if not self._is_certain(record, append, outcome):
-            outcome = _from_evidence(await RetainedJournal.load(self._parts, record), record, append, outcome)
+            outcome = _from_evidence(await self._retained(record), record, append, outcome)
         if outcome is None:  # an ordinary trim looks the same, so only evidence overrules the known state
             return None
         if outcome.after is not None:
@@ -180,7 +180,7 @@ class SubscriptionStates:
             return True
         while not self._knows_state(record):
             if self._intact_from:
-                journal = await RetainedJournal.load(self._parts, record)
+                journal = await self._retained(record)
                 if record.offset < journal.live_from:
                     return True  # if this action failed, a later purge makes the subscriber forget as much
                 # The incarnation has survived this action. An erasure expects only the incarnation.
@@ -252,7 +252,7 @@ class SubscriptionStates:
 
     async def _from_retained(self, record: ActionRecord, append: Append, stored: _Outcome | None) -> _Outcome:
         """Return the outcome in a trimmed topic, where a later delete or purge may have falsified the `stored` one."""
-        journal = await RetainedJournal.load(self._parts, record)
+        journal = await self._retained(record)
         if journal.state is None or record.offset < journal.live_from:
             self._purged_at[record.key.id] = journal.live_from
             return _Outcome()
@@ -263,6 +263,15 @@ class SubscriptionStates:
         self._accept_doubt(record)
         self._assumed |= journal.likely_outcomes()
         return _Outcome(self._assumed.get(record.offset, append.range.first))
+
+    async def _retained(self, record: ActionRecord) -> RetainedJournal:
+        try:
+            return await RetainedJournal.load(self._parts, record)
+        except HeadLost as error:
+            log_start = await self._parts.log.start(self.topic_partition)
+            if log_start > record.offset:  # the trim has overtaken this reader, whatever the store has
+                raise OffsetOutOfRangeError(str(self.topic_partition), oldest=log_start) from error
+            raise
 
     def _accept_doubt(self, record: ActionRecord) -> None:
         """Report an append that may have lost a race against a trimmed one with the same sequence numbers."""

@@ -35,6 +35,19 @@ async def test_worker_continues_after_a_trim_behind_another_worker(projection, a
     assert await sqlite_view.events() == ["first", "second"]
 
 
+async def test_lookup_continues_after_a_trim_behind_another_worker(
+    projection, apply_elsewhere_and_trim, journals, topic, sqlite_view
+):
+    await journals[topic, "short-lived"].append(["deleted"])
+    await journals[topic, "short-lived"].delete(1)
+    await replicate(journals, topic)
+    await trim(journals, topic, 1)
+    after_next_call(journals.parts.views, "load", apply_elsewhere_and_trim)
+    await projection.run(follow=False)
+
+    assert await sqlite_view.events() == ["first", "second", "deleted"]
+
+
 async def test_status_has_no_problem_after_a_trim_behind_a_worker(projection, apply_elsewhere_and_trim):
     after_next_call(SqlTarget, "entries", apply_elsewhere_and_trim)
 

@@ -90,6 +90,19 @@ async def test_lookup_continues_when_the_retained_actions_are_trimmed(journals, 
     assert [event.record.event async for event in journals.subscribe(topic, 4, follow=False)] == ["deleted"]
 
 
+async def test_lookup_that_a_trim_overtakes_names_the_position_to_resume_at(journals, topic, journal):
+    await journal.append(["trimmed"])
+    await journal.append(["deleted"])
+    await journal.delete(2)
+    await replicate(journals, topic)
+    await trim(journals, topic, 1)
+    after_next_call(journals.parts.views, "load", lambda: trim(journals, topic))
+
+    with pytest.raises(HeadLost) as raised:
+        await anext(journals.subscribe(topic, 1))
+    assert raised.value.hint.endswith("from_position=3")
+
+
 async def test_subscription_still_knows_after_a_trim_that_an_append_failed(journals, topic, journal):
     await journal.append(["first"])
     await journal.append(["winner"], 1)
