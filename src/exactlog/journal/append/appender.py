@@ -242,7 +242,7 @@ class Appender:
 
     def remember(self, key: JournalKey, view: JournalView) -> StateAtOffset:
         """Cache and return the state that a view shows."""
-        known = StateAtOffset(view.topic_partition, max(view.summary.end - 1, view.stored.offset), view.state)
+        known = StateAtOffset(view.topic_partition, view.end - 1, view.state)
         self.states.put(key, known)
         return known
 

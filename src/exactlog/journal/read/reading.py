@@ -106,7 +106,7 @@ class EventReader:
             await self._check_not_deleted(key, plan, None)
 
     async def _caught_up(self, key: JournalKey, plan: ReadPlan, view: JournalView) -> HeadRow | None:
-        """Return the head row if the store has reached the barrier by now. Raise if the incarnation has changed."""
+        """Return the head row if the store has reached the view's end by now. Raise if the incarnation has changed."""
         assert plan.state is not None
         pointer = await self._store.pointer(view.topic_partition)
         if pointer is None or pointer.offset < view.end - 1:

@@ -52,13 +52,11 @@ class JournalView(Struct, frozen=True):
 
     Attributes:
         stored: the journal in the store.
-        end: the barrier. The view includes every action before this offset.
         summary: the settled summary of the log after `stored`.
         kept: the actions in that range, or None if they were too many to buffer or the summary came from the cache.
     """
 
     stored: StoredState
-    end: int
     summary: HeadSummary
     kept: Sequence[ActionRecord] | None
 
@@ -66,6 +64,11 @@ class JournalView(Struct, frozen=True):
     def topic_partition(self) -> TopicPartition:
         """The journal's partition."""
         return self.stored.topic_partition
+
+    @property
+    def end(self) -> int:
+        """The offset after the view's last action. The store or the cache can take it past the read's barrier."""
+        return self.summary.end
 
     @property
     def state(self) -> JournalState | None:
@@ -313,16 +316,16 @@ class ViewLoader:
             summary, kept = await self._scan(
                 StateAtOffset(topic_partition, stored.offset, _state(stored.head)), key, end=end
             )
-            view = JournalView(stored, end, summary, kept)
+            view = JournalView(stored, summary, kept)
         return view
 
     async def _without_scan(self, stored: StoredState, key: JournalKey, *, end: int) -> JournalView | None:
         """Return the view if the store is up to date or the cache has the summary, and otherwise None."""
         if unreplicated_range(stored.topic_partition, pointer=stored.pointer, end=end, log_start=0) is None:
             self._metrics.spared[Spared.LOG].inc()
-            return JournalView(stored, end, empty_summary(stored.topic_partition, stored.offset + 1), ())
+            return JournalView(stored, empty_summary(stored.topic_partition, stored.offset + 1), ())
         summary = await self._cached(stored, key, _state(stored.head), end=end)
-        return None if summary is None else JournalView(stored, end, summary, None)
+        return None if summary is None else JournalView(stored, summary, None)
 
     async def _stored(self, key: JournalKey, topic_partition: TopicPartition) -> StoredState:
         """Read the pointer before the head row, so that the row is at least as new as the pointer."""
@@ -373,7 +376,7 @@ def is_near(offset: int, end: int) -> bool:
 def _empty_view(key: JournalKey) -> JournalView:
     """Return the view of a journal whose topic does not exist. Its partition number means nothing."""
     topic_partition = TopicPartition(key.topic, 0)
-    return JournalView(StoredState(topic_partition, -1, None, None), 0, empty_summary(topic_partition, 0), ())
+    return JournalView(StoredState(topic_partition, -1, None, None), empty_summary(topic_partition, 0), ())
 
 
 def _state(head: HeadRow | None) -> JournalState | None:

@@ -29,7 +29,7 @@ async def retained_actions(
 
     async def read() -> list[ActionRecord]:
         start = (await parts.client.describe_histories([topic_partition]))[topic_partition].intact_start
-        offsets = OffsetRange(start if including is None else min(start, including), _end_of(view))
+        offsets = OffsetRange(start if including is None else min(start, including), view.end)
         if offsets.start >= offsets.end:
             return []
         async with closing(parts.log.actions(topic_partition, offsets, key.id)) as records:
@@ -63,7 +63,7 @@ class RetainedJournal:
         view, records = await parts.views.load(record.key), []
         if view.state is not None:
             records = await retained_actions(parts, record.key, view, including=record.offset)
-        return cls(view.state, records, _end_of(view))
+        return cls(view.state, records, view.end)
 
     def state_before(self, offset: int) -> JournalState | None:
         """Return the state before an offset from `live_from` on. The incarnation's start must be retained."""
@@ -109,8 +109,3 @@ class RetainedJournal:
 def _without_events(record: ActionRecord) -> ActionRecord:
     action = record.action
     return replace(record, action=replace(action, payload=b"")) if type(action) is Append else record
-
-
-def _end_of(view: JournalView) -> int:
-    """Return the offset after the last action that a view's state includes. The store may be past the barrier."""
-    return max(view.end, view.summary.end, view.stored.offset + 1)
