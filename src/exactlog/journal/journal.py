@@ -61,6 +61,7 @@ from exactlog.journal.log.closing import closing
 from exactlog.journal.maintenance.erasure import erase
 from exactlog.journal.parts import Fold, Parts
 from exactlog.journal.read.backwards import read_backwards
+from exactlog.journal.read.delete_retry import restart_after_delete
 from exactlog.journal.read.view import StateAtOffset
 from exactlog.journal.scans.subscription_states import committed_actions
 from exactlog.journal.update import Decision, Update, UpdateOptions
@@ -286,7 +287,7 @@ class Journal:
 
         Raises:
             JournalInputError: the range is invalid.
-            JournalDeleted: the events were deleted during the read.
+            JournalDeleted: the remaining events were deleted after the first one had been returned.
             ForkedJournalError: the store has two events with the same number.
             UnreadableEventError: the next event does not match its class.
         """
@@ -294,7 +295,7 @@ class Journal:
         wanted = check_range(from_seq, SEQ_NR_MAX if to_seq is None else to_seq)
         parts, highest = self._parts, 0
         read = partial(read_backwards, parts.views, parts.reader) if backwards else parts.reader.read
-        async for row in read(self.key, wanted):
+        async for row in restart_after_delete(self.key, partial(read, self.key, wanted)):
             self._seen.seq_nr = highest = max(highest, row.seq_nr)
             yield event_record_of(self.key, row, parts.codec)
 
@@ -309,6 +310,7 @@ class Journal:
             at_least: the result of a write to this journal that the read must include.
 
         Raises:
+            JournalDeleted: see `read`.
             NotYetReplicated: the store has not reached `at_least`.
             StoreMismatch: the store was filled from another log.
             CursorMismatch: the log has another record at the offset of the append in `at_least`.
@@ -338,12 +340,9 @@ class Journal:
             await parts.topics.verify(self.key.topic)  # the write may be in a recreated or restored log
         if isinstance(at_least, Appended):
             await self._check_in_log(at_least)
-        if stored.head is None:
-            return
-        async for row in parts.store.rows(self.key, stored.head, wanted):
-            if row.seq_nr <= stored.head.seq_nr:
-                self._seen.seq_nr = row.seq_nr
-                yield event_record_of(self.key, row, parts.codec)
+        async for row in restart_after_delete(self.key, partial(parts.reader.read_stored, self.key, wanted)):
+            self._seen.seq_nr = row.seq_nr
+            yield event_record_of(self.key, row, parts.codec)
 
     async def pointer(self) -> int | None:
         """Return the last sequence number, even if that event is deleted, or None if the journal does not exist."""

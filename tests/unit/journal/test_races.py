@@ -2,8 +2,10 @@
 
 import pytest
 
-from exactlog.journal import Journals, JournalSettings
-from tests.unit.journal.interleaving import after_next_call, replicate
+from exactlog.core.journal.keys import SeqRange
+from exactlog.core.journal.rows import DeleteRows
+from exactlog.journal import Envelope, JournalDeleted, Journals, JournalSettings, Retriable
+from tests.unit.journal.interleaving import after_next_call, replicate, trim
 
 NO_POLLING = JournalSettings(pointer_ms=600_000, cache_wait_ms=600_000, remembered_ms=600_000)
 ID = "order-7"
@@ -48,3 +50,69 @@ async def test_update_sees_an_event_that_the_cache_has_past_the_barrier(journals
 
     assert (entity.state, entity.seq_nr) == (0, 2)
     assert await events_of(rival) == [100, -100]
+
+
+async def test_missing_newest_event_fails_reads_and_updates(journals, journal, store, topic):
+    await journal.append([100, -100])
+    await replicate(journals, topic)
+    await store.carry_out(journal.key, [DeleteRows(SeqRange(2, 2), 2)])
+
+    with pytest.raises(Retriable):
+        await events_of(journal)
+    with pytest.raises(Retriable):
+        await events_of(journal, backwards=True)
+    with pytest.raises(Retriable):
+        await journal.update(int, add, lambda _: [-100])
+    assert await journal.pointer() == 2
+    assert await events_of(journal, to_seq=1) == [100]
+
+
+async def test_read_continues_after_its_last_event_if_the_newest_was_missing(journals, journal, store, topic):
+    await journal.append([1, Envelope(5, seq_nr=5), Envelope(9, seq_nr=9)])
+    await replicate(journals, topic)
+
+    def short_rows(key, head, _wanted):
+        del store.rows
+        return store.rows(key, head, SeqRange(1, 5))
+
+    store.rows = short_rows
+    assert await events_of(journal) == [1, 5, 9]
+
+
+async def test_read_continues_after_a_trim_of_part_of_its_tail(journal, others, topic):
+    for amount in (1, 2, 3):
+        await journal.append([amount])
+    await replicate(others, topic, before=1)
+    records = journal.read()
+    assert (await anext(records)).event == 1
+
+    await trim(others, topic, before=2)
+
+    assert [record.event async for record in records] == [2, 3]
+
+
+@pytest.mark.parametrize("read", ["read", "read_replicated"])
+async def test_read_returns_no_event_after_a_concurrently_deleted_one(journal, others, rival, topic, read):
+    await journal.append([1, 2, 3, 4])
+    await replicate(others, topic)
+    records = getattr(journal, read)()
+    assert (await anext(records)).event == 1
+
+    await rival.delete(2)
+    await replicate(others, topic)
+
+    with pytest.raises(JournalDeleted):
+        await anext(records)
+
+
+@pytest.mark.parametrize(("backwards", "expected"), [(False, [3, 4]), (True, [4, 3])])
+async def test_read_that_has_returned_nothing_starts_again(journals, journal, rival, topic, *, backwards, expected):
+    await journal.append([1, 2, 3, 4])
+    await replicate(journals, topic)
+
+    async def delete():
+        await rival.delete(2)
+        await replicate(journals, topic)
+
+    after_next_call(journals.parts.views, "load", delete)
+    assert await events_of(journal, backwards=backwards) == expected

@@ -1,18 +1,27 @@
 """Streams a journal's events: first from the store, then the unreplicated rest from the log."""
 
 from collections.abc import AsyncIterator, Sequence
+from functools import partial
+from typing import Final
 
 from exactlog.core.journal.actions import ActionRecord
-from exactlog.core.journal.errors import HeadLost, JournalDeleted
+from exactlog.core.journal.errors import HeadLost, Retriable
 from exactlog.core.journal.events import EventRow
-from exactlog.core.journal.keys import JournalKey, SeqNr, SeqRange
+from exactlog.core.journal.keys import JournalKey, SeqRange
 from exactlog.core.journal.read_plan import LogPart, LogReader, ReadPlan, plan_read
 from exactlog.core.journal.rows import HeadRow
+from exactlog.core.journal.state import JournalState
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.closing import closing
+from exactlog.journal.log.trim_retry import store_lacks_records
 from exactlog.journal.metrics import JournalMetrics, Spared
+from exactlog.journal.read.progress import ReadProgress
 from exactlog.journal.read.view import JournalView, ViewLoader
 from exactlog.journal.store_ports import EventualJournal
+from exactlog.journal.stores.counted_rows import range_within
+
+_ATTEMPTS_MAX: Final = 8
+"""A read fails after this many views in a row that have given it no event."""
 
 
 class EventReader:
@@ -30,6 +39,7 @@ class EventReader:
         Raises:
             JournalDeleted: the events were deleted, or the journal was purged, during the read.
             ForkedJournalError: the store has two events with the same number.
+            Retriable: the journal's newest event is wanted, but is missing from its source.
             ExactlogError: see `ViewLoader.load`.
         """
         view = await self._views.load(key)
@@ -37,138 +47,102 @@ class EventReader:
             yield row
 
     async def read_view(self, key: JournalKey, view: JournalView, wanted: SeqRange) -> AsyncIterator[EventRow]:
-        """Yield the events of a journal whose view is already loaded. Raises the errors of `read`."""
+        """Yield the events of a journal whose view is already loaded. Raises the errors of `read`.
+
+        The events of an incarnation never change. So if a trim has overtaken the view, or its sources lack its newest
+        event, a newer view supplies the rest.
+        """
         plan = plan_read(key, wanted, head=view.stored.head, summary=view.summary)
         self._metrics.reads[plan.path].inc()
-        if plan.wanted is None:
+        if plan.state is None or plan.wanted is None:
             return
-        progress = _Progress(plan.wanted)
-        if plan.store is not None:
-            assert view.stored.head is not None
-            async for row in progress.track(self._store.rows(key, view.stored.head, plan.store)):
+        progress = ReadProgress(key, plan.state, plan.wanted, partial(self._current_state, key))
+        attempts = 0
+        while attempts < _ATTEMPTS_MAX:
+            returned_to = progress.last
+            try:
+                if plan.store is not None:
+                    assert view.stored.head is not None
+                    async for row in self._from_store(key, view.stored.head, progress):
+                        yield row
+                async for row in self._rest(key, plan, view, progress):
+                    yield row
+                if not progress.lacks_newest:
+                    return
+            except HeadLost:
+                if await store_lacks_records(self._log, self._store, [view.topic_partition]):
+                    raise
+            attempts = attempts + 1 if progress.last == returned_to else 0
+            view = await self._views.load(key)
+            progress.check_remains(view.state)
+            plan = plan_read(key, progress.remaining, head=view.stored.head, summary=view.summary)
+        raise Retriable(
+            f"cannot read journal {key}: its events after number {progress.last} were not found in {attempts} attempts",
+            hint="read again; if the error recurs, the store has lost rows, so restore it or replicate into a new one",
+        )
+
+    async def read_stored(self, key: JournalKey, wanted: SeqRange) -> AsyncIterator[EventRow]:
+        """Yield the events in a range from the store alone. Raises `JournalDeleted` and `ForkedJournalError`."""
+
+        async def stored_state() -> JournalState | None:
+            now = await self._store.head(key)
+            return None if now is None else now.state
+
+        head = await self._store.head(key)
+        if head is not None and (within := range_within(head, wanted)) is not None:
+            async for row in self._from_store(key, head, ReadProgress(key, head.state, within, stored_state)):
                 yield row
-            stored_to = min(plan.store.last, view.stored.head.seq_nr)
-            if not progress.is_gapless_to(stored_to):
-                await self._check_not_deleted(key, plan, view)
-        part = plan.log_after(progress.last)
-        if part is None:
-            self._metrics.spared[Spared.SECOND_CONSUMER].inc(plan.log is not None)
-            return
-        async for row in self._rest(key, plan, view, part, progress):
-            yield row
+
+    async def _current_state(self, key: JournalKey) -> JournalState | None:
+        """Consult the log too, because a store without transactions deletes rows before it updates the head row."""
+        return (await self._views.load(key)).state
+
+    def _from_store(self, key: JournalKey, head: HeadRow, progress: ReadProgress) -> AsyncIterator[EventRow]:
+        return progress.stored_rows(self._store.rows(key, head, progress.remaining), stored_to=head.seq_nr)
 
     # --- the unreplicated rest ----------------------------------------------------------------------------------------
 
     async def _rest(
-        self, key: JournalKey, plan: ReadPlan, view: JournalView, part: LogPart, progress: "_Progress"
+        self, key: JournalKey, plan: ReadPlan, view: JournalView, progress: ReadProgress
     ) -> AsyncIterator[EventRow]:
         """Yield the remaining events from the cheapest source: the scan's buffer, a caught-up store, or the log."""
+        part = plan.log_after(progress.last)
+        if part is None:
+            self._metrics.spared[Spared.SECOND_CONSUMER].inc(plan.log is not None)
+            return
         if view.kept is not None:
             self._metrics.spared[Spared.SECOND_READ].inc()
-            for row in _buffered_rows(plan, part, progress, view.kept):
-                yield row
-            return
-        head = await self._caught_up(key, plan, view)
-        if head is None:
-            try:
-                async for row in self._from_log(key, plan, view, part, progress):
-                    yield row
-            except HeadLost:
-                head = await self._caught_up(key, plan, view)
-                if head is None:
-                    raise
-        if head is not None:
+            rows = _from_actions(_streamed(view.kept), plan, part, progress)
+        elif await self._is_replicated(view):
             self._metrics.spared[Spared.SECOND_CONSUMER].inc()
-            async for row in self._from_store(key, plan, head, progress):
-                yield row
-
-    async def _from_log(
-        self, key: JournalKey, plan: ReadPlan, view: JournalView, part: LogPart, progress: "_Progress"
-    ) -> AsyncIterator[EventRow]:
-        self._metrics.log_reads.inc()
-        reader = LogReader(plan, part, next_seq_nr=progress.next_seq_nr)
-        actions = self._log.actions(view.topic_partition, part.offsets, key.id)
-        async with closing(actions):
-            async for record in actions:
-                for row in reader.take(record):
-                    progress.last = row.seq_nr
-                    yield row
-                if reader.is_done:
-                    return
-
-    async def _from_store(
-        self, key: JournalKey, plan: ReadPlan, head: HeadRow, progress: "_Progress"
-    ) -> AsyncIterator[EventRow]:
-        wanted = SeqRange(SeqNr(progress.next_seq_nr), progress.wanted.last)
-        async for row in progress.track(self._store.rows(key, head, wanted)):
+            head = await self._store.head(key)
+            progress.check_remains(None if head is None else head.state)
+            assert head is not None
+            rows = self._from_store(key, head, progress)
+        else:
+            self._metrics.log_reads.inc()
+            rows = _from_actions(self._log.actions(view.topic_partition, part.offsets, key.id), plan, part, progress)
+        async for row in rows:
             yield row
-        if not progress.is_gapless_to(wanted.last):
-            await self._check_not_deleted(key, plan, None)
 
-    async def _caught_up(self, key: JournalKey, plan: ReadPlan, view: JournalView) -> HeadRow | None:
-        """Return the head row if the store has reached the view's end by now. Raise if the incarnation has changed."""
-        assert plan.state is not None
+    async def _is_replicated(self, view: JournalView) -> bool:
         pointer = await self._store.pointer(view.topic_partition)
-        if pointer is None or pointer.offset < view.end - 1:
-            return None
-        head = await self._store.head(key)
-        if head is None or head.record_id != plan.state.record_id:
-            raise _deleted(key)
-        return head
-
-    async def _check_not_deleted(self, key: JournalKey, plan: ReadPlan, view: JournalView | None) -> None:
-        """Raise `JournalDeleted` if a gap in the returned events was caused by a concurrent delete or purge.
-
-        Gaps are also legal. A store without transactions deletes rows before it updates the head row, so only the log
-        can distinguish the two cases.
-        """
-        assert plan.state is not None
-        assert plan.wanted is not None
-        now = await self._views.load(key)
-        state = now.state
-        if (
-            view is not None
-            and now.stored.head == view.stored.head
-            and now.summary.last_offset == view.summary.last_offset
-        ):
-            return
-        if state is None or state.record_id != plan.state.record_id or state.delete_to >= plan.wanted.first:
-            raise _deleted(key)
+        return pointer is not None and pointer.offset >= view.end - 1
 
 
-class _Progress:
-    """Tracks the last sequence number that was returned, and whether any number was skipped."""
-
-    def __init__(self, wanted: SeqRange) -> None:
-        self.wanted = wanted
-        self.last: int | None = None
-        self._is_gapless = True
-
-    @property
-    def next_seq_nr(self) -> int:
-        return self.wanted.first if self.last is None else self.last + 1
-
-    def is_gapless_to(self, seq_nr: int) -> bool:
-        """Return whether every number up to this one was returned."""
-        return self._is_gapless and self.next_seq_nr > seq_nr
-
-    async def track(self, rows: AsyncIterator[EventRow]) -> AsyncIterator[EventRow]:
-        async with closing(rows):
-            async for row in rows:
-                self._is_gapless = self._is_gapless and row.seq_nr == self.next_seq_nr
-                self.last = row.seq_nr
+async def _from_actions(
+    actions: AsyncIterator[ActionRecord], plan: ReadPlan, part: LogPart, progress: ReadProgress
+) -> AsyncIterator[EventRow]:
+    reader = LogReader(plan, part, next_seq_nr=progress.last + 1)
+    async with closing(actions):
+        async for record in actions:
+            for row in reader.take(record):
+                progress.last = row.seq_nr
                 yield row
+            if reader.is_done:
+                return
 
 
-def _buffered_rows(
-    plan: ReadPlan, part: LogPart, progress: _Progress, actions: Sequence[ActionRecord]
-) -> Sequence[EventRow]:
-    reader = LogReader(plan, part, next_seq_nr=progress.next_seq_nr)
-    return [row for record in actions for row in reader.take(record)]
-
-
-def _deleted(key: JournalKey) -> JournalDeleted:
-    return JournalDeleted(
-        f"journal {key}: events were deleted while they were being read",
-        hint="read the journal again",
-    )
+async def _streamed(actions: Sequence[ActionRecord]) -> AsyncIterator[ActionRecord]:
+    for record in actions:
+        yield record
