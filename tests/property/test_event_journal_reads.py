@@ -11,7 +11,6 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, append_outcome
 from exactlog.core.journal.batch_optimizer import optimize_actions
-from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.expectation import ANY, NO_STREAM, Expectation
 from exactlog.core.journal.head_summary import settle, summarize
 from exactlog.core.journal.key_journal import plan_batches
@@ -187,14 +186,7 @@ class EventJournalReads(RuleBasedStateMachine):
         expected = {number: text for number, text in self.journals[key].events.items() if number in wanted}
 
         for _ in range(20):  # more attempts than the replicator can invalidate
-            try:
-                seen, last = self.read(key, wanted, end, uses_cache=uses_cache, gives_back=gives_back, pauses=pauses)
-            except Retriable:
-                self.replicator.go_on(1)
-                if self.replicator.pointer < end:
-                    self.replicator.start(100)
-                    self.replicator.finish()
-                continue
+            seen, last = self.read(key, wanted, end, uses_cache=uses_cache, gives_back=gives_back, pauses=pauses)
             if seen is not None:
                 break
         else:
@@ -209,6 +201,8 @@ class EventJournalReads(RuleBasedStateMachine):
         self.replicator.go_on(pauses[0])
         head = self.replicator.stores[key].head
         self.replicator.go_on(pauses[1])
+        if head is None and self.replicator.pointer != pointer:
+            return None, None
         held = stored_offset(TOPIC_PARTITION, pointer=pointer, head=head)
         needed = unreplicated_range(TOPIC_PARTITION, pointer=pointer, end=end, log_start=0)
         before = None if head is None else head.state
@@ -219,7 +213,7 @@ class EventJournalReads(RuleBasedStateMachine):
             summary = summarize(TOPIC_PARTITION, records, start=offsets.start, end=offsets.end).since(held)
         if summary is None:  # the summary merged actions across the head row's offset, so read the log from there
             summary = summarize(TOPIC_PARTITION, self.of_key(key), start=held + 1, end=end)
-        if gives_back and summary.doubt_at(before) is None:
+        if gives_back:
             self.cache.put_settled(key.id, settle(summary, before))
 
         plan = plan_read(key, wanted, head=head, summary=summary)

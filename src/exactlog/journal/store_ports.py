@@ -168,7 +168,7 @@ class PartitionJournal(Protocol):
     async def move_pointer(self, offset: int, *, now_ms: int) -> None:
         """Record that every action up to this offset is applied. A lower offset than the current one is ignored.
 
-        `updated` becomes `now_ms` and `created` is kept. It is also called before a conditional purge (see
+        `updated` becomes `now_ms` and `created` is kept. It is also called before a purge (see
         `core/journal/purge_cuts.py`).
         """
 

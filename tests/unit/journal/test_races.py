@@ -2,9 +2,19 @@
 
 import pytest
 
-from exactlog.core.journal.keys import SeqRange
+from exactlog.client import TopicPartition
+from exactlog.core.journal.keys import SeqRange, record_id_of
 from exactlog.core.journal.rows import DeleteRows
-from exactlog.journal import Envelope, JournalDeleted, Journals, JournalSettings, Retriable
+from exactlog.journal import (
+    NO_STREAM,
+    Conflict,
+    Envelope,
+    Expectation,
+    JournalDeleted,
+    Journals,
+    JournalSettings,
+    Retriable,
+)
 from tests.unit.journal.interleaving import after_next_call, replicate, trim
 
 NO_POLLING = JournalSettings(pointer_ms=600_000, cache_wait_ms=600_000, remembered_ms=600_000)
@@ -116,3 +126,71 @@ async def test_read_that_has_returned_nothing_starts_again(journals, journal, ri
 
     after_next_call(journals.parts.views, "load", delete)
     assert await events_of(journal, backwards=backwards) == expected
+
+
+# --- a missing head row -----------------------------------------------------------------------------------------------
+
+
+async def purge_after_a_rejected_append(others, topic):
+    """Leave a tail in which the rejected append would succeed, and survive the purge, if the journal were missing."""
+    await others[topic, ID].append([1, 2])
+    await replicate(others, topic)
+    with pytest.raises(Conflict):
+        await others[topic, ID].append(["rejected"], NO_STREAM)
+    await others[topic, ID].purge(expect=2)
+
+
+async def test_append_survives_a_purge_between_pointer_and_head_row(journal, others, rival, store, topic):
+    await purge_after_a_rejected_append(others, topic)
+
+    after_next_call(store, "pointer", lambda: replicate(others, topic))
+    appended = await journal.append(["acknowledged"])
+
+    assert appended.seq_nr == 1
+    assert await events_of(rival) == ["acknowledged"]
+
+
+async def test_transaction_survives_a_purge_after_the_cached_pointer(journals, journal, others, rival, topic):
+    await purge_after_a_rejected_append(others, topic)
+    async with journals.transaction() as block:
+        block.append(journals[topic, "another"], [1])
+    await journals[topic, "another"].pointer()
+    await replicate(others, topic)
+
+    async with journals.transaction() as block:
+        block.append(journal, ["acknowledged"])
+
+    assert await events_of(rival) == ["acknowledged"]
+
+
+async def test_new_journal_is_read_although_the_pointer_always_moves(others, rival, store, topic):
+    read_head = store.head
+
+    async def head_on_a_busy_partition(key):
+        if key == rival.key:
+            await others[topic, "another"].append([1])
+            await replicate(others, topic)
+        return await read_head(key)
+
+    store.head = head_on_a_busy_partition
+    assert await rival.pointer() is None
+
+
+async def test_purge_of_an_earlier_incarnation_needs_no_replicator(journal, rival, topic):
+    await journal.append([1])
+    await journal.purge(expect=1)
+    await journal.append([2])
+    with pytest.raises(Conflict):
+        await journal.purge(expect=Expectation(record_id=record_id_of(TopicPartition(topic, 0), 0)))
+
+    assert await events_of(rival) == [2]
+
+
+async def test_stalled_replicator_does_not_bring_a_purged_journal_back(journals, journal, others, store, topic):
+    await journal.append([1])
+    await journal.purge()
+
+    after_next_call(store, "pointer", lambda: replicate(others, topic))
+    await replicate(journals, topic, before=1)
+
+    assert await events_of(journal) == []

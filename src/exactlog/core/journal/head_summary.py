@@ -121,8 +121,6 @@ class KnownState(Struct, frozen=True):
         begins_at: the offset of the first action after that purge, or else in the range. None if there is none.
         incarnation_at: the offset of the action that started the current incarnation, or None if it is the incarnation
             of the starting state.
-        is_from_nothing: the starting state was that the journal does not exist.
-        doubt_at: see `HeadSummary.doubt_at`.
     """
 
     state: JournalState | None
@@ -130,8 +128,6 @@ class KnownState(Struct, frozen=True):
     purged_at: int | None = None
     begins_at: int | None = None
     incarnation_at: int | None = None
-    is_from_nothing: bool = False
-    doubt_at: int | None = None
 
 
 class HeadSummary(Struct, frozen=True, kw_only=True):
@@ -188,17 +184,6 @@ class HeadSummary(Struct, frozen=True, kw_only=True):
             return replace(state, record_id=before.record_id)
         return state
 
-    def doubt_at(self, before: JournalState | None) -> int | None:
-        """Return the offset of a conditional purge that makes the final state ambiguous, or None.
-
-        A store may have applied such a purge without having moved its pointer past it. The head row is then missing, so
-        the journal appears not to have existed before the range, and expectations are evaluated against the wrong
-        state. That is only possible if the purge names another incarnation than the one that the fold reaches.
-        """
-        if self.known is not None:
-            return self.known.doubt_at
-        return None if before is not None else _fold(None, self.steps, self.topic_partition).doubt_at
-
     def since(self, offset: int) -> "HeadSummary | None":
         """Return the part of the summary that applies to a state which includes exactly the actions up to `offset`.
 
@@ -238,8 +223,6 @@ def settle(summary: HeadSummary, before: JournalState | None) -> HeadSummary:
         changed_at=summary.start - 1 if summary.last_offset is None else summary.last_offset,
         begins_at=summary.begins_at,
         incarnation_at=folded.incarnation_at,
-        is_from_nothing=before is None,
-        doubt_at=folded.doubt_at if before is None else None,
     )
     return replace(summary, steps=(), known=known)
 
@@ -343,30 +326,24 @@ def _advance(known: KnownState, later: HeadSummary) -> KnownState:
         changed_at=later.steps[-1].last_offset,
         begins_at=later.steps[0].first_offset if known.begins_at is None else known.begins_at,
         incarnation_at=known.incarnation_at if folded.incarnation_at is None else folded.incarnation_at,
-        doubt_at=folded.doubt_at if known.is_from_nothing and known.doubt_at is None else known.doubt_at,
     )
 
 
 class _Folded(NamedTuple):
-    """A fold's final state, the offset that started its incarnation, and the offset of an ambiguous purge."""
+    """A fold's final state, and the offset that started its incarnation."""
 
     state: JournalState | None
     incarnation_at: int | None = None
-    doubt_at: int | None = None
 
 
 def _fold(before: JournalState | None, steps: Iterable[SummaryStep], topic_partition: TopicPartition) -> _Folded:
-    """Apply steps in order. A purge is ambiguous if it names another incarnation than the current one."""
-    state, incarnation_at, doubt_at = before, None, None
+    state, incarnation_at = before, None
     for step in steps:
-        if doubt_at is None and state is not None and isinstance(step, Conditional) and step.run is None:
-            is_of_another = step.expect.record_id not in {None, state.record_id}
-            doubt_at = step.offset if is_of_another else None
         was_none = state is None
         state = step.apply(state, topic_partition)
         if was_none and state is not None:
             incarnation_at = step.first_offset
-    return _Folded(state, incarnation_at, doubt_at)
+    return _Folded(state, incarnation_at)
 
 
 def _concatenated(earlier: Sequence[SummaryStep], later: Sequence[SummaryStep]) -> tuple[SummaryStep, ...]:

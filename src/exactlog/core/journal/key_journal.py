@@ -12,7 +12,7 @@ is repeated.
 | purge | delete rows that a crash left | delete all rows, the snapshots, and then the head |
 | mark | nothing | nothing |
 
-Before a conditional purge, the replicator must also move its pointer (see `purge_cuts.py`).
+Before a purge, the replicator must also move its pointer (see `purge_cuts.py`).
 
 An action whose expectation fails is ignored. So is an event whose number is not above the last one, and its append is
 reported as a fork.

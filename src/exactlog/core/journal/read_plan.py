@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from exactlog.core.journal import state as states
 from exactlog.core.journal.action_fold import apply_action
 from exactlog.core.journal.actions import ActionRecord, Append
-from exactlog.core.journal.errors import COPY_HINT, HeadLost, JournalDeleted, Repartitioned, Retriable
+from exactlog.core.journal.errors import COPY_HINT, HeadLost, JournalDeleted, Repartitioned
 from exactlog.core.journal.event_rows import rows_of
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.head_summary import HeadSummary
@@ -140,7 +140,8 @@ def stored_offset(topic_partition: TopicPartition, *, pointer: int | None, head:
     """Return the offset up to which a head row includes all actions of its journal, and after which it has none.
 
     The pointer must have been read before the head row. A replicator writes the head rows of a poll before it moves the
-    pointer, so the row can be ahead of the pointer but never behind it.
+    pointer, so the row can be ahead of the pointer but never behind it. Without a row, the pointer must not have passed
+    an action of the journal in between.
 
     Raises:
         Repartitioned: the head row is from another partition.
@@ -164,18 +165,8 @@ def plan_read(key: JournalKey, wanted: SeqRange, *, head: HeadRow | None, summar
         wanted: the requested sequence numbers.
         head: the journal's head row, if the store has one.
         summary: the summary from after `stored_offset` up to the barrier (see `HeadSummary.since`).
-
-    Raises:
-        Retriable: the store may be in the middle of a conditional purge (see `HeadSummary.doubt_at`).
     """
     before = None if head is None else head.state
-    doubt_at = summary.doubt_at(before)
-    if doubt_at is not None:
-        raise Retriable(
-            f"journal {key}: the outcome of the purge at offset {doubt_at} of {summary.topic_partition} is unknown "
-            "until it is replicated",
-            hint="read again in a moment",
-        )
     state = summary.state_after(before)
     if state is None:
         return ReadPlan(state=None)

@@ -5,8 +5,9 @@ delete or a purge.
 """
 
 import asyncio
-from collections.abc import Sequence
-from typing import Final, Protocol
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Final, Protocol, TypeVar
 from uuid import uuid4
 
 from msgspec import Struct
@@ -20,7 +21,7 @@ from exactlog.core.journal.head_summary import HeadSummary, add_action, empty_su
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import Writer
 from exactlog.core.journal.partition_cache import PartitionCache
-from exactlog.core.journal.read_plan import OffsetRange, stored_offset, unreplicated_range
+from exactlog.core.journal.read_plan import NOT_REPLICATED, OffsetRange, stored_offset, unreplicated_range
 from exactlog.core.journal.rows import HeadRow
 from exactlog.core.journal.state import JournalState
 from exactlog.core.journal.validation import NAME_BYTES_MAX
@@ -29,22 +30,29 @@ from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.topic_guard import TopicGuard
+from exactlog.journal.log.trim_retry import retry_after_trim, store_lacks_records
 from exactlog.journal.metrics import JournalMetrics, Spared
 from exactlog.journal.settings import JournalSettings, ReadBarrier
 from exactlog.journal.store_ports import EventualJournal
 
-_DOUBT_PAUSE_S: Final = 0.05
+Result = TypeVar("Result")
+
+_HEAD_READS_MAX: Final = 20
 _SHORT_SCAN_RECORDS: Final = 16
 """Scanning this many records is as fast as querying the cache or the store."""
 
 
 class StoredState(Struct, frozen=True):
-    """A journal in the store. It reflects every action up to `offset` and none after it."""
+    """A journal in the store. It reflects every action up to `offset` and none after it.
+
+    There is one exception: if `head` is None, the journal's next action may be a purge that is already applied. The
+    states from that purge on are right all the same (see `core/journal/purge_cuts.py`).
+    """
 
     topic_partition: TopicPartition
     offset: int
     head: HeadRow | None
-    pointer: int | None
+    pointer: int
 
 
 class JournalView(Struct, frozen=True):
@@ -170,26 +178,17 @@ class ViewLoader:
             StoreMismatch: the store was filled from another log.
             Repartitioned: the topic's partition count has changed.
             DecodeError: an action of the journal is malformed.
-            Retriable: the log or the store is unavailable, or a conditional purge is still ambiguous.
+            Retriable: the log or the store is unavailable.
         """
         if not await self.topics.exists(key.topic):
             return _empty_view(key)
-        deadline = asyncio.get_running_loop().time() + self._settings.no_progress_ms / 1000
-        while True:
-            try:
-                view = await self._load_once(key)
-            except HeadLost:  # the records may have been replicated and trimmed after the store was read
-                view = await self._load_once(key)
-            doubt_at = view.summary.doubt_at(view.before)
-            if doubt_at is None:
-                return view
-            if asyncio.get_running_loop().time() > deadline:
-                raise Retriable(
-                    f"journal {key}: the outcome of the purge at offset {doubt_at} of {view.topic_partition} is "
-                    "unknown until it is replicated",
-                    hint="check that the topic's replicator is running, and read again",
-                )
-            await asyncio.sleep(_DOUBT_PAUSE_S)
+        topic_partition = await self._log.partition_of(key)
+        return await self.despite_trims(topic_partition, partial(self._load_once, key, topic_partition))
+
+    async def despite_trims(self, topic_partition: TopicPartition, read: Callable[[], Awaitable[Result]]) -> Result:
+        """Repeat a read that starts at the store's pointer, if the log has deleted only what the store has by now."""
+        is_lost = partial(store_lacks_records, self._log, self._store, [topic_partition])
+        return await retry_after_trim(read, is_lost=is_lost)
 
     async def recent(self, key: JournalKey, topic_partition: TopicPartition) -> StateAtOffset | None:
         """Return a journal's state as far as the store and the cache know it, without a request to the broker.
@@ -201,13 +200,17 @@ class ViewLoader:
         if cache is None:
             stored = await self._stored(key, topic_partition)
             return StateAtOffset(topic_partition, stored.offset, _state(stored.head))
-        pointer = cache.pointer  # the store's pointer a moment ago, which is as good as a new one and saves a query
+        pointer = cache.pointer  # the store's pointer a moment ago, which usually saves a query
         head = await self._store.head(key)
         offset, before, end = stored_offset(topic_partition, pointer=pointer, head=head), _state(head), cache.end
         if end <= offset + 1 or cache.is_untouched(key.id, after=offset, before=end):
             return StateAtOffset(topic_partition, max(offset, end - 1), before)
-        summary = await self._cached(StoredState(topic_partition, offset, head, pointer), key, before, end=end)
-        if summary is None or summary.doubt_at(before) is not None:
+        stored = StoredState(topic_partition, offset, head, pointer)
+        if head is None:  # one of the cached actions may be the purge that has removed the row
+            stored = await self._stored(key, topic_partition)
+            before = _state(stored.head)
+        summary = await self._cached(stored, key, before, end=end)
+        if summary is None:
             return None
         return StateAtOffset(topic_partition, summary.end - 1, summary.state_after(before))
 
@@ -239,8 +242,6 @@ class ViewLoader:
         if newer is not known and await self.is_untouched(key, newer, end=end):
             return newer.state
         summary, _ = await self._scan(newer, key, end=end)
-        if newer is not known and summary.doubt_at(newer.state) is not None:
-            summary, _ = await self._scan(known, key, end=end)
         return summary.state_after(known.state)  # the summary is settled, so it ignores this argument
 
     async def summary_to(self, key: JournalKey, stored: StoredState, *, end: int) -> HeadSummary:
@@ -259,8 +260,9 @@ class ViewLoader:
     async def _newer_state(self, key: JournalKey, known: StateAtOffset, *, end: int) -> StateAtOffset:
         """Return the store's state if its offset is between `known` and `end`, and otherwise `known`."""
         stored = await self._stored(key, known.topic_partition)
-        is_between = known.offset < stored.offset < end
-        return StateAtOffset(known.topic_partition, stored.offset, _state(stored.head)) if is_between else known
+        if stored.head is None or not known.offset < stored.offset < end:  # a purge at `end` may have removed the row
+            return known
+        return StateAtOffset(known.topic_partition, stored.offset, stored.head.state)
 
     async def barrier(self, key: JournalKey, topic_partition: TopicPartition) -> int:
         """Return the offset before which a read that starts now must see every action."""
@@ -289,8 +291,7 @@ class ViewLoader:
 
     # --- loading a view -----------------------------------------------------------------------------------------------
 
-    async def _load_once(self, key: JournalKey) -> JournalView:
-        topic_partition = await self._log.partition_of(key)
+    async def _load_once(self, key: JournalKey, topic_partition: TopicPartition) -> JournalView:
         is_marked, seen_end = asyncio.Event(), self.topics.seen_end(topic_partition)
 
         async def mark() -> int:
@@ -328,11 +329,37 @@ class ViewLoader:
         return None if summary is None else JournalView(stored, summary, None)
 
     async def _stored(self, key: JournalKey, topic_partition: TopicPartition) -> StoredState:
-        """Read the pointer before the head row, so that the row is at least as new as the pointer."""
-        pointer_row = await self._store.pointer(topic_partition)
-        head = await self._store.head(key)
-        pointer = None if pointer_row is None else pointer_row.offset
-        return StoredState(topic_partition, stored_offset(topic_partition, pointer=pointer, head=head), head, pointer)
+        """Read the pointer before the head row, so that the row is at least as new as the pointer.
+
+        A missing row has no offset of its own, and a purge after that pointer may have removed it. So the pointer is
+        read again, and must not have passed an action of the journal. On a busy partition it moves all the time, and
+        the log shows what it has passed.
+        """
+        pointer = await self._pointer(topic_partition)
+        for attempt in range(_HEAD_READS_MAX):
+            if (head := await self._store.head(key)) is not None:
+                return StoredState(
+                    topic_partition, stored_offset(topic_partition, pointer=pointer, head=head), head, pointer
+                )
+            earlier, pointer = pointer, await self._pointer(topic_partition)
+            passed = OffsetRange(earlier + 1, pointer + 1)
+            if pointer <= earlier or (attempt and await self._has_no_action(key, topic_partition, passed)):
+                return StoredState(topic_partition, pointer, None, pointer)
+        raise Retriable(
+            f"cannot read journal {key}: other writers purged it during each of {_HEAD_READS_MAX} attempts",
+            hint="try again",
+        )
+
+    async def _pointer(self, topic_partition: TopicPartition) -> int:
+        row = await self._store.pointer(topic_partition)
+        return NOT_REPLICATED if row is None else row.offset
+
+    async def _has_no_action(self, key: JournalKey, topic_partition: TopicPartition, offsets: OffsetRange) -> bool:
+        try:
+            found = [record.action async for record in self._log.actions(topic_partition, offsets, key.id)]
+        except HeadLost:  # they are replicated, so they may be trimmed
+            return False
+        return all(isinstance(action, Mark) for action in found)
 
     async def _cached(
         self, stored: StoredState, key: JournalKey, before: JournalState | None, *, end: int
@@ -344,8 +371,7 @@ class ViewLoader:
             return None
         self._metrics.spared[Spared.SCAN].inc()
         settled = settle(summary, before)
-        if settled.doubt_at(before) is None:
-            self._cache.settled(stored.topic_partition, key.id, settled)
+        self._cache.settled(stored.topic_partition, key.id, settled)
         return settled
 
     async def _scan(
@@ -376,7 +402,9 @@ def is_near(offset: int, end: int) -> bool:
 def _empty_view(key: JournalKey) -> JournalView:
     """Return the view of a journal whose topic does not exist. Its partition number means nothing."""
     topic_partition = TopicPartition(key.topic, 0)
-    return JournalView(StoredState(topic_partition, -1, None, None), empty_summary(topic_partition, 0), ())
+    return JournalView(
+        StoredState(topic_partition, NOT_REPLICATED, None, NOT_REPLICATED), empty_summary(topic_partition, 0), ()
+    )
 
 
 def _state(head: HeadRow | None) -> JournalState | None:

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final, Protocol
 
-from exactlog.core.journal.actions import ActionRecord, Delete
+from exactlog.core.journal.actions import ActionRecord, Delete, Purge
 from exactlog.core.journal.batch_optimizer import optimize_actions
 from exactlog.core.journal.event_journal_format import decode_action
 from exactlog.core.journal.key_plan import KeyPlan
@@ -119,7 +119,7 @@ class ActionApplier:
     # --- the journals -------------------------------------------------------------------------------------------------
 
     async def apply(self, records: Sequence[Record]) -> None:
-        """Apply records in log order. The pointer moves only where a conditional purge requires it.
+        """Apply records in log order. The pointer moves only where a purge requires it.
 
         Records before `position` are skipped. The caller must not leave out any committed record after it.
 
@@ -128,7 +128,7 @@ class ActionApplier:
         """
         records = [record for record in records if record.offset >= self._position]
         for group in cut_at_purges(self._decoded(records)):
-            if any(map(is_conditional_purge, group)):
+            if any(isinstance(record.action, Purge) for record in group):
                 await self.move_to(group[0].offset)  # earlier actions must not be replayed
             await self._apply_group(group)
         self._metrics.records.inc(len(records))

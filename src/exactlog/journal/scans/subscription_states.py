@@ -32,7 +32,6 @@ from exactlog.core.journal.state import JournalState, next_free_seq_nr
 from exactlog.core.model.errors import DecodeError, ExactlogError, OffsetOutOfRangeError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.log.closing import closing
-from exactlog.journal.log.trim_retry import retry_after_trim, store_lacks_records
 from exactlog.journal.parts import Parts
 from exactlog.journal.scans.retained_actions import RetainedJournal
 
@@ -223,12 +222,12 @@ class SubscriptionStates:
         may_be_deleted = self._deleted_to.get(record.key.id, 0) >= append.range.first
         return stored is not None and not may_be_purged and not (stored.is_from_rows and may_be_deleted)
 
-    async def _from_store(self, record: ActionRecord, append: Append) -> _Outcome | None:
-        """Return the outcome that holds unless a later delete or purge has changed the store, or None if in doubt."""
-        is_lost = partial(store_lacks_records, self._parts.log, self._parts.store, [self.topic_partition])
-        return await retry_after_trim(partial(self._from_store_once, record, append), is_lost=is_lost)
+    async def _from_store(self, record: ActionRecord, append: Append) -> _Outcome:
+        """Return the outcome that holds unless a later delete or purge has changed the store."""
+        look_up = partial(self._from_store_once, record, append)
+        return await self._parts.views.despite_trims(self.topic_partition, look_up)
 
-    async def _from_store_once(self, record: ActionRecord, append: Append) -> _Outcome | None:
+    async def _from_store_once(self, record: ActionRecord, append: Append) -> _Outcome:
         stored = await self._parts.views.stored(record.key)
         if stored.head is not None and stored.head.offset >= record.offset:
             return await self._from_rows(record, append, stored.head)
@@ -237,8 +236,6 @@ class SubscriptionStates:
             if not self._parts.views.has_cache:  # each lookup then scans the unreplicated tail
                 self._lookup_cost += record.offset - stored.offset
             summary = await self._parts.views.summary_to(record.key, stored, end=record.offset)
-            if summary.doubt_at(before) is not None:
-                return None
             before = summary.state_after(before)
         return _Outcome(_first_seq_nr(record, before), apply_action(before, record))
 

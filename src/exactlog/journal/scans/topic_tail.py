@@ -5,12 +5,11 @@ fold relies. So after its last read of the store, a query looks for these in the
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 from exactlog.core.journal.actions import ActionRecord, Append, Mark
-from exactlog.core.journal.errors import JournalDeleted, Retriable
+from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.event_journal_format import decode_action
 from exactlog.core.journal.event_rows import rows_of
 from exactlog.core.journal.events import EventRow
@@ -22,12 +21,12 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.closing import closing
 from exactlog.journal.log.trim_retry import retry_after_trim, store_lacks_records
 from exactlog.journal.parts import Parts
+from exactlog.journal.read.delete_retry import retry_after_delete
 from exactlog.journal.read.view import StoredState
 
 Result = TypeVar("Result")
 
 EVERY_EVENT = SeqRange(SEQ_NR_MIN, SEQ_NR_MAX)
-_RELOADS_MAX: Final = 10
 
 
 class ChangedJournal(NamedTuple):
@@ -52,11 +51,6 @@ class _JournalFold:
         self.rows: list[EventRow] = []
         self.stored_to = stored.offset
         self._summary = settle(empty_summary(stored.topic_partition, stored.offset + 1), self.state)
-
-    @property
-    def is_in_doubt(self) -> bool:
-        """See `HeadSummary.doubt_at`."""
-        return self._summary.doubt_at(self._before) is not None
 
     def apply(self, record: ActionRecord, tag: str | None) -> None:
         """Apply the next action, unless the store already had it."""
@@ -93,28 +87,22 @@ class TopicTail:
     async def changed_journals(self) -> dict[str, ChangedJournal]:
         """Return, by id, the journals for which the store's rows that were read since `fold` are not enough."""
         changed = {key.id: ChangedJournal(fold.state, fold.rows, fold.stored_to) for key, fold in self._folds.items()}
-        unreliable = [key for key, fold in self._folds.items() if fold.is_in_doubt]
+        unreliable: list[JournalKey] = []
         for topic_partition, end in self._ends.items():
             later = OffsetRange(end, await self._parts.log.stable_end(topic_partition))
             records = self._actions(topic_partition, later)
             unreliable += [record.key async for record in records if not isinstance(record.action, Append)]
         for key in dict.fromkeys(unreliable):
-            changed[key.id] = await self._reload(key)
+            changed[key.id] = await retry_after_delete(key, partial(self._reload, key))
         return changed
 
     async def _reload(self, key: JournalKey) -> ChangedJournal:
-        """Read one journal in the ordinary way, which also waits until the store has resolved a doubt."""
-        for _ in range(_RELOADS_MAX):
-            view = await self._parts.views.load(key)
-            if self._tag is None:
-                return ChangedJournal(view.state, [], -1)
-            with suppress(JournalDeleted):
-                rows = self._parts.reader.read_view(key, view, EVERY_EVENT)
-                return ChangedJournal(view.state, [row async for row in rows if self._tag in row.event.tags], -1)
-        raise Retriable(
-            f"cannot query topic {key.topic}: events of journal {key} were deleted during each of {_RELOADS_MAX} reads",
-            hint="repeat the query",
-        )
+        """Read one journal in the ordinary way."""
+        view = await self._parts.views.load(key)
+        if self._tag is None:
+            return ChangedJournal(view.state, [], -1)
+        rows = self._parts.reader.read_view(key, view, EVERY_EVENT)
+        return ChangedJournal(view.state, [row async for row in rows if self._tag in row.event.tags], -1)
 
     async def _actions(self, topic_partition: TopicPartition, offsets: OffsetRange) -> AsyncIterator[ActionRecord]:
         """Yield the appends, deletes and purges of a range."""

@@ -32,7 +32,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.stores.counted_rows import CountedRows, range_within
 from exactlog.journal.stores.event_journal_store_format import is_setting_of
 from exactlog.journal.stores.sorted_rows import SortedRows
-from exactlog.journal.stores.write_path import PartitionTier, TopicTier, check_segment_size
+from exactlog.journal.stores.write_path import PartitionTier, TopicTier, after_pointer, check_segment_size
 
 _Segments: TypeAlias = dict[int, SortedRows]
 """One journal's rows, by segment."""
@@ -228,6 +228,8 @@ class _MemoryKeyJournal:
         self._context_at = context_at
 
     async def apply(self, batches: Sequence[Batch], *, now_ms: int) -> KeyPlan:
-        plan = plan_batches(await self._store.head(self._key), batches, self._context_at(now_ms))
+        context = self._context_at(now_ms)
+        batches = after_pointer(batches, await self._store.pointer(context.topic_partition))
+        plan = plan_batches(await self._store.head(self._key), batches, context)
         await self._store.carry_out(self._key, plan.steps)
         return plan

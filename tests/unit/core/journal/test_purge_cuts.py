@@ -1,4 +1,4 @@
-"""A conditional purge is applied only when no earlier action can be replayed."""
+"""A purge is applied only when no earlier action can be replayed."""
 
 import pytest
 
@@ -23,7 +23,7 @@ def offsets(*records):
     [
         ([], []),
         ([mark(0)], []),
-        ([append(0, 1, key=A), purge(1, key=A), append(2, 1, key=A), mark(3)], [[0, 1, 2]]),
+        ([append(0, 1, key=A), purge(1, key=A), append(2, 1, key=A), mark(3)], [[0], [1, 2]]),
         ([purge(0, expect=CONDITIONAL, key=A), append(1, 1, key=A)], [[0, 1]]),
         ([append(0, 1, key=A), purge(1, expect=CONDITIONAL, key=A)], [[0], [1]]),
         (
@@ -37,7 +37,7 @@ def offsets(*records):
         ),
     ],
 )
-def test_poll_is_split_before_conditional_purge_of_changed_journal(records, expected):
+def test_poll_is_split_before_purge_of_changed_journal(records, expected):
     assert offsets(*records) == expected
 
 

@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from exactlog.core.journal.errors import HeadLost, Repartitioned, Retriable
+from exactlog.core.journal.errors import HeadLost, Repartitioned
 from exactlog.core.journal.expectation import NO_STREAM, Expectation
-from exactlog.core.journal.head_summary import settle, summarize
+from exactlog.core.journal.head_summary import summarize
 from exactlog.core.journal.keys import SEQ_NR_MAX, Place, SeqRange
 from exactlog.core.journal.read_plan import (
     LogPart,
@@ -229,22 +229,14 @@ def test_log_reader_stops_at_end_of_range():
 # --- replication during a read ----------------------------------------------------------------------------------------
 
 
-def test_ambiguous_purge_raises_retriable():
-    """A replicated purge leaves no head row.
-
-    Without that row, the append that expected no journal would seem to have succeeded.
-    """
+def test_purge_affects_only_the_incarnation_that_it_names():
     records = [append(12, 1, expect=NO_STREAM), purge(13, expect=Expectation(seq_nr=5, record_id=life_at(4)))]
 
     assert plan(HEAD, *records).state is None
-    with pytest.raises(Retriable, match=r"purge.*offset 13 .*orders-0"):
-        plan(None, *records)
-    settled = settle(summarize(TOPIC_PARTITION, records, start=11, end=20), None)
-    with pytest.raises(Retriable):
-        plan_read(KEY, EVERYTHING, head=None, summary=settled)
+    assert plan(None, *records).state == JournalState(1, 0, record_id=life_at(12))
 
 
-def test_purge_of_unreplicated_incarnation_is_unambiguous():
+def test_unreplicated_incarnation_is_purged():
     records = [append(12, 1), purge(13, expect=Expectation(seq_nr=1, record_id=life_at(12))), append(14, 1)]
 
     assert plan(None, *records).state == JournalState(1, 0, record_id=life_at(14))
