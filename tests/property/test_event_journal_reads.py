@@ -216,7 +216,7 @@ class EventJournalReads(RuleBasedStateMachine):
         if gives_back:
             self.cache.put_settled(key.id, settle(summary, before))
 
-        plan = plan_read(key, wanted, head=head, summary=summary)
+        plan = plan_read(wanted, head=head, summary=summary)
         last = None if plan.state is None else plan.state.seq_nr
         if plan.wanted is None:
             return {}, last

@@ -20,6 +20,7 @@ from exactlog.journal.encoding.typed_events import EventCodec
 from exactlog.journal.entities.loading import replay
 from exactlog.journal.event_record import readable_records
 from exactlog.journal.parts import Fold, Parts
+from exactlog.journal.read.delete_retry import retry_after_delete
 from exactlog.journal.read.view import JournalView
 
 State = TypeVar("State")
@@ -110,7 +111,8 @@ async def load_entity(
     Raises:
         SnapshotMissing: early events are deleted, and no usable snapshot covers them.
     """
-    while True:
+
+    async def attempt() -> tuple[Entity[Any], Expectation]:
         view = await parts.views.load(key)
         found = view.state
         parts.remember_fold(key, fold)
@@ -121,18 +123,14 @@ async def load_entity(
             return Entity(initial, None, partial(encode, initial)), NO_STREAM
         expect = Expectation(seq_nr=SeqNr(found.seq_nr), record_id=found.record_id)
         original = None if command is None else await parts.appender.find_command(key, command, view)
-        try:
-            if step is not None and step.is_replayed:
-                return await _replayed(parts, fold, view, step, encode), expect
-            if original is not None:
-                return await _first_result(key, parts, fold, view, original), expect
-            state = await state_at(key, parts, fold, view, SEQ_NR_MAX)
-        except SnapshotMissing:
-            if not await _may_have_lost_snapshot(key, parts, view):
-                raise
-        else:
-            if not fold.allow_deleted or not await _may_have_lost_snapshot(key, parts, view):
-                return Entity(state, found.seq_nr, partial(encode, state)), expect
+        if step is not None and step.is_replayed:
+            return await _replayed(parts, fold, view, step, encode), expect
+        if original is not None:
+            return await _first_result(key, parts, fold, view, original), expect
+        state = await state_at(key, parts, fold, view, SEQ_NR_MAX)
+        return Entity(state, found.seq_nr, partial(encode, state)), expect
+
+    return await retry_after_delete(key, attempt)
 
 
 async def state_at(key: JournalKey, parts: Parts, fold: Fold, view: JournalView, seq_nr: int) -> object:
@@ -175,15 +173,6 @@ async def _first_result(
     entity.appended = in_topic(Appended(original.last, *original.position), key.topic)
     entity.close()
     return entity
-
-
-async def _may_have_lost_snapshot(key: JournalKey, parts: Parts, view: JournalView) -> bool:
-    """Return whether a writer has stored a snapshot after the view, which replaces the one that a load needed."""
-    found = view.state
-    if found is None or not found.delete_to:
-        return False
-    newest = await parts.store.latest_snapshot(key, record_id=found.record_id)
-    return newest is not None and newest.seq_nr > found.seq_nr and (await parts.views.load(key)).state != found
 
 
 def advance(entity: Entity[Any], events: Sequence[NewEvent], fold: Fold, codec: EventCodec) -> None:

@@ -34,10 +34,9 @@ from exactlog.core.journal.validation import (
     check_tags,
     check_text,
 )
-from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import Offset, TopicPartition
-from exactlog.journal.append.appender import Draft, outcome_unknown
+from exactlog.journal.append.appender import Draft
 from exactlog.journal.commit.open_blocks import warn_if_in_transaction
 from exactlog.journal.commit.transaction_key import Step
 from exactlog.journal.encoding.round_trip import event_payload, metadata_text, state_payload
@@ -389,10 +388,7 @@ class Journal:
             if known is None:
                 parts.appender.states.put(self.key, StateAtOffset(topic_partition, record.offset, None))
             else:
-                try:
-                    before = await parts.views.state_at(self.key, known, end=record.offset)
-                except ExactlogError as error:
-                    raise outcome_unknown(record, error) from error
+                before = await parts.appender.outcomes.before_removal(known, record)
                 if not expected.holds(before):
                     raise Conflict(self.key, expected=expected, actual=None if before is None else before.seq_nr)
             self._seen.seq_nr = None

@@ -4,6 +4,7 @@ import inspect
 import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
+from functools import partial
 from typing import Any, TypeVar, Unpack, cast
 from uuid import UUID
 
@@ -23,6 +24,7 @@ from exactlog.journal.commit.transactor import PendingAppend, Transaction
 from exactlog.journal.entity import Entity
 from exactlog.journal.journal import Journal
 from exactlog.journal.parts import Fold, Parts
+from exactlog.journal.read.delete_retry import retry_after_delete
 from exactlog.journal.update import Decision, Update, UpdateOptions
 
 __all__ = ["JournalTransaction", "PendingAppend", "Transaction"]
@@ -174,7 +176,7 @@ class JournalTransaction(Transaction):
         check_flags(allow_deleted=fold.allow_deleted)
         self._check_journal(journal)
         step = self._new_step(journal)
-        queued = await self._queued_new(journal)
+        queued = await retry_after_delete(journal.key, partial(self._queued_new, journal))
         with recording_error(step):
             entity, expect = await journal.load_entity(fold, _events_of(queued), step=step)
 
@@ -205,7 +207,7 @@ class JournalTransaction(Transaction):
         update = journal.new_update(initial, evolve, decide, options)
         own_key = None if update.command is None else update.command.key
         step = self._new_step(journal, is_update=True)
-        queued = await self._queued_new(journal)
+        queued = await retry_after_delete(journal.key, partial(self._queued_new, journal))
         for count, earlier in enumerate(queued, start=1):
             if update.command is not None and update.command.matches(earlier.draft.events, earlier.draft.headers):
                 entity = await update.load(_events_of(queued[:count]))

@@ -4,7 +4,9 @@ import pytest
 
 from exactlog.client import TopicPartition
 from exactlog.core.journal.keys import SeqRange, record_id_of
+from exactlog.core.journal.read_plan import OffsetRange
 from exactlog.core.journal.rows import DeleteRows
+from exactlog.errors import OutcomeUnknownError
 from exactlog.journal import (
     NO_STREAM,
     Conflict,
@@ -15,6 +17,8 @@ from exactlog.journal import (
     JournalSettings,
     Retriable,
 )
+from exactlog.journal.replication.partition_replicator import ActionApplier
+from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from tests.unit.journal.interleaving import after_next_call, replicate, trim
 
 NO_POLLING = JournalSettings(pointer_ms=600_000, cache_wait_ms=600_000, remembered_ms=600_000)
@@ -194,3 +198,120 @@ async def test_stalled_replicator_does_not_bring_a_purged_journal_back(journals,
     await replicate(journals, topic, before=1)
 
     assert await events_of(journal) == []
+
+
+# --- a write beside a trim or a delete --------------------------------------------------------------------------------
+
+
+async def notice_a_trim(journals, topic):
+    await trim(journals, topic)
+    await journals.parts.topics.verify(topic)
+
+
+def after_next_write(journals, interfere):
+    after_next_call(journals.parts.log, "write", interfere)
+
+
+async def test_key_of_another_writer_is_found_after_a_trim(journals, journal, rival, topic):
+    def pay(writer, amount):
+        return writer.update(int, add, lambda _: [amount], idempotency_key=f"payment-{amount}")
+
+    await pay(journal, 1)
+    await notice_a_trim(journals, topic)
+    after_next_write(journals, lambda: pay(rival, 3))
+    await pay(journal, 2)
+
+    assert (await pay(journal, 3)).seq_nr == 3
+    assert await events_of(rival) == [1, 2, 3]
+
+
+async def test_purged_append_is_not_written_again_while_the_pointer_lags(journals, journal, rival, store, topic):
+    await journal.append(["opened"])
+    await notice_a_trim(journals, topic)
+
+    async def apply_purge_without_its_pointer():
+        await rival.purge()
+        parts, partition = journals.parts, TopicPartition(topic, 0)
+        applier = ActionApplier(partition, store.topic(topic).partition(0), parts.clock, ReplicationMetrics())
+        await applier.apply([record async for record in parts.log.records(partition, OffsetRange(1, 3))])
+
+    after_next_write(journals, apply_purge_without_its_pointer)
+    with pytest.raises(OutcomeUnknownError):
+        await journal.append(["paid"])
+
+    assert await events_of(rival) == []
+
+
+@pytest.mark.parametrize("later", [[], [3]])
+async def test_overtaken_append_is_renumbered_although_it_is_trimmed(journals, journal, rival, topic, later):
+    await journal.append([1])
+    await rival.append([2])
+
+    async def write_and_trim():
+        for amount in later:
+            await rival.append([amount])
+        await trim(journals, topic)
+
+    after_next_write(journals, write_and_trim)
+    await journal.append([9])
+
+    assert await events_of(rival) == [1, 2, *later, 9]
+
+
+async def test_conditional_purge_finds_its_outcome_after_a_trim(others, rival, topic):
+    await rival.append([1])
+
+    async def write_to_another_journal():
+        await others[topic, "another"].append([1])
+        after_next_write(others, lambda: trim(others, topic, before=2))
+
+    after_next_call(others.parts.views, "load", write_to_another_journal)
+    assert (await rival.purge(expect=1)).offset == 2
+
+
+@pytest.mark.parametrize("call", ["update", "keyed update", "append with ids", "transaction"])
+async def test_write_loads_again_after_a_concurrent_delete(journals, journal, rival, topic, call):
+    await rival.append([1, 1, 1])
+    await replicate(journals, topic)
+
+    async def compact():
+        await rival.update(int, add, lambda _: [1], snapshot_every=4)
+        await rival.delete(4)
+        await replicate(journals, topic)
+
+    if call == "append with ids":
+        await journals.parts.appender.load(journal.key)  # so that the next load is the lookup of the ids
+    after_next_call(journals.parts.views, "load", compact)
+    if call == "append with ids":
+        await journal.append([4], event_ids=["fifth"])
+    elif call == "transaction":
+        async with journals.transaction(idempotency_key="fifth") as block:
+            block.append(journal, [4])
+    else:
+        await journal.update(int, add, lambda total: [total], idempotency_key=None if call == "update" else "fifth")
+
+    assert [(record.seq_nr, record.event) async for record in rival.read()] == [(5, 4)]
+
+
+@pytest.mark.parametrize("allow_deleted", [False, True])
+async def test_load_starts_again_if_a_purge_has_removed_its_snapshot(journals, journal, rival, topic, allow_deleted):
+    await rival.update(int, add, lambda _: [5], snapshot_every=1)
+    await rival.delete(1)
+
+    async def purge():
+        await rival.purge()
+        await replicate(journals, topic)
+
+    after_next_call(journals.parts.views, "load", purge)
+    async with journal.for_writing(int, add, allow_deleted=allow_deleted) as entity:
+        assert (entity.state, entity.seq_nr) == (0, None)
+
+
+async def test_replicator_reports_no_loss_of_what_another_has_replicated(journals, journal, others, store, topic):
+    await journal.append([1])
+    await journal.append([2])
+
+    after_next_call(store, "pointer", lambda: trim(others, topic, before=1))
+    await replicate(journals, topic)
+
+    assert [record.event async for record in journal.read_replicated()] == [1, 2]

@@ -26,7 +26,7 @@ from exactlog.core.journal.errors import COPY_HINT, HeadLost, JournalDeleted, Re
 from exactlog.core.journal.event_rows import rows_of
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.head_summary import HeadSummary
-from exactlog.core.journal.keys import JournalKey, SeqNr, SeqRange
+from exactlog.core.journal.keys import SeqNr, SeqRange
 from exactlog.core.journal.rows import HeadRow
 from exactlog.core.journal.state import JournalState
 from exactlog.core.model.ids import TopicPartition
@@ -157,11 +157,10 @@ def stored_offset(topic_partition: TopicPartition, *, pointer: int | None, head:
     return max(replicated_to, head.offset)
 
 
-def plan_read(key: JournalKey, wanted: SeqRange, *, head: HeadRow | None, summary: HeadSummary) -> ReadPlan:
+def plan_read(wanted: SeqRange, *, head: HeadRow | None, summary: HeadSummary) -> ReadPlan:
     """Decide which events to read from the store and which from the log.
 
     Args:
-        key: the journal.
         wanted: the requested sequence numbers.
         head: the journal's head row, if the store has one.
         summary: the summary from after `stored_offset` up to the barrier (see `HeadSummary.since`).

@@ -12,39 +12,37 @@ import asyncio
 import time
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from typing import TypedDict
 from uuid import UUID
 from weakref import WeakValueDictionary
 
 from msgspec import Struct
 
-from exactlog.client.transactions import OutcomeUnknownError
-from exactlog.core.journal.action_fold import apply_action
 from exactlog.core.journal.actions import ActionRecord, Append
 from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, Overtaken, append_outcome, original_result
 from exactlog.core.journal.commands import IDEMPOTENCY_HEADER, CommandId
 from exactlog.core.journal.conflict import Conflict
-from exactlog.core.journal.errors import ForkedJournalError, HeadLost, JournalInputError, Retriable
+from exactlog.core.journal.errors import ForkedJournalError, JournalInputError, Retriable
 from exactlog.core.journal.event_rows import rows_of
-from exactlog.core.journal.events import EventRow, RecordMetadata
+from exactlog.core.journal.events import RecordMetadata
 from exactlog.core.journal.expectation import ANY, Expectation
 from exactlog.core.journal.expiry import ExpireAfter
-from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqNr, SeqRange
+from exactlog.core.journal.keys import SEQ_NR_MIN, JournalKey, SeqNr
 from exactlog.core.journal.new_actions import NewEvent, Writer, new_append
 from exactlog.core.journal.state import JournalState
 from exactlog.core.journal.transaction_key_format import TRANSACTION_KEY_HEADER
-from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.append.event_ids import EventIds, Original, check_same_events
+from exactlog.journal.append.outcomes import Outcomes, is_exact
 from exactlog.journal.encoding.typed_events import EventCodec
 from exactlog.journal.event_record import readable_records
 from exactlog.journal.log.action_log import ActionLog
-from exactlog.journal.log.closing import closing
 from exactlog.journal.metrics import JournalMetrics
+from exactlog.journal.read.delete_retry import retry_after_delete
 from exactlog.journal.read.reading import EventReader
-from exactlog.journal.read.view import JournalView, StateAtOffset, ViewLoader, is_near
+from exactlog.journal.read.view import JournalView, StateAtOffset, ViewLoader
 from exactlog.journal.settings import JournalSettings
 
 
@@ -112,6 +110,9 @@ class StateCache:
             return None
         return entry.known
 
+    def discard(self, key: JournalKey) -> None:
+        self._known.pop(key, None)
+
     def forget(self, topic_partition: TopicPartition) -> None:
         """Drop the states of a partition's journals."""
         for key in [key for key, entry in self._known.items() if entry.known.topic_partition == topic_partition]:
@@ -153,6 +154,7 @@ class Appender:
         self._writer = writer
         self._codec = codec
         self.event_ids = EventIds(reader, codec)
+        self.outcomes = Outcomes(views, reader)
         self.states = StateCache(settings.journals_remembered_max)
         views.topics.trims.listeners += [self.states.forget, lambda _: self.event_ids.clear()]
 
@@ -165,30 +167,36 @@ class Appender:
                 # The append takes effect only if the journal is still in the state whose ids are checked here. After
                 # a concurrent write it fails its expectation, and the next attempt checks again.
                 if draft.has_ids and not self._has_new_ids(key, draft, known):
-                    view = await self._views.load(key)
-                    if (original := await self.find_original(key, draft, view)) is not None:
+                    original, known = await retry_after_delete(key, partial(self._look_up_ids, key, draft))
+                    if original is not None:
                         return original
-                    known = self.remember(key, view)
                 await self.reject_if_stale(key, draft, known.state)
                 append, known = await self._number_after(key, draft, known)
                 record = await self._views.write(key, known.topic_partition, append)
                 self._metrics.appends.inc()
-                try:
-                    before, known = await self._read_through(key, known, record)
-                except ExactlogError as error:
-                    raise outcome_unknown(record, error) from error
+                before, after = await self.outcomes.around_append(known, record)
+                if after is None:
+                    self.states.discard(key)
+                else:
+                    self.states.put(key, after)
                 result = await self._result(key, draft, record, before)
                 if result is not None:
-                    if draft.is_idempotent and result.offset == record.offset and known.state is not None:
-                        self.event_ids.add_own(key, rows_of(record), before=before, after=known.state)
+                    if draft.is_idempotent and result.offset == record.offset and after is not None:
+                        assert after.state is not None, "the append has taken effect"
+                        self.event_ids.add_own(key, rows_of(record), before=before, after=after.state)
                     return result
                 self._metrics.renumbered.inc()
+                known = await self.load(key) if after is None else after
         raise Retriable(
             f"journal {key}: other writers appended first in all {self._settings.append_attempts_max} attempts",
             hint="retry later, or route the writes of this entity through one process",
         )
 
     # --- before the write ---------------------------------------------------------------------------------------------
+
+    async def _look_up_ids(self, key: JournalKey, draft: Draft) -> tuple[Appended | None, StateAtOffset]:
+        view = await self._views.load(key)
+        return await self.find_original(key, draft, view), self.remember(key, view)
 
     async def find_original(self, key: JournalKey, draft: Draft, view: JournalView) -> Appended | None:
         """Return the result of the earlier append that a draft repeats, if any. Raises `EventIdReused`."""
@@ -209,7 +217,7 @@ class Appender:
 
     def _has_new_ids(self, key: JournalKey, draft: Draft, known: StateAtOffset) -> bool:
         """Return True if the ids are new in the one state in which the append can take effect."""
-        is_pinned = draft.expect.holds(known.state) and (_is_exact(draft.expect) or not draft.is_numbered)
+        is_pinned = draft.expect.holds(known.state) and (is_exact(draft.expect) or not draft.is_numbered)
         return is_pinned and self.event_ids.are_new(key, draft.events, known.state)
 
     async def _known_before(self, key: JournalKey, draft: Draft) -> StateAtOffset:
@@ -268,56 +276,6 @@ class Appender:
 
     # --- after the write ----------------------------------------------------------------------------------------------
 
-    async def _read_through(
-        self, key: JournalKey, known: StateAtOffset, record: ActionRecord
-    ) -> tuple[JournalState | None, StateAtOffset]:
-        """Return the journal's state just before the written record, and its state after the record."""
-        topics, end = self._views.topics, record.offset
-        if end <= known.offset:
-            raise topics.rewound(known.topic_partition, known.offset, end + 1)
-        await topics.confirm(known.topic_partition, end + 1)
-        if not topics.trims.is_suspect(known.topic_partition, known.offset):
-            with suppress(HeadLost):  # the store may have the deleted records, and otherwise the error recurs below
-                before, known = await self._advance(key, known, record)
-                self.states.put(key, known)
-                return before, known
-        return await self._state_after_trim(key, known, record), await self.load(key)
-
-    async def _state_after_trim(
-        self, key: JournalKey, known: StateAtOffset, record: ActionRecord
-    ) -> JournalState | None:
-        """Return the journal's state just before the record, although `known` may include events that were given up."""
-        assert isinstance(record.action, Append)
-        stored = await self._views.stored(key)
-        if stored.offset < record.offset:
-            summary = await self._views.summary_to(key, stored, end=record.offset)
-            return summary.state_after(None if stored.head is None else stored.head.state)
-        is_stored = any(row.place == record.place for row in await self._rows(key, record.action.range.last, count=1))
-        if is_stored and _is_exact(record.action.expect):
-            return _expected(record.action.expect)
-        before, after = await self._advance(key, known, record)
-        if is_stored != (after.state != before):
-            raise Retriable(f"records of {known.topic_partition} were deleted, and the journal has changed since")
-        return before
-
-    async def _advance(
-        self, key: JournalKey, known: StateAtOffset, record: ActionRecord
-    ) -> tuple[JournalState | None, StateAtOffset]:
-        append, end, after = record.action, record.offset, None
-        assert isinstance(append, Append)
-        if await self._views.is_untouched(key, known, end=end):
-            before = known.state
-        else:
-            if not is_near(known.offset, end) and _is_exact(append.expect):
-                after = await self._views.applied(key, record)
-            if after is not None:  # the store has applied it, so its expectation held
-                before = _expected(append.expect)
-            else:
-                before = await self._views.scan_to(key, known, end=end)
-        if after is None:
-            after = apply_action(before, record)
-        return before, StateAtOffset(known.topic_partition, record.offset, after)
-
     async def _result(
         self, key: JournalKey, draft: Draft, record: ActionRecord, before: JournalState | None
     ) -> Appended | None:
@@ -351,7 +309,8 @@ class Appender:
         """Build the error for a failed expectation, including the events that the caller has not seen."""
         self._metrics.conflicts.inc()
         actual = None if before is None else before.seq_nr
-        newer_events = readable_records(key, await self._rows(key, _first_after(draft.expect)), self._codec)
+        rows = await self._reader.first_rows(key, _first_after(draft.expect), count=self._settings.conflict_events_max)
+        newer_events = readable_records(key, rows, self._codec)
         return Conflict(key, expected=draft.expect, actual=actual, events=newer_events)
 
     async def _original_result(
@@ -359,46 +318,16 @@ class Appender:
     ) -> Appended | None:
         if not append.event_ids:
             return None
-        rows = await self._rows(key, first_seq_nr, count=len(append.event_ids))
+        rows = await self._reader.first_rows(key, first_seq_nr, count=len(append.event_ids))
         original = original_result(append, rows)
         if original is not None:
             check_same_events(key, draft.events, rows, self._codec)
         return original
 
-    async def _rows(self, key: JournalKey, first_seq_nr: int, *, count: int | None = None) -> Sequence[EventRow]:
-        count = self._settings.conflict_events_max if count is None else count
-        wanted = SeqRange(SeqNr(first_seq_nr), SEQ_NR_MAX)
-        rows: list[EventRow] = []
-        async with closing(self._reader.read(key, wanted)) as found:
-            async for row in found:
-                rows.append(row)
-                if len(rows) == count:
-                    break
-        return rows
-
-
-def _is_exact(expect: Expectation) -> bool:
-    """Return whether an expectation fixes the journal's last sequence number."""
-    return expect.exists is False or expect.seq_nr is not None
-
-
-def _expected(expect: Expectation) -> JournalState | None:
-    """Return the state that an exact expectation describes, with the fields that a writer needs."""
-    return None if expect.seq_nr is None else JournalState(expect.seq_nr, record_id=expect.record_id)
-
 
 def _first_after(expect: Expectation) -> int:
     """Return the lowest sequence number that an append with this expectation can have."""
     return SEQ_NR_MIN if expect.seq_nr is None else expect.seq_nr + 1
-
-
-def outcome_unknown(record: ActionRecord, error: ExactlogError) -> OutcomeUnknownError:
-    """Build the error for an action that is in the log but could not be validated against the actions before it."""
-    return OutcomeUnknownError(
-        f"journal {record.key}: the action was written at offset {record.offset}, but whether it took effect is "
-        f"unknown: {error}",
-        hint="read the journal, or retry with the same idempotency_key or event_ids",
-    )
 
 
 def _numbering(draft: Draft, state: JournalState | None) -> tuple[int, Expectation]:

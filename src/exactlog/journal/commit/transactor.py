@@ -21,7 +21,7 @@ from exactlog.client.tasks import stop_task
 from exactlog.client.transactions import OutcomeUnknownError, ProducerFencedError, TransactionalProducer
 from exactlog.core.journal.actions import Action, Mark
 from exactlog.core.journal.append_outcome import Appended
-from exactlog.core.journal.errors import EventIdReused, Fenced, Retriable
+from exactlog.core.journal.errors import EventIdReused, Fenced, HeadLost, JournalDeleted, Retriable
 from exactlog.core.journal.event_journal_format import encode_action
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import check_event_ids
@@ -175,7 +175,7 @@ class Transactor:
         for attempt in range(self._settings.append_attempts_max):
             try:
                 await self._attempt(transaction, name, is_retry=attempt > 0)
-            except OvertakenError:
+            except (OvertakenError, JournalDeleted):  # the second comes from the lookup of ids and keys
                 await asyncio.sleep(random.uniform(0, 0.01 * attempt))  # noqa: S311  jitter
             except ProducerFencedError as error:
                 if await self._recover(name):  # a fenced transaction is never committed, so a retry is safe
@@ -272,6 +272,9 @@ class Transactor:
         except ConflictFoundError as found:
             await self._abort(name)
             raise await self._appender.conflict(found.key, found.draft, found.before) from None
+        except HeadLost as error:  # the next attempt's load reports it again, unless the store has the records
+            await self._abort(name)
+            raise OvertakenError from error
         except BaseException:
             await self._abort(name)
             raise

@@ -16,7 +16,7 @@ import msgspec
 
 from exactlog.core.journal.action_fold import incarnation_started_by
 from exactlog.core.journal.actions import Append
-from exactlog.core.journal.errors import HeadLost, JournalInputError, SnapshotMissing
+from exactlog.core.journal.errors import HeadLost, JournalDeleted, JournalInputError, SnapshotMissing
 from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqNr, SeqRange
 from exactlog.core.journal.payload import JsonPayload
 from exactlog.core.journal.read_plan import OffsetRange
@@ -174,6 +174,8 @@ async def _starting_point(
             if found.delete_to or (recorded.is_checked and not lacks_key):
                 start = (snapshot.seq_nr, state, recorded.unlisted)
             break
+    if start[0] < found.delete_to:
+        await _check_no_snapshot_removed(key, parts, found)
     if foreign and start[0] < found.delete_to and not await _has_first_event(key, parts, view, found):
         covering = [each for each in foreign if each.snapshot.seq_nr >= found.delete_to] or foreign
         snapshot, recorded = next(
@@ -205,6 +207,17 @@ def _warn_if_varying(key: JournalKey, parts: Parts, fold: Fold, skipped: list[St
             key,
             names[1],
         )
+
+
+async def _check_no_snapshot_removed(key: JournalKey, parts: Parts, found: JournalState) -> None:
+    """Raise `JournalDeleted` if a later snapshot or a purge may have removed the snapshot that a view needs."""
+    newest = await parts.store.latest_snapshot(key, record_id=found.record_id)
+    if newest is not None and newest.seq_nr <= found.seq_nr:
+        return
+    now = (await parts.views.load(key)).state
+    is_purged = now is None or now.record_id != found.record_id
+    if is_purged or (newest is not None and now != found):
+        raise JournalDeleted(f"journal {key}: its snapshot was deleted during a load", hint="load the entity again")
 
 
 def _is_foreign(recorded: SnapshotMetadata, fold: Fold) -> bool:

@@ -106,7 +106,7 @@ async def _write_action(
             await _check_state_survives(key, parts, known.state, to_seq_nr)
             action = Delete(to=to_seq_nr, origin=origin, version=version, expect=expect, erase=True)
         record = await parts.views.write(key, topic_partition, action)
-        if not action.expect.holds(await parts.views.state_at(key, known, end=record.offset)):
+        if not action.expect.holds(await parts.appender.outcomes.before_removal(known, record)):
             raise Retriable(
                 f"cannot erase events of journal {key}, because another writer has just created or purged it",
                 hint="nothing was erased; check that the numbers are still the right ones, and call erase again",

@@ -5,10 +5,13 @@ the list of work, and a setting of the store holds the offset up to which it is 
 """
 
 import asyncio
+from functools import partial
 from typing import Final
 
 from exactlog.client.tasks import all_of
 from exactlog.core.journal.actions import ActionRecord, Purge
+from exactlog.core.journal.read_plan import head_lost
+from exactlog.core.model.errors import OffsetOutOfRangeError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.closing import closing
 from exactlog.journal.maintenance.erasure import check_broker_erases, check_topic_is_erasable, erase_from_store
@@ -37,24 +40,31 @@ async def erase_expired(parts: Parts, topic_partition: TopicPartition) -> None:
     """Complete the erasures that this run or an interrupted one has written to a partition."""
     store = parts.store
     setting = f"exactlog-expiry-erased:{topic_partition.topic}:{topic_partition.partition}"
-    history = (await parts.client.describe_histories([topic_partition]))[topic_partition]
-    start: int = history.start_offset
-    if isinstance(store, IdentifiedStore):
-        start = max(start, int(await store.setting(setting) or 0))
-    if start >= history.end_offset:
+    done = int(await store.setting(setting) or 0) if isinstance(store, IdentifiedStore) else 0
+    end = await parts.log.end(topic_partition)
+    if done >= end:
         return
-    async with (
-        parts.topics.ids.connect() as client,  # its own, because an open transaction blocks its fetches
-        closing(committed_actions(client, topic_partition, start, history.end_offset)) as actions,
-    ):
-        purges = [record async for record in actions if await _is_due(parts, record)]
+    purges = await parts.views.despite_trims(topic_partition, partial(_due_purges, parts, topic_partition, done, end))
     if purges:
         slots = asyncio.Semaphore(_CONCURRENT_MAX)
         await all_of(_erase_from_log(parts, topic_partition, record.offset, slots) for record in purges)
         await erase_from_store(parts, topic_partition, purges)
     if isinstance(store, IdentifiedStore):
-        await parts.topics.bind_store(topic_partition, history.end_offset)
-        await store.put_setting(setting, str(history.end_offset), replace=True)
+        await parts.topics.bind_store(topic_partition, end)
+        await store.put_setting(setting, str(end), replace=True)
+
+
+async def _due_purges(parts: Parts, topic_partition: TopicPartition, done: int, end: int) -> list[ActionRecord]:
+    history = (await parts.client.describe_histories([topic_partition]))[topic_partition]
+    start = max(done, history.start_offset)
+    try:
+        async with (
+            parts.topics.ids.connect() as client,  # its own, because an open transaction blocks its fetches
+            closing(committed_actions(client, topic_partition, start, end)) as actions,
+        ):
+            return [record async for record in actions if await _is_due(parts, record)]
+    except OffsetOutOfRangeError as error:
+        raise head_lost(topic_partition, start, error.oldest) from error
 
 
 async def _is_due(parts: Parts, record: ActionRecord) -> bool:

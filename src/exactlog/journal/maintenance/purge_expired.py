@@ -7,6 +7,7 @@ live and makes the purge fail. An interrupted run can simply be repeated, becaus
 import logging
 from collections.abc import AsyncIterator, Collection, Iterable
 from datetime import date, datetime
+from functools import partial
 from typing import cast
 
 from exactlog.core.journal.action_fold import apply_action
@@ -92,8 +93,11 @@ async def purge_unreplicated(parts: Parts, topics: Iterable[str], *, cutoff_ms: 
         if not await parts.topics.exists(topic):
             continue
         for partition in range(await parts.client.partition_count(topic, may_create=False)):
-            for key in await _candidates(parts, TopicPartition(topic, partition), cutoff_ms):
-                if (due := await _due_in_log(parts, key, cutoff_ms)) is not None:
+            topic_partition = TopicPartition(topic, partition)
+            find_candidates = partial(_candidates, parts, topic_partition, cutoff_ms)
+            for key in await parts.views.despite_trims(topic_partition, find_candidates):
+                due = await parts.views.despite_trims(topic_partition, partial(_due_in_log, parts, key, cutoff_ms))
+                if due is not None:
                     await _purge(parts, due, erase=erase)
                     purged.add(key)
     return purged

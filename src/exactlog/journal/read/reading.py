@@ -7,7 +7,7 @@ from typing import Final
 from exactlog.core.journal.actions import ActionRecord
 from exactlog.core.journal.errors import HeadLost, Retriable
 from exactlog.core.journal.events import EventRow
-from exactlog.core.journal.keys import JournalKey, SeqRange
+from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey, SeqNr, SeqRange
 from exactlog.core.journal.read_plan import LogPart, LogReader, ReadPlan, plan_read
 from exactlog.core.journal.rows import HeadRow
 from exactlog.core.journal.state import JournalState
@@ -15,6 +15,7 @@ from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.closing import closing
 from exactlog.journal.log.trim_retry import store_lacks_records
 from exactlog.journal.metrics import JournalMetrics, Spared
+from exactlog.journal.read.delete_retry import retry_after_delete
 from exactlog.journal.read.progress import ReadProgress
 from exactlog.journal.read.view import JournalView, ViewLoader
 from exactlog.journal.store_ports import EventualJournal
@@ -46,13 +47,27 @@ class EventReader:
         async for row in self.read_view(key, view, wanted):
             yield row
 
+    async def first_rows(self, key: JournalKey, first_seq_nr: int, *, count: int) -> list[EventRow]:
+        """Return a journal's next events from a number on. Raises the errors of `read`, except `JournalDeleted`."""
+
+        async def attempt() -> list[EventRow]:
+            rows: list[EventRow] = []
+            async with closing(self.read(key, SeqRange(SeqNr(first_seq_nr), SEQ_NR_MAX))) as found:
+                async for row in found:
+                    rows.append(row)
+                    if len(rows) == count:
+                        break
+            return rows
+
+        return await retry_after_delete(key, attempt)
+
     async def read_view(self, key: JournalKey, view: JournalView, wanted: SeqRange) -> AsyncIterator[EventRow]:
         """Yield the events of a journal whose view is already loaded. Raises the errors of `read`.
 
         The events of an incarnation never change. So if a trim has overtaken the view, or its sources lack its newest
         event, a newer view supplies the rest.
         """
-        plan = plan_read(key, wanted, head=view.stored.head, summary=view.summary)
+        plan = plan_read(wanted, head=view.stored.head, summary=view.summary)
         self._metrics.reads[plan.path].inc()
         if plan.state is None or plan.wanted is None:
             return
@@ -75,7 +90,7 @@ class EventReader:
             attempts = attempts + 1 if progress.last == returned_to else 0
             view = await self._views.load(key)
             progress.check_remains(view.state)
-            plan = plan_read(key, progress.remaining, head=view.stored.head, summary=view.summary)
+            plan = plan_read(progress.remaining, head=view.stored.head, summary=view.summary)
         raise Retriable(
             f"cannot read journal {key}: its events after number {progress.last} were not found in {attempts} attempts",
             hint="read again; if the error recurs, the store has lost rows, so restore it or replicate into a new one",

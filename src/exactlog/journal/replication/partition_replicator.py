@@ -7,6 +7,7 @@
 import logging
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Final, Protocol
 
 from exactlog.core.journal.actions import ActionRecord, Delete, Purge
@@ -19,6 +20,7 @@ from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.record_format import Record
+from exactlog.journal.log.trim_retry import retry_after_trim
 from exactlog.journal.replication.quarantine import Quarantine, QuarantinedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.store_ports import BulkJournal, Outcomes, PartitionJournal, SnapshotStore
@@ -296,6 +298,14 @@ class PartitionReplicator:
 
     async def catch_up(self, before: int) -> None:
         """Replicate from the store's pointer up to offset `before`. Raises the errors of `apply`."""
+        await retry_after_trim(partial(self._catch_up, before), is_lost=self._lacks_records)
+
+    async def _lacks_records(self) -> bool:
+        log_start = await self._log.start(self.topic_partition)  # first, because another replicator may be advancing
+        pointer = await self._applier.read_pointer()
+        return log_start > (0 if pointer is None else pointer + 1)
+
+    async def _catch_up(self, before: int) -> None:
         pointer = await self._applier.read_pointer()
         position = 0 if pointer is None else pointer + 1
         if position < before and position < (log_start := await self._log.start(self.topic_partition)):

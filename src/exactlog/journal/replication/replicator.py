@@ -20,13 +20,13 @@ from msgspec import Struct
 from exactlog.client.groups import MemberSettings
 from exactlog.client.ports import AuthenticationError, Client, ConsumedRecord
 from exactlog.client.tasks import all_of
-from exactlog.core.journal.errors import HeadLost
+from exactlog.core.journal.errors import HeadLost, Retriable
 from exactlog.core.journal.projection_format import TOPIC_PREFIX
 from exactlog.core.journal.read_plan import head_lost
 from exactlog.core.journal.validation import check_topic_prefixes
 from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.clock import Clock
-from exactlog.core.model.errors import ConfigError, ExactlogError, NotFoundError
+from exactlog.core.model.errors import ConfigError, ExactlogError, NotFoundError, OffsetOutOfRangeError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.model.metrics import Registry
@@ -370,8 +370,11 @@ class _TopicReplicator:
         """Record how far the store is about to depend on the log, so that a restore to before that is noticed."""
         assert self._client is not None, "set before the group is joined"
         if unmarked := list(self._unmarked[topic_partition].values()):
-            async with aclosing(CommitMarkers(self._client, topic_partition)) as markers:
-                last = max([await markers.of(found) for found in unmarked])
+            try:
+                async with aclosing(CommitMarkers(self._client, topic_partition)) as markers:
+                    last = max([await markers.of(found) for found in unmarked])
+            except OffsetOutOfRangeError as error:  # the restart reports a loss, unless another replicator was first
+                raise Retriable(f"{topic_partition} was trimmed during a poll") from error
             await self._bind_epoch(self._client, topic_partition, last.epoch)
             end = max(end, last.offset + 1)
         await record_applied_end(self._shared.store, topic_partition, end)

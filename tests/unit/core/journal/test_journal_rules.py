@@ -221,7 +221,7 @@ def test_no_event_is_streamed_before_unreplicated_deletes_are_known():
     in_the_head = [append(1, 6), delete(2, 4), mark(3)]
 
     summary = summarize(TOPIC_PARTITION, in_the_head, start=1, end=3)
-    planned = plan_read(KEY, EVERYTHING, head=store.head, summary=summary)
+    planned = plan_read(EVERYTHING, head=store.head, summary=summary)
 
     assert (planned.store, planned.path) == (SeqRange(5, 6), ReadPath.STORE_THEN_LOG)
 
@@ -236,7 +236,7 @@ def test_scanned_tail_is_not_read_twice():
     """The log reader accepts buffered records in the same way as streamed ones."""
     store, buffered = a_store(append(0, 1, 2)), [append(1, 3), append(2, 4)]
     summary = summarize(TOPIC_PARTITION, buffered, start=1, end=4)
-    planned = plan_read(KEY, EVERYTHING, head=store.head, summary=summary)
+    planned = plan_read(EVERYTHING, head=store.head, summary=summary)
     reader = LogReader(planned, planned.log, next_seq_nr=3)
 
     assert [row.seq_nr for record in buffered for row in reader.take(record)] == [3, 4]
@@ -245,7 +245,7 @@ def test_scanned_tail_is_not_read_twice():
 def test_store_that_catches_up_avoids_second_consumer():
     store, head_of_log = a_store(append(0, 1, 2)), [append(1, 3)]
     summary = summarize(TOPIC_PARTITION, head_of_log, start=1, end=3)
-    planned = plan_read(KEY, EVERYTHING, head=store.head, summary=summary)
+    planned = plan_read(EVERYTHING, head=store.head, summary=summary)
 
     assert planned.log_after(2) is not None
     assert planned.log_after(3) is None
@@ -368,7 +368,7 @@ def test_unreplicated_purge_hides_stored_events():
     replicate(store, append(0, 1, 7))
 
     summary = summarize(TOPIC_PARTITION, [purge(1), append(2, 1)], start=1, end=4)
-    plan = plan_read(KEY, EVERYTHING, head=store.head, summary=summary)
+    plan = plan_read(EVERYTHING, head=store.head, summary=summary)
 
     assert (plan.store, plan.wanted) == (None, SeqRange(1, 1))
 

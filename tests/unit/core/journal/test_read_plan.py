@@ -20,7 +20,6 @@ from exactlog.core.journal.rows import HeadRow
 from exactlog.core.journal.state import JournalState
 from exactlog.core.model.errors import DecodeError
 from tests.support.event_journals import (
-    KEY,
     TOPIC_PARTITION,
     append,
     delete,
@@ -38,7 +37,7 @@ HEAD = HeadRow(
 
 
 def plan(head, *records, wanted=EVERYTHING, start=11, end=20):
-    return plan_read(KEY, wanted, head=head, summary=summarize(TOPIC_PARTITION, records, start=start, end=end))
+    return plan_read(wanted, head=head, summary=summarize(TOPIC_PARTITION, records, start=start, end=end))
 
 
 def streamed(planned, *records, next_seq_nr=1, times=1):
@@ -248,7 +247,7 @@ def test_record_id_from_kafka_journal_is_honored():
     by_another = replace(HEAD, place=Place(0, 12), seq_nr=1, delete_to=None, record_id=life_at(777))
     summary = summarize(TOPIC_PARTITION, records, start=11, end=20).since(12)
 
-    planned = plan_read(KEY, EVERYTHING, head=by_another, summary=summary)
+    planned = plan_read(EVERYTHING, head=by_another, summary=summary)
 
     assert (planned.path, planned.store, planned.state.record_id) == (
         ReadPath.STORE_THEN_LOG,
