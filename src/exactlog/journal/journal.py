@@ -22,6 +22,7 @@ from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, LogPo
 from exactlog.core.journal.new_actions import NewEvent, check_event_ids, new_delete
 from exactlog.core.journal.rows import SnapshotRow
 from exactlog.core.journal.snapshot_metadata_format import SnapshotMetadata, encode_snapshot_metadata
+from exactlog.core.journal.state import JournalState
 from exactlog.core.journal.validation import (
     NAME_BYTES_MAX,
     check_event_id,
@@ -60,7 +61,7 @@ from exactlog.journal.log.closing import closing
 from exactlog.journal.maintenance.erasure import erase
 from exactlog.journal.parts import Fold, Parts
 from exactlog.journal.read.backwards import read_backwards
-from exactlog.journal.read.delete_retry import restart_after_delete
+from exactlog.journal.read.delete_retry import restart_after_delete, retry_after_delete
 from exactlog.journal.read.view import StateAtOffset
 from exactlog.journal.scans.subscription_states import committed_actions
 from exactlog.journal.update import Decision, Update, UpdateOptions
@@ -451,10 +452,18 @@ class Journal:
             JournalInputError: the state would not be read back equal, the journal or the event does not exist, the
                 event is erased, or the number cannot be inferred or is not the state's.
         """
-        source, traits = await source_of(self._parts, self.key, state, None if seq_nr is None else check_seq_nr(seq_nr))
-        row = await self._save_snapshot(
-            state, seq_nr=seq_nr, metadata=metadata, revision=revision, source=source, traits=traits
-        )
+        number = None if seq_nr is None else check_seq_nr(seq_nr)
+        origin = (await self._parts.views.load(self.key)).state
+
+        async def save() -> SnapshotRow | None:
+            source, traits = await source_of(self._parts, self.key, state, number)
+            return await self._save_snapshot(
+                state, origin, seq_nr=number, metadata=metadata, revision=revision, source=source, traits=traits
+            )
+
+        if (row := await retry_after_delete(self.key, save)) is None:
+            reason = "it does not exist" if origin is None else "it has just been purged"
+            raise JournalInputError(f"cannot take a snapshot of journal {self.key}: {reason}")
         return row.seq_nr
 
     async def replace_snapshot(self, entity: Entity[Any], fold: Fold) -> None:
@@ -462,16 +471,21 @@ class Journal:
         traits = traits_of(fold)
         # `decide` or the caller may have changed the entity's state, so the snapshot gets one that they never saw.
         view = await self._parts.views.load(self.key)
-        if view.state is None or entity.seq_nr is None or view.state.seq_nr < entity.seq_nr:  # it was purged
+        found = view.state
+        if found is None or entity.seq_nr is None or found.seq_nr < entity.seq_nr:  # it was purged
             return
-        state = await state_at(self.key, self._parts, fold, view, entity.seq_nr)
+        # A later command may have replaced the snapshot that covers the deleted events. The current state has one.
+        seq_nr = found.seq_nr if found.delete_to else entity.seq_nr
+        state = await state_at(self.key, self._parts, fold, view, seq_nr)
         traits &= traits_of(fold)
-        row = await self._save_snapshot(state, seq_nr=entity.seq_nr, automatic=fold.names(), source=fold, traits=traits)
-        await remove_replaced(self._parts.store, self.key, row)
+        row = await self._save_snapshot(state, found, seq_nr=seq_nr, automatic=fold.names(), source=fold, traits=traits)
+        if row is not None:
+            await remove_replaced(self._parts.store, self.key, row)
 
     async def _save_snapshot(
         self,
         state: object,
+        origin: JournalState | None,
         *,
         seq_nr: int | None,
         metadata: object = None,
@@ -479,7 +493,8 @@ class Journal:
         automatic: tuple[str, str] | None = None,
         source: Fold | None = None,
         traits: Iterable[str] = (),
-    ) -> SnapshotRow:
+    ) -> SnapshotRow | None:
+        """Save a state of the incarnation of `origin`. Return None if that is not the current one."""
         parts = self._parts
         if isinstance(state, Snapshot | Entity):
             raise JournalInputError(
@@ -501,8 +516,8 @@ class Journal:
         now_ms = parts.clock.now_ms()  # before the load, so that an erasure that the view misses deletes this snapshot
         view = await parts.views.load(self.key)
         found = view.state
-        if found is None:
-            raise JournalInputError(f"cannot take a snapshot of journal {self.key}: it does not exist")
+        if found is None or origin is None or found.record_id != origin.record_id:
+            return None
         names = await self._seen.fold_of(state, view) if source is None else source.names()
         recorded = encode_snapshot_metadata(replace(facts, fold=names))
         check_row_sizes((payload,), (recorded,), row_bytes_max=parts.row_bytes_max)

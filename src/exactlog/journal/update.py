@@ -6,6 +6,7 @@ import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Final, Protocol, TypeAlias, Unpack
 from uuid import UUID
 
@@ -24,6 +25,7 @@ from exactlog.journal.commit.transaction_key import Step
 from exactlog.journal.encoding.typed_events import TypedEvents
 from exactlog.journal.entity import Entity, advance
 from exactlog.journal.parts import Fold, Parts
+from exactlog.journal.read.delete_retry import retry_after_delete
 
 _log = logging.getLogger(__name__)
 
@@ -186,8 +188,9 @@ class Update:
     async def take_snapshot(self) -> None:
         """Save the state after the command's events."""
         assert self._loaded is not None, "the entity is loaded"
+        save = partial(self._journal.replace_snapshot, self._loaded[0], self._fold)
         try:
-            await self._journal.replace_snapshot(self._loaded[0], self._fold)
+            await retry_after_delete(self._journal.key, save)
         except Exception as error:  # noqa: BLE001  raising it would make the caller repeat a command that has succeeded
             _log.warning("journal %s: the command is written, but its snapshot failed: %s", self._journal.key, error)
 

@@ -13,6 +13,7 @@ from exactlog.journal import (
     Envelope,
     Expectation,
     JournalDeleted,
+    JournalInputError,
     Journals,
     JournalSettings,
     Retriable,
@@ -315,3 +316,40 @@ async def test_replicator_reports_no_loss_of_what_another_has_replicated(journal
     await replicate(journals, topic)
 
     assert [record.event async for record in journal.read_replicated()] == [1, 2]
+
+
+# --- snapshots --------------------------------------------------------------------------------------------------------
+
+
+async def start_again(rival):
+    await rival.purge()
+    await rival.append([1, 2])
+
+
+async def test_automatic_snapshot_of_a_purged_state_is_dropped(journal, rival, store, caplog):
+    after_next_call(store, "latest_snapshot", lambda: start_again(rival))
+    await journal.update(int, add, lambda _: [500, 500], snapshot_every=2)
+
+    async with rival.for_writing(int, add) as entity:
+        assert entity.state == 3
+    assert "snapshot" not in caplog.text
+
+
+async def test_manual_snapshot_fails_if_the_journal_is_purged_during_the_call(journal, rival, store):
+    entity = await journal.update(int, add, lambda _: [500, 500])
+
+    after_next_call(store, "latest_snapshot", lambda: start_again(rival))
+    with pytest.raises(JournalInputError):
+        await journal.snapshot(entity.state, seq_nr=2)
+
+    assert await rival.latest_snapshot() is None
+
+
+async def test_manual_snapshot_fails_if_its_state_was_loaded_before_a_purge(journal, rival):
+    await journal.append([500, 500])
+    async with journal.for_writing(int, add) as entity:
+        await start_again(rival)
+    await rival.update(int, add, lambda _: [3], snapshot_every=1)
+
+    with pytest.raises(JournalInputError):
+        await journal.snapshot(entity.state, seq_nr=2)

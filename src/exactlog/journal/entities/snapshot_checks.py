@@ -82,13 +82,15 @@ class SeenStates:
         return fold.names() if not classes or type(state) in classes else None
 
     async def check_number(self, state: object, view: JournalView, seq_nr: int) -> None:
-        """Reject the state that this object loaded last if it is saved under the number of another event."""
+        """Reject the state that this object loaded last if it is saved for another event, or after a purge."""
         if self._last_loaded is None or view.state is None:
             return
         loaded, expect = self._last_loaded
         if state is not loaded or (expect.seq_nr, expect.record_id) == (seq_nr, view.state.record_id):
             return
+        is_confirmed = expect.record_id in {None, view.state.record_id}
         async for number, folded in self._replay(view):
+            is_confirmed = is_confirmed or number == seq_nr
             if number == seq_nr and first_difference(state, folded, is_exact=False) is not None:
                 raise JournalInputError(
                     f"cannot take a snapshot of journal {self._key} at event {seq_nr}: the events give another state "
@@ -96,6 +98,11 @@ class SeenStates:
                     hint="entity.state does not include the events of its own block; pass seq_nr=entity.seq_nr, or "
                     "load the entity again",
                 )
+        if not is_confirmed:
+            raise JournalInputError(
+                f"cannot take a snapshot of journal {self._key}: it has been purged since this state was loaded",
+                hint="load the entity again",
+            )
 
     async def check_nothing_shared(self, state: object, payload: Payload | None, view: JournalView) -> None:
         """Reject a state that holds one object twice, if a load would copy it and `evolve` could change one copy."""

@@ -3,6 +3,7 @@
 import logging
 from contextlib import suppress
 
+from exactlog.core.journal.errors import JournalDeleted
 from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey
 from exactlog.core.journal.rows import SnapshotRow
 from exactlog.core.journal.snapshot_metadata_format import decode_snapshot_metadata
@@ -39,7 +40,7 @@ async def _gives(parts: Parts, key: JournalKey, fold: Fold, state: object, seq_n
             if number and seq_nr in {None, number} and type(folded) is type(state):
                 has_matched = has_matched or first_difference(state, folded, is_exact=False) is None
     except Exception as error:
-        if isinstance(error, ExactlogError) and error.retryable:
+        if isinstance(error, JournalDeleted) or (isinstance(error, ExactlogError) and error.retryable):
             raise
         # Its own load has failed too, so the state is another fold's.
         _log.debug("journal %s: %s cannot replay the events: %r", key, fold.names()[1], error)
