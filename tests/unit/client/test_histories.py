@@ -2,6 +2,7 @@
 
 from exactlog.client.adapters import connect
 from exactlog.client.ports import HIGH_WATERMARK
+from exactlog.client.wire.histories import WireHistories
 from exactlog.core.deltalog.table_history import table_history
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
@@ -40,3 +41,20 @@ async def test_history_has_each_epoch_that_wrote_and_the_deleted_markers(tmp_pat
 
     assert (found.start_offset, found.complete_from, found.epoch_before(7)) == (7, 6, 3)
     assert table_history(open_table(tmp_path / "topic=orders-part=0").snapshot()) == found
+
+
+async def test_trim_during_the_walk_invents_no_epoch(tmp_path, monkeypatch):
+    async with AsyncBroker(data_dir=tmp_path) as broker, connect(f"kafka://{broker.bootstrap_servers}") as client:
+        await client.create_topic("orders")
+        await broker.restart()
+        await client.produce("orders", [NewRecord(b"x")] * 3)
+        walk = WireHistories._attempt
+
+        async def walk_after_a_trim(*arguments):
+            await client.delete_records({ORDERS: 2})
+            return await walk(*arguments)
+
+        monkeypatch.setattr(WireHistories, "_attempt", walk_after_a_trim)
+        history = (await client.describe_histories([ORDERS]))[ORDERS]
+
+    assert history.epochs == ((1, 2),)

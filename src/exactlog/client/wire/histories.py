@@ -47,6 +47,11 @@ class _Walk:
         self.first_response = EpochEndOffset()
         self._known = known
 
+    def has_first_epoch_at(self, offset: int) -> bool:
+        """Return whether this walk has newly assigned an offset to epoch 0, although there are later epochs."""
+        epochs = _from_offset(self.found, offset)
+        return len(epochs) > 1 and epochs[0].epoch == 0 and epochs != self._known
+
     def step(self, response: EpochEndOffset) -> None:
         """Take the end of the epoch before `epoch`."""
         assert self.epoch is not None, "an ended walk sends no request"
@@ -84,11 +89,16 @@ class WireHistories:
         starts = await self._admin.list_offsets(dict.fromkeys(topic_partitions, EARLIEST))
         ends = await self._admin.list_offsets(dict.fromkeys(topic_partitions, LATEST))
         topics, walks = await retry("list leader epochs", lambda: self._attempt(topic_partitions), self._settings)
+        # No response shows where epoch 0 starts, so it would seem to hold the offsets of a trim during the walk.
+        unsure = [name for name, walk in walks.items() if walk.has_first_epoch_at(starts[name].offset or 0)]
+        epoch_starts = dict(starts)
+        if unsure:
+            epoch_starts |= await self._admin.list_offsets(dict.fromkeys(unsure, EARLIEST))
         histories = {}
         for topic_partition, walk in walks.items():
             topic, extra = topics[topic_partition.topic], walk.first_response
             start = starts[topic_partition].offset or 0
-            epochs = _from_offset(walk.found, start)
+            epochs = _from_offset(walk.found, epoch_starts[topic_partition].offset or 0)
             self._known[topic_partition] = topic.listing.topic_id, epochs
             histories[topic_partition] = PartitionHistory(
                 topic_id=str(topic.listing.topic_id) if has_topic_id(topic) else None,
