@@ -20,7 +20,7 @@ from msgspec import Struct
 from exactlog.client.groups import MemberSettings
 from exactlog.client.ports import AuthenticationError, Client, ConsumedRecord
 from exactlog.client.tasks import all_of
-from exactlog.core.journal.errors import HeadLost, Retriable
+from exactlog.core.journal.errors import HeadLost
 from exactlog.core.journal.projection_format import TOPIC_PREFIX
 from exactlog.core.journal.read_plan import head_lost
 from exactlog.core.journal.validation import check_topic_prefixes
@@ -36,6 +36,7 @@ from exactlog.journal.log.brokers import Connect
 from exactlog.journal.log.commit_markers import CommitMarkers
 from exactlog.journal.log.store_binding import checked_topic
 from exactlog.journal.log.store_positions import record_applied_end
+from exactlog.journal.log.trim_retry import store_lacks_records
 from exactlog.journal.metrics import JournalMetrics, timed
 from exactlog.journal.replication.partition_replicator import PartitionReplicator
 from exactlog.journal.replication.quarantine import QuarantinedRecord, SkippedRecord
@@ -270,7 +271,7 @@ class _TopicReplicator:
             polls = self._shared.metrics.polls.value
             try:
                 async with self._shared.brokers() as client:
-                    await self._run_as_member(client)
+                    await self._run_until_overtaken(client)
             except Exception as error:  # noqa: BLE001  it is reported, and must not stop the other topics
                 self._report(self._topic, error)
             self._shared.metrics.restarts.inc()
@@ -321,6 +322,17 @@ class _TopicReplicator:
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
+    async def _run_until_overtaken(self, client: Client) -> None:
+        """Return if the log has deleted records that this member wanted, but that another has replicated since."""
+        try:
+            await self._run_as_member(client)
+        except OffsetOutOfRangeError:
+            assert self._log is not None, "set before the group is joined"
+            count = await client.partition_count(self._topic, may_create=False)
+            partitions = [TopicPartition(self._topic, partition) for partition in range(count)]
+            if await store_lacks_records(self._log, self._shared.store, partitions):
+                raise
+
     async def _run_as_member(self, client: Client) -> None:
         shared = self._shared
         no_progress_ms = shared.settings.no_progress_ms
@@ -370,11 +382,8 @@ class _TopicReplicator:
         """Record how far the store is about to depend on the log, so that a restore to before that is noticed."""
         assert self._client is not None, "set before the group is joined"
         if unmarked := list(self._unmarked[topic_partition].values()):
-            try:
-                async with aclosing(CommitMarkers(self._client, topic_partition)) as markers:
-                    last = max([await markers.of(found) for found in unmarked])
-            except OffsetOutOfRangeError as error:  # the restart reports a loss, unless another replicator was first
-                raise Retriable(f"{topic_partition} was trimmed during a poll") from error
+            async with aclosing(CommitMarkers(self._client, topic_partition)) as markers:
+                last = max([await markers.of(found) for found in unmarked])
             await self._bind_epoch(self._client, topic_partition, last.epoch)
             end = max(end, last.offset + 1)
         await record_applied_end(self._shared.store, topic_partition, end)
