@@ -308,6 +308,19 @@ async def test_load_starts_again_if_a_purge_has_removed_its_snapshot(journals, j
         assert (entity.state, entity.seq_nr) == (0, None)
 
 
+async def test_repeated_block_keeps_its_result_if_a_purge_follows_the_lookup(journals, journal, rival):
+    async def pay():
+        async with journals.transaction(idempotency_key="payment") as block:
+            pending = block.append(journal, [1])
+        return pending.appended
+
+    first = await pay()
+    after_next_call(journals.parts.appender.event_ids, "find_steps", rival.purge)
+
+    assert await pay() == first
+    assert await events_of(rival) == []
+
+
 async def test_replicator_reports_no_loss_of_what_another_has_replicated(journals, journal, others, store, topic):
     await journal.append([1])
     await journal.append([2])

@@ -103,6 +103,7 @@ class TransactionKey:
         self._hash = key_hash(self._text)
         self._steps: list[Step] = []
         self._counts: Counter[JournalKey] = Counter()
+        self._stored: dict[JournalKey, list[StoredStep]] = {}  # kept, because a purge may precede the next lookup
         self._found: dict[str, str] = {}  # the plan of each stored transaction with the key, by its id
         self._caught: dict[str, str] = {}  # the hash of the errors, for those of them that caught any
 
@@ -131,6 +132,8 @@ class TransactionKey:
     async def find(self, journal: JournalKey, view: JournalView) -> list[StoredStep]:
         """Return a journal's appends with the key. The caller holds the journal's append lock."""
         stored = await self._parts.appender.event_ids.find_steps(journal, self._hash, view)
+        if len(stored) > len(self._stored.get(journal, ())):
+            self._stored[journal] = stored
         self._found.update((each.stamp.transaction, each.stamp.plan) for each in stored)
         self._caught.update((each.stamp.transaction, each.caught_errors) for each in stored if each.caught_errors)
         return stored
@@ -180,7 +183,8 @@ class TransactionKey:
                 continue
             view = views[step.journal]
             has_missed_key = step.is_loaded and not step.is_replayed
-            step.stored = await self.find(step.journal, view)
+            await self.find(step.journal, view)
+            step.stored = self._stored.get(step.journal, [])
             if step.stored and has_missed_key:
                 raise await self._parts.appender.conflict(step.journal, step.pending.draft, view.state)
             if (original := step.original) is None:
