@@ -53,6 +53,21 @@ jobs:
           java-version: "17"
       - run: make ${{ matrix.target }} PYTHON=python3.11
 
+  simulate:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 35
+    strategy:
+      fail-fast: false
+      matrix:
+        workload: [commands, feeds, feeds --real-time, wal]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - run: make simulate ARGS='${{ matrix.workload }} --minutes 20 --keep-going' PYTHON=python3.11
+
   test-full:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest

@@ -17,7 +17,7 @@ class SimulatedBroker:
 
     def __init__(self, world):
         self._world = world
-        self._network = Network(world)
+        self.network = Network(world)
         self._filesystem = MemoryFilesystem()
         port = "0" if world.is_real_time else "9092"  # on virtual time, no socket is opened
         self._config = load_config(overrides=[("in.memory", "true"), ("host", "127.0.0.1"), ("port", port)])
@@ -37,7 +37,7 @@ class SimulatedBroker:
         self._config = self.node.pinned_config
 
     def kill(self):
-        self._network.cut()
+        self.network.cut()
         self.node.kill()
 
     async def restart(self):

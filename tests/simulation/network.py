@@ -20,6 +20,7 @@ class Network:
         self._world = world
         self._loop = asyncio.get_running_loop()
         self._create_server = self._loop.create_server
+        self.before_delivery = lambda: None  # lets a checker copy records before a request deletes them
         self._accept = None
         self._accepted = []
         self._loop.create_server = self._listen
@@ -37,8 +38,8 @@ class Network:
         if self._accept is None:
             raise ConnectionRefusedError("the broker is down")
         world = None if is_reliable else self._world
-        client = _End(protocol, world, "request")
-        server = _End(self._accept(), world, "response")
+        client = _End(self, protocol, world, "request")
+        server = _End(self, self._accept(), world, "response")
         client.peer = server
         server.peer = client
         self._accepted.append(server)
@@ -68,10 +69,11 @@ class _Listener:
 class _End(asyncio.Transport):
     """One end of a connection. Without a world, it is instant and reliable."""
 
-    def __init__(self, protocol, world, point):
+    def __init__(self, network, protocol, world, point):
         super().__init__({"peername": ("127.0.0.1", 0)})
         self.protocol = protocol
         self.peer = None
+        self._network = network
         self._world = world
         self._point = point
         self._loop = asyncio.get_running_loop()
@@ -121,6 +123,7 @@ class _End(asyncio.Transport):
         self._loop.call_at(self._last_arrival, self._deliver, context=self._context)
 
     def _deliver(self):
+        self._network.before_delivery()
         data = self._sent.popleft()
         receiver = self.peer.protocol
         if data is _END:

@@ -8,6 +8,7 @@ from exactlog.core.journal.errors import Retriable
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 from exactlog.journal.stores.store_url import opened_store
+from tests.simulation.timestamped_store import TimestampedStore
 from tests.simulation.world import is_undisturbed, undisturbed
 
 _SEGMENT_SIZE = 3
@@ -26,7 +27,8 @@ async def open_store(world):
 def _chosen_store(world):
     if world.store_url is not None:
         return opened_store(world.store_url)
-    kind = world.pick(MemoryJournalStore, partial(SqliteJournalStore, f"{world.folder}/store"))
+    sqlite = partial(SqliteJournalStore, f"{world.folder}/store")
+    kind = world.pick(MemoryJournalStore, sqlite, partial(TimestampedStore, world))
     return kind(segment_size=_SEGMENT_SIZE)
 
 

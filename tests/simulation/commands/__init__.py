@@ -1,0 +1,1 @@
+"""Concurrent commands and reads of the event journal."""

@@ -1,0 +1,135 @@
+"""The calls that a worker can make. `checker.py` has a check of the same name for each result."""
+
+from dataclasses import dataclass, field
+
+from exactlog.journal import ANY, NO_STREAM, Expectation
+from tests.simulation.commands.model import evolve
+
+
+@dataclass
+class Command:
+    """A call's arguments, and what it has observed.
+
+    Attributes:
+        names: its journals.
+        starts: the end of each journal's partition when the call began.
+        ends: the same when it ended.
+        loaded: the journal and the state of each entity that it got.
+        returned: the events that its read has returned, even if it then failed.
+        to: the last event that it deletes or erases.
+    """
+
+    id: int
+    kind: str
+    names: str
+    key: str | None = None
+    expect: Expectation = ANY
+    to: int | None = None
+    call: object = None
+    starts: dict = field(default_factory=dict)
+    ends: dict = field(default_factory=dict)
+    loaded: list = field(default_factory=list)
+    returned: list = field(default_factory=list)
+
+
+class Calls:
+    """Executes one command through one `Journals`."""
+
+    def __init__(self, scenario, journals, command):
+        self._scenario = scenario
+        self._world = scenario.world
+        self._journals = journals
+        self._command = command
+        self._all = [journals[scenario.topic, name] for name in command.names]
+        self._journal = self._all[0]
+
+    async def update(self):
+        decide = self._decide_for(self._journal)
+        entity = await self._journal.update(str, evolve, decide, idempotency_key=self._command.key, **self._options())
+        return [entity.state]
+
+    async def transaction(self):
+        async with self._journals.transaction(idempotency_key=self._command.key) as block:
+            updates = (block.update(each, str, evolve, self._decide_for(each), **self._options()) for each in self._all)
+            return [(await update).state for update in updates]
+
+    async def append(self):
+        key = self._command.key
+        if key is not None:
+            return [(await self._journal.append([{"id": key, "key": key}], event_ids=[key])).seq_nr]
+        events = [{"id": "filler"}] * self._world.pick(0, 1, 3) + [{"id": self._command.id}]
+        return [(await self._journal.append(events, await self._expectation())).seq_nr]
+
+    async def block(self):
+        expectations = [await self._expectation(), ANY]
+        events = [{"id": self._command.id, "key": self._command.key}]
+        async with self._journals.transaction(idempotency_key=self._command.key) as block:
+            appends = [block.append(each, events, expectations.pop(0)) for each in self._all]
+        return [each.appended.seq_nr for each in appends]
+
+    async def snapshot(self):
+        async with self._journal.for_writing(str, evolve) as entity:
+            self._command.loaded.append((self._journal.key.id, entity.state))
+        if entity.seq_nr is not None:
+            await self._world.pause("decide")
+            await self._journal.snapshot(entity.state, seq_nr=self._world.pick(entity.seq_nr, None))
+
+    async def read(self):
+        return await self._collect(self._journal.read())
+
+    async def read_backwards(self):
+        return await self._collect(self._journal.read(backwards=True))
+
+    async def read_replicated(self):
+        return await self._collect(self._journal.read_replicated())
+
+    async def pointer(self):
+        return await self._journal.pointer()
+
+    async def delete(self):
+        if await self._choose_last_event():
+            await self._journal.delete(self._command.to)
+
+    async def erase(self):
+        if self._world.chance(0.7) and not await self._choose_last_event():
+            return False
+        await self._journal.erase(to=self._command.to, allow_remnants=True)
+        return True
+
+    async def purge(self):
+        return (await self._journal.purge(expect=await self._expectation())).offset
+
+    async def expire(self):
+        await self._journals.purge_expired([self._scenario.topic], erase=self._world.chance(0.2), allow_remnants=True)
+
+    def _decide_for(self, journal):
+        async def decide(state):
+            self._command.loaded.append((journal.key.id, state))
+            await self._world.pause("decide")
+            return [{"id": self._command.id, "key": self._command.key, "saw": state}]
+
+        return decide
+
+    def _options(self):
+        return {"snapshot_every": self._scenario.snapshot_every, "expire_after": self._world.pick(None, 20, 300)}
+
+    async def _expectation(self):
+        expect = self._world.pick(ANY, NO_STREAM, None)
+        if expect is None:
+            last = await self._journal.pointer()
+            expect = NO_STREAM if last is None else Expectation(seq_nr=last)
+        self._command.expect = expect
+        return expect
+
+    async def _choose_last_event(self):
+        """Choose the events that a snapshot covers, and return whether there are any."""
+        snapshot = await self._journal.latest_snapshot()
+        self._command.to = snapshot and snapshot.seq_nr
+        return snapshot is not None
+
+    async def _collect(self, records):
+        async for record in records:
+            self._command.returned.append((record.seq_nr, record.event["id"]))
+            if self._world.chance(0.1):
+                await self._world.pause("within a read")
+        return self._command.returned

@@ -1,0 +1,174 @@
+"""Several `Journals` use a few journals at once, beside replicators, trims and restarts of the broker.
+
+Each seed leaves out some kinds of call, because frequent purges would hide the races of long journals, and so on.
+"""
+
+import asyncio
+import math
+from contextlib import AsyncExitStack, suppress
+from functools import partial
+from uuid import uuid4
+
+from exactlog.client.adapters import connect
+from exactlog.client.groups import MemberSettings
+from exactlog.client.tasks import all_of
+from exactlog.core.model.ids import TopicPartition
+from exactlog.journal import Journals, JournalSettings, ReadBarrier
+from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
+from exactlog.node.clock import SystemClock
+from tests.simulation.commands.calls import Calls, Command
+from tests.simulation.commands.checker import Checker
+from tests.simulation.commands.model import LogCopy
+from tests.simulation.stores import open_store
+from tests.simulation.world import HANG_S, undisturbed
+
+WRITES = ("update", "append", "transaction", "block")
+SHARE_OF_SEEDS = {
+    "update": 0.6,
+    "append": 0.6,
+    "transaction": 0.25,
+    "block": 0.3,
+    "snapshot": 0.2,
+    "read": 0.4,
+    "read_backwards": 0.15,
+    "read_replicated": 0.15,
+    "pointer": 0.15,
+    "delete": 0.4,
+    "purge": 0.6,
+    "erase": 0.15,
+    "expire": 0.15,
+}
+RARE_SETTINGS = {
+    "head_cache": False,
+    "barrier": ReadBarrier.MARK,
+    "buffer_actions_max": 1,
+    "cache_steps_max": 2,
+    "cache_actions_max": 4,
+    "cache_wait_ms": 20,
+    "cache_idle_ms": 200,
+    "pointer_ms": 100,
+    "remembered_ms": 20,
+    "journals_remembered_max": 1,
+}
+COMMANDS = 70
+_COMMANDS_PER_KEY = 8
+
+
+async def run(world):
+    async with open_store(world) as store, connect(world.broker.url) as admin:
+        await Scenario(world, store, admin).run()
+
+
+class Scenario:
+    """The choices and the commands of one seed."""
+
+    def __init__(self, world, store, admin):
+        self.world = world
+        self.topic = "t" if world.store_url is None else uuid4().hex
+        self.names = world.pick("a", "ad", "abd")  # of two partitions, "a" and "b" share one
+        self.commands = []
+        self._store = store
+        self._admin = admin
+        self._partition_count = world.pick(1, 1, 2)
+        self._kinds = [world.pick("update", "append")]
+        self._kinds += [kind for kind, share in SHARE_OF_SEEDS.items() if world.chance(share)]
+        self._key_rate = world.pick(0, 0.3, 0.8)
+        self.first_trim = math.inf
+        self.snapshot_every = world.pick(1, 2, 3) if "delete" in self._kinds or world.chance(0.5) else None
+        self.log = LogCopy(world.broker, self.topic, self._partition_count)
+
+    async def run(self):
+        world = self.world
+        with undisturbed():
+            configs = {"retention.ms": "-1"}
+            await self._admin.create_topic(self.topic, partition_count=self._partition_count, configs=configs)
+        async with AsyncExitStack() as stack:
+            enter = stack.enter_async_context
+            processes = [await enter(self._open_journals()) for _ in range(world.pick(2, 3))]
+            async with AsyncExitStack() as background:
+                for number in range(world.pick(0, 1, 1, 1, 1, 2, 2)):
+                    await background.enter_async_context(world.running(f"replicator {number}", self._replicate()))
+                if world.chance(0.5):
+                    await background.enter_async_context(world.running("trimmer", self._trim()))
+                workers = [self._work(*each) for each in enumerate(processes) for _ in range(world.pick(1, 2, 3))]
+                await all_of([*workers, self._restart_broker()])
+            world.calm_down()
+            await self._read_all(processes)
+        Checker(self, {name: await self.log.retained_events(name) for name in self.names}).check()
+
+    def _open_journals(self):
+        settings = {name: value for name, value in RARE_SETTINGS.items() if self.world.chance(0.15)}
+        self.world.step("a process has the settings", settings)
+        return Journals.open(self.world.broker.url, store=self._store, settings=JournalSettings(**settings))
+
+    async def _work(self, process, journals):
+        world = self.world
+        while len(self.commands) < COMMANDS:
+            kind = world.pick(*self._kinds)
+            count = min(len(self.names), world.pick(1, 2) if kind in ("transaction", "block") else 1)
+            await self._call(process, journals, kind, "".join(sorted(world.random.sample(self.names, count))))
+            await asyncio.sleep(world.random.random() * world.pick(0, 0.01, 0.3))
+
+    async def _call(self, process, journals, kind, names):
+        command = Command(len(self.commands), kind, names)
+        self.commands.append(command)
+        if kind in WRITES and self.world.chance(self._key_rate):  # a client repeats a request, perhaps much later
+            request = command.id // _COMMANDS_PER_KEY - self.world.pick(0, 0, 1, 2)
+            command.key = f"{kind}-{names}-{request}-{self.world.pick(0, 1)}"
+        command.starts = {name: self.log.end(name) for name in names}
+        work = getattr(Calls(self, journals, command), kind)()
+        command.call = await self.world.call(f"#{command.id} {command.key or f'{kind} {names}'} in {process}", work)
+        command.ends = {name: self.log.end(name) for name in names}
+
+    async def _replicate(self):
+        """Run one replicator after another. Each has its own group, so two overlap as after an unnoticed rebalance."""
+        world = self.world
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(world.pick(1, 3, 10)):
+                    await self._replicator(records_max=world.pick(1, 3, 1000), linger_ms=world.pick(0, 50, 200)).run()
+            await asyncio.sleep(world.pick(0, 0.3, 1))
+
+    def _replicator(self, *, records_max, linger_ms):
+        settings = ReplicatorSettings(
+            group_prefix=uuid4().hex,
+            poll_records_max=records_max,
+            linger_ms=linger_ms,
+            member=MemberSettings(session_timeout_ms=6_000),
+        )
+        return Replicator(partial(connect, self.world.broker.url), self._store, SystemClock(), settings=settings)
+
+    async def _trim(self):
+        """Keep deleting the records that the store has."""
+        world = self.world
+        interval_s = world.pick(0.2, 1)
+        with undisturbed():
+            while True:
+                await asyncio.sleep(world.random.random() * interval_s)
+                pointers = await self._store.pointers(self.topic)
+                ends = {TopicPartition(self.topic, number): each.offset + 1 for number, each in pointers.items()}
+                self.first_trim = min(self.first_trim, world.now)
+                await self._admin.delete_records(ends)
+                world.step("has deleted the records before", ends)
+
+    async def _restart_broker(self):
+        if self.world.chance(0.2):
+            await asyncio.sleep(self.world.random.random() * 2)
+            await self.world.broker.restart()
+
+    async def _read_all(self, processes):
+        """Read through each process's caches, and again once the store has everything."""
+        for process, journals in enumerate(processes):
+            for name in self.names:
+                await self._call(process, journals, "read", name)
+        replicator = self._replicator(records_max=1000, linger_ms=0)
+        async with self.world.running("last replicator", replicator.run()), asyncio.timeout(HANG_S):
+            for name in self.names:
+                mark = await processes[0][self.topic, name].mark("end")
+                while not await self._is_replicated(mark):  # noqa: ASYNC110  a store has no notifications
+                    await asyncio.sleep(0.1)
+                await self._call(0, processes[0], "read", name)
+
+    async def _is_replicated(self, position):
+        pointer = await self._store.pointer(TopicPartition(self.topic, position.partition))
+        return pointer is not None and pointer.offset >= position.offset
