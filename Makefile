@@ -201,10 +201,11 @@ docs: $(VENV)/.dev ## regenerate the generated parts of the manual
 	@$(BIN)/python -m tools.cli_page
 	@$(BIN)/python -m tools.api_pages
 
+# The search needs a server, because browsers start no web worker from a file. Port 0 selects a free port.
 .PHONY: site
-site: $(VENV)/.full ## build the manual and the Python API reference as a site, in .cache/site
+site: $(VENV)/.full ## build the manual and the Python API reference in .cache/site, and serve it until Ctrl-C
 	@$(BIN)/python -m mkdocs build --strict
-	@echo "Open .cache/site/index.html"
+	@$(BIN)/python -u -m http.server --bind 127.0.0.1 --directory .cache/site 0
 
 .PHONY: lock
 lock: $(VENV)/.run ## pin the newest allowed versions in requirements/

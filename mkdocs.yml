@@ -3,7 +3,7 @@ site_name: exactlog
 site_description: A Kafka-compatible, exactly-once event log in Python whose partitions are ACID tables
 site_dir: .cache/site
 strict: true
-use_directory_urls: false  # so that the site also works without a server
+use_directory_urls: false  # so that the pages can also be read without a server
 hooks: [tools/site_hooks.py]
 
 theme:
