@@ -70,16 +70,11 @@ SECTIONS: Final = (
 ROWS: Final = tuple(row for section in SECTIONS for row in section.rows)
 HEADLINES: Final = (
     "startup",
-    "memory-idle",
     "txn-many-2-default",
     "txn-commit-p99",
-    "txn-workers-default",
-    "produce-python-default",
     "produce-default",
     "consume",
-    "end-to-end-idempotent-default",
     "saves-embedded",
-    "wal-write",
     "spark-typed",
     "spark-sink-rate",
 )
