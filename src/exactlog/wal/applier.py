@@ -7,7 +7,8 @@ import asyncio
 import inspect
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
 from contextvars import Context, ContextVar
 from typing import Final, NamedTuple
 
@@ -17,6 +18,7 @@ _log = logging.getLogger(__name__)
 
 Written = dict[int, int]
 
+_SLOW_S: Final = 10.0
 _HINT: Final = "discard the memtables, call open_region again, and replay the region"
 
 _inside: Final[ContextVar[object]] = ContextVar("exactlog_wal_apply", default=None)
@@ -84,13 +86,29 @@ class Applier:
         _inside.set(stored.outcome)
         try:
             result = stored.apply(dict(stored.written))
-            if result is not None and inspect.iscoroutine(result):
-                await result
+            if result is not None and (rest := remaining_work(result)) is not None:
+                await self._wait(rest)
         except BaseException as error:  # after a cancellation too, the waiting callers need their errors
             self.failure = error
             _log.error("region %s has stopped, because an apply function raised %r", self._region, error)
             if isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit):
                 raise
+
+    async def _wait(self, rest: Awaitable[object]) -> None:
+        # A thread or an older task does not inherit `_inside`, so a deadlock through it looks like slow work.
+        timer = asyncio.get_running_loop().call_later(_SLOW_S, self._warn_of_wait)
+        try:
+            await rest
+        finally:
+            timer.cancel()
+
+    def _warn_of_wait(self) -> None:
+        _log.warning(
+            "region %s has waited %g s for an apply function, or for the task or future that it returned; if that "
+            "work waits for another write with apply, it never ends, so start it without awaiting or returning it",
+            self._region,
+            _SLOW_S,
+        )
 
     def _not_applied(self, written: Written) -> ApplyFailedError:
         table, sequence = next(iter(written.items()))
@@ -104,6 +122,17 @@ class Applier:
         )
         error.__cause__ = self.failure
         return error
+
+
+def remaining_work(returned: object) -> Awaitable[object] | None:
+    """Return the awaitable for a function's result if its work continues, as in a coroutine or a thread pool."""
+    if inspect.isawaitable(returned):
+        return returned
+    return _result_of(returned) if isinstance(returned, Future) else None
+
+
+async def _result_of(future: Future[object]) -> object:
+    return await asyncio.wrap_future(future)
 
 
 def continued_in(context: Context) -> Context:

@@ -4,16 +4,15 @@ On the event loop, a function that waits for the engine's lock would deadlock wi
 """
 
 import asyncio
-import inspect
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
 from contextvars import Context, copy_context
 from copy import copy
 from typing import Any, Generic, TypeVar
 
 from exactlog.client.blocking_loop import BlockingLoop
-from exactlog.wal.applier import check_apply, continued_in
+from exactlog.wal.applier import check_apply, continued_in, remaining_work
 
 Result = TypeVar("Result")
 
@@ -27,7 +26,7 @@ class BlockingApply(Generic[Result]):
         self._apply = apply
         self._context = copy_context()
         self._turn: Future[tuple[Context, Result]] = Future()
-        self._applied: Future[Exception | Coroutine[Any, Any, object] | None] = Future()
+        self._applied: Future[Exception | Awaitable[object] | None] = Future()
         self._applied.set_running_or_notify_cancel()
         self._has_started = False
 
@@ -61,13 +60,13 @@ class BlockingApply(Generic[Result]):
             await rest
 
     def _call(self) -> None:
-        """Call the function, and pass its error, or the coroutine of an async one, to the loop."""
+        """Call the function, and pass its error, or its remaining work, to the loop."""
         context, result = self._turn.result()
-        rest: Exception | Coroutine[Any, Any, object] | None = InterruptedError("the function did not return")
+        rest: Exception | Awaitable[object] | None = InterruptedError("the function did not return")
         try:
             self._has_started = True
             returned = context.run(self._apply, copy(result))
-            rest = returned if inspect.iscoroutine(returned) else None
+            rest = remaining_work(returned)
         except Exception as error:  # noqa: BLE001  the write raises it as the cause of its error
             rest = error
         finally:

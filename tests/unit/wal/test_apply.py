@@ -14,6 +14,7 @@ from exactlog.wal import (
     Wal,
     WriteOutcomeUnknownError,
 )
+from tests.support.waiting import async_wait_until
 from tests.unit.wal.failing_backend import FailingBackend, FailingWriter
 
 
@@ -158,3 +159,48 @@ async def test_table_without_entries_can_be_dropped(wal, region):
     await wal.close_region(1)
     with pytest.raises(TableDroppedError):
         await (await wal.open_region(1)).write(7, [b"a"])
+
+
+class Query:
+    """An awaitable that is neither a coroutine nor a future, like the result of an aiosqlite call."""
+
+    def __init__(self, work):
+        self.work = work
+
+    def __await__(self):
+        return asyncio.to_thread(self.work).__await__()
+
+
+@pytest.mark.parametrize("kind", ["awaitable", "asyncio future", "thread pool future"])
+async def test_write_waits_for_the_work_that_its_function_returns(region, kind):
+    with ThreadPoolExecutor(1) as pool:
+        start = {
+            "awaitable": Query,
+            "asyncio future": lambda work: asyncio.wrap_future(pool.submit(work)),
+            "thread pool future": pool.submit,
+        }[kind]
+        with pytest.raises(ApplyFailedError) as raised:
+            await region.write(7, [b"a"], apply=lambda _: start(lambda: 1 / 0))
+    assert isinstance(raised.value.__cause__, ZeroDivisionError)
+
+
+def test_blocking_write_waits_for_a_returned_awaitable(blocking):
+    applied = []
+    blocking.write(7, [b"a"], apply=lambda sequence: Query(lambda: applied.append(sequence)))
+    assert applied == [1]
+
+
+async def test_returned_task_that_writes_with_a_function_fails_instead_of_hanging(region):
+    with pytest.raises(ApplyFailedError) as raised:
+        await region.write(7, [b"a"], apply=lambda _: asyncio.create_task(region.write(8, [b"b"], apply=id)))
+    assert isinstance(raised.value.__cause__, ValueError)
+
+
+async def test_deadlock_through_an_older_task_is_logged(region, monkeypatch, caplog):
+    monkeypatch.setattr("exactlog.wal.applier._SLOW_S", 0.01)
+    first = asyncio.create_task(region.write(7, [b"a"], apply=lambda _: second))
+    second = asyncio.create_task(region.write(7, [b"b"], apply=id))
+    await async_wait_until(lambda: "for an apply function" in caplog.text)
+    second.cancel()
+    with pytest.raises(ApplyFailedError):
+        await first
