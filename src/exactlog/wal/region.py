@@ -54,6 +54,7 @@ class Region(Generic[Payload]):
         self._writer: RegionWriter | None = None
         self._is_closed = False
         self._saving_marks: asyncio.Task[None] | None = None
+        self._unfinished_drops: set[int] = set()
         self._applier = Applier(topics.region)
         self._flushed = opened.flushed
         if opened.writer is not None:
@@ -288,16 +289,19 @@ class Region(Generic[Payload]):
             )
 
     async def drop_table(self, table: int) -> None:
-        """Durably mark all of a table's entries, if it has any, and reject further writes to it."""
+        """Durably mark all of a table's entries, if it has any, and reject further writes to it.
+
+        After an error or a cancellation, the drop may not be durable yet. Repeat the call to complete it.
+        """
         writer = self._owner()
         table = _check_table(table)
-        if table in self._meta.tables:
+        if table in self._meta.tables and table not in self._unfinished_drops:
             self._meta.table(table).check_is_live(region=self.region)
         self._meta.replay_drop(table)
-        await self._queue.wait_for(table)
-        self._meta.replay_drop(table)  # also marks a write that was being appended
+        self._unfinished_drops.add(table)
         writer.marks_since += 1
         await writer.write_snapshot()
+        self._unfinished_drops.discard(table)
 
     async def write_snapshot(self) -> None:
         """Write a metadata snapshot, which becomes the starting point of recovery."""

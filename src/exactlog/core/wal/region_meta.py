@@ -48,6 +48,9 @@ class RegionMeta:
         """Restore the metadata from a snapshot. Raise `ValueError` if a table's runs are out of order."""
         meta = cls(region)
         meta.tables = {table.table: _table_of(table) for table in snapshot.tables}
+        for table in snapshot.tables:
+            if table.is_dropped:  # release 0.5.0 could leave its last write unmarked
+                meta.replay_drop(table.table)
         meta.skipped_offsets = set(snapshot.skipped_offsets)
         meta.topic_id = snapshot.topic_id
         meta.high_watermark = (

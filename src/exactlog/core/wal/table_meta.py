@@ -69,7 +69,9 @@ class TableMeta:
 
     def replay(self, sequence: int, offset: int) -> None:
         """Record an entry at this offset. A repeated sequence changes only the high watermark."""
-        if sequence >= self.latest_mark_deleted:
+        if self.is_dropped:  # its append began before the drop
+            self.replay_mark(sequence + 1)
+        elif sequence >= self.latest_mark_deleted:
             self.seq_offset_mapping.remember(sequence, offset)
         self.next_seq_num = max(self.next_seq_num, sequence + 1)
         self.current_high_watermark = max(self.current_high_watermark, offset + 1)
@@ -91,7 +93,7 @@ class TableMeta:
         """Return the mark that covers all sequences up to and including `up_to`.
 
         Raises:
-            MarkOutOfRangeError: that sequence has not been written, or the current mark is higher.
+            MarkOutOfRangeError: that sequence has not been written, or a live table's mark is higher.
         """
         mark = up_to + 1
         where = {"region": region, "table": self.table, "sequence": up_to}
@@ -102,7 +104,7 @@ class TableMeta:
                 **where,
                 hint=f"mark up to {self.last_sequence} or less",
             )
-        if mark < self.latest_mark_deleted:
+        if mark < self.latest_mark_deleted and not self.is_dropped:  # a drop can overtake a flush
             raise MarkOutOfRangeError(
                 f"region {region}, table {self.table}: cannot mark up to {up_to}; entries up to "
                 f"{self.latest_mark_deleted - 1} are already marked",

@@ -1,0 +1,68 @@
+"""Each test forces one order of two concurrent calls of a region."""
+
+import pytest
+
+from exactlog.core.wal.region_meta import RegionMeta
+from exactlog.errors import UnavailableError
+from exactlog.wal import Wal, WriteOutcomeUnknownError
+from tests.unit.wal.failing_backend import FailingBackend
+
+
+@pytest.fixture
+def backend():
+    return FailingBackend()
+
+
+@pytest.fixture
+async def wal(backend):
+    async with Wal.open(backend, clean_interval_s=None) as wal:
+        yield wal
+
+
+@pytest.fixture
+async def other(backend):
+    async with Wal.open(backend.inner) as wal:
+        yield wal
+
+
+@pytest.fixture
+async def region(wal):
+    return await wal.open_region(1, create=True)
+
+
+async def write_in_doubt(backend, region, **options):
+    backend.fail = "unknown"
+    backend.settling_fails = 1
+    with pytest.raises(WriteOutcomeUnknownError):
+        await region.write(7, [b"in doubt"], **options)
+
+
+async def test_drop_marks_a_write_that_was_in_doubt(backend, region, other):
+    await write_in_doubt(backend, region)
+    await region.drop_table(7)
+    for each in (region, await other.open_region(1)):
+        assert [entry async for entry in each.scan()] == []
+        assert (await each.stats()).pin is None
+
+
+def test_dropped_table_with_an_unmarked_entry_in_an_old_snapshot_pins_nothing():
+    meta = RegionMeta(1)
+    meta.replay(7, 1, 0)
+    meta.table(7).is_dropped = True
+    assert RegionMeta.of_snapshot(1, meta.snapshot()).pin() is None
+
+
+async def test_failed_drop_is_completed_by_its_repetition(backend, region, other):
+    await region.write(7, [b"a"])
+    backend.fail = "before"
+    with pytest.raises(UnavailableError):
+        await region.drop_table(7)
+    await region.drop_table(7)
+    assert [entry async for entry in (await other.open_region(1)).scan()] == []
+
+
+async def test_flush_that_a_drop_overtakes_can_still_mark(region):
+    await region.write(7, [b"a", b"b"])
+    await region.drop_table(7)
+    await region.mark_deleted(7, 1)
+    assert (await region.stats()).tables[0].marked_up_to == 2
