@@ -14,6 +14,7 @@ from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.errors import DecodeError, NotFoundError, OffsetOutOfRangeError, UnavailableError
 from exactlog.core.record.record_format import Record
 from exactlog.core.wal.errors import (
+    RegionFenced,
     RegionLogChangedError,
     RegionMetaLostError,
     RegionNotFoundError,
@@ -105,6 +106,7 @@ class RegionOpening:
 
         Raises:
             RegionNotFoundError: it does not exist, and creation was not requested.
+            RegionFenced: another owner has opened it meanwhile.
             RegionTopicsError: one of its topics has several partitions.
             RegionMetaLostError: its snapshots were deleted.
             RegionDataLostError: unmarked entries were deleted, or `flushed` lacks marked ones.
@@ -116,10 +118,13 @@ class RegionOpening:
         # Fence the previous owner before reading, so that it cannot append during recovery.
         writer = None if self._options.is_read_only else await self._backend.writer(self._topics.transactional_id)
         try:
-            recovery, history, meta_end = await self._read_topics(is_meta_new=is_meta_new)
+            data_bounds = await self._bounds(self._topics.data)
+            recovery, history, meta_end = await self._read_topics(data_bounds, is_meta_new=is_meta_new)
             self._is_changed |= await self._check_restore(history)
             # An engine flushes before it marks, so files that are read after the snapshot cover all of its marks.
             flushed = dict(await read_flushed(self._options.flushed))
+            if writer is not None and recovery.meta.lacking(flushed):
+                await self._check_not_overtaken(data_bounds)
             self._check_losses(recovery, flushed)
         except BaseException:
             if writer is not None:
@@ -138,14 +143,15 @@ class RegionOpening:
             flushed,
         )
 
-    async def _read_topics(self, *, is_meta_new: bool) -> tuple[Recovery, PartitionHistory, int]:
+    async def _read_topics(
+        self, data_bounds: TopicBounds, *, is_meta_new: bool
+    ) -> tuple[Recovery, PartitionHistory, int]:
         """Return the replayed metadata, the data topic's history, and the stable end of the meta topic.
 
         An owner deletes old snapshots and entries meanwhile, and even a fenced one completes its deletions. It writes
         a snapshot first. So the data topic's range is fixed before any snapshot is read: every later snapshot explains
         its start, and one that overtakes the replay covers the deleted entries in the next attempt.
         """
-        data_bounds = await self._bounds(self._topics.data)
         finding_count = len(self._findings)
         tries_left = _OVERTAKEN_TRIES
         while True:
@@ -163,7 +169,7 @@ class RegionOpening:
     # --- topics ----------------------------------------------------------------------------------------------
 
     async def _find_topics(self) -> bool:
-        """Ensure that both topics exist, and return whether the meta topic had to be created."""
+        """Ensure that both topics exist, and return whether the data topic existed without the meta topic."""
         topics, options = self._topics, self._options
         existing = set(await self._backend.list_topics())
         missing = [topic for topic in (topics.meta, topics.data) if topic not in existing]
@@ -180,7 +186,7 @@ class RegionOpening:
             )
         for topic in missing:  # the meta topic first, so that data never exists without it
             await self._backend.create_topic(topic, META_TOPIC_CONFIGS if topic == topics.meta else DATA_TOPIC_CONFIGS)
-        return topics.meta in missing
+        return missing == [topics.meta]
 
     async def _check_topic_configs(self) -> None:
         for topic in (self._topics.data, self._topics.meta):
@@ -275,6 +281,11 @@ class RegionOpening:
         recovery.meta.topic_id = history.topic_id
         return recovery
 
+    async def _check_not_overtaken(self, replayed: TopicBounds) -> None:
+        """Raise `RegionFenced` if the log has grown since the replay, so that the files may have newer entries."""
+        if (await self._backend.bounds(self._topics.data)).end > replayed.stable_end:
+            raise overtaken(self._topics.region)
+
     def _check_losses(self, recovery: Recovery, flushed: Mapping[int, int]) -> None:
         """Reject or accept the entries that the log lacks, and the marked ones that the flushed data lacks."""
         options, meta = self._options, recovery.meta
@@ -355,6 +366,15 @@ class RegionOpening:
                 hint=f"`exactlog txn find-hanging {topic}` shows it; retry after it ends or times out",
             )
         return bounds
+
+
+def overtaken(region: int) -> RegionFenced:
+    """Return the error for an opening during which another owner has opened the region and flushed."""
+    return RegionFenced(
+        f"another owner took region {region} while it was being opened",
+        region=region,
+        hint="leave the region to that owner, or open it again to take it back",
+    )
 
 
 def trimmed(region: int, error: OffsetOutOfRangeError) -> RegionTrimmedError:

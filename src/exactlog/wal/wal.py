@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import logging
 from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from numbers import Real
 from typing import Any, Generic, Self, TypeVar, overload
 
@@ -25,7 +25,15 @@ from exactlog.wal.blocking import SyncWal
 from exactlog.wal.entries import RegionStats
 from exactlog.wal.ports import BytesCodec, PayloadCodec, WalBackend
 from exactlog.wal.region import Region
-from exactlog.wal.region_opening import Flushed, OpenOptions, RegionOpening, check_flushed, read_flushed, skip_set
+from exactlog.wal.region_opening import (
+    Flushed,
+    OpenOptions,
+    RegionOpening,
+    check_flushed,
+    overtaken,
+    read_flushed,
+    skip_set,
+)
 
 _log = logging.getLogger(__name__)
 
@@ -190,16 +198,18 @@ class Wal(Generic[Payload]):
                 is below its table's mark.
             RegionLogChangedError: the log was recreated, ends before a sequence in `flushed`, or was restored and
                 `flushed` is None.
+            RegionFenced: another owner has opened the region during this call.
             RegionTopicsError: a topic has several partitions.
         """
         region = check_integer("region", region, lowest=0, highest=REGION_MAX)
         check_flags(create=create, read_only=read_only, accept_loss=accept_loss)
         topics = RegionTopics(self.namespace, region)
         options = OpenOptions(create, read_only, skip_set(skip_offsets), accept_loss, check_flushed(flushed))
+        marks = self._marks_of(region)
         async with self._locks[region]:
             known = self._regions.get(region)
             if known is not None and not read_only and await _is_still_owned(known):
-                await self._check_repeated_opening(known, options)
+                await self._check_repeated_opening(known, options, marks)
                 return known
             backend = self._open_backend()
             if known is not None and not read_only:
@@ -234,16 +244,30 @@ class Wal(Generic[Payload]):
             raise RegionClosedError("the write-ahead log is not open", hint="open it in an `async with` block")
         return self._backend
 
-    async def _check_repeated_opening(self, known: Region[Payload], options: OpenOptions) -> None:
+    def _marks_of(self, region: int) -> dict[int, int]:
+        """Return each table's last marked sequence, if the region is open."""
+        meta = self._metas.get(region)
+        return {} if meta is None else {table: each.last_flushed for table, each in meta.tables.items()}
+
+    async def _check_repeated_opening(
+        self, known: Region[Payload], options: OpenOptions, marks: Mapping[int, int]
+    ) -> None:
+        """Check the options against a region whose engine keeps writing, flushing and marking.
+
+        So `flushed` must be between the `marks` from before it was read, and the sequences from after that.
+        """
         region = known.region
         if not options.skip_offsets <= self._skip_offsets[region]:
             raise ValueError(f"region {region} must be closed before skip_offsets can apply; call close_region")
         flushed = await read_flushed(options.flushed)
-        for table, sequence in flushed.items():
-            if await known.sequence_num(table) < sequence:
-                raise ValueError(f"region {region} must be closed before flushed can apply; call close_region")
+        meta = self._metas[region]
+        if meta.lacking(flushed):
+            if not await _is_still_owned(known):
+                raise overtaken(region)
+            raise ValueError(f"region {region} must be closed before flushed can apply; call close_region")
         if not options.is_loss_accepted:
-            check_marks_are_flushed(self._metas[region], flushed)
+            behind = {table: sequence for table, sequence in flushed.items() if sequence < marks.get(table, 0)}
+            check_marks_are_flushed(meta, behind)
 
     async def _release(self, region: int) -> None:
         found = self._regions.pop(region, None)

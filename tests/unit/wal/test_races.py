@@ -4,7 +4,7 @@ import pytest
 
 from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.errors import UnavailableError
-from exactlog.wal import Wal, WriteOutcomeUnknownError
+from exactlog.wal import RegionFenced, Wal, WriteOutcomeUnknownError
 from tests.unit.wal.failing_backend import FailingBackend
 
 
@@ -66,3 +66,46 @@ async def test_flush_that_a_drop_overtakes_can_still_mark(region):
     await region.drop_table(7)
     await region.mark_deleted(7, 1)
     assert (await region.stats()).tables[0].marked_up_to == 2
+
+
+def after_next(backend, method, interruption):
+    """Await `interruption()` between the next call of a backend's method and its return."""
+    original = getattr(backend, method)
+
+    async def interrupted(*arguments):
+        setattr(backend, method, original)
+        result = await original(*arguments)
+        await interruption()
+        return result
+
+    setattr(backend, method, interrupted)
+
+
+async def test_repeated_opening_ignores_marks_that_are_newer_than_flushed(backend, wal, region):
+    async def read_files():
+        await region.mark_deleted(7, 1)
+        return {7: 0}
+
+    await region.write(7, [b"a", b"b"])
+    assert await wal.open_region(1, flushed=read_files) is region
+    after_next(backend, "delete_before", lambda: region.mark_deleted(7, 2))
+    assert await wal.open_region(1, flushed={7: 1}) is region
+
+
+@pytest.mark.parametrize("is_repeated", [True, False])
+async def test_opening_that_sees_its_successors_flush_is_fenced(wal, other, is_repeated):
+    async def read_files():
+        return {7: await (await other.open_region(1)).write(7, [b"a"])}
+
+    if is_repeated:
+        await wal.open_region(1, create=True)
+    with pytest.raises(RegionFenced):
+        await wal.open_region(1, create=True, flushed=read_files)
+
+
+async def test_concurrent_creation_reports_no_lost_snapshots(backend, wal, other):
+    async def create_and_write():
+        await (await other.open_region(1, create=True)).write(7, [b"a"])
+
+    after_next(backend, "list_topics", create_and_write)
+    assert await (await wal.open_region(1, create=True)).sequence_num(7) == 1
