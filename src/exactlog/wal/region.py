@@ -12,7 +12,7 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.wal.bounds import Bound, Max, Min, resolve_bounds
 from exactlog.core.wal.cleaning import Cleaning, decide_cleaning, snapshot_is_due
-from exactlog.core.wal.errors import RegionClosedError, RegionReadOnlyError
+from exactlog.core.wal.errors import RegionReadOnlyError
 from exactlog.core.wal.limits import MARK_SNAPSHOT_DELAY_S, SCAN_BATCH_ENTRIES, SEQUENCE_MAX, TABLE_MAX
 from exactlog.core.wal.region_topics import RegionTopics
 from exactlog.core.wal.table_meta import TableMeta
@@ -23,7 +23,7 @@ from exactlog.wal.log_check import LogCheck
 from exactlog.wal.ports import PayloadCodec, WalBackend
 from exactlog.wal.region_opening import OpenedRegion
 from exactlog.wal.region_reader import RegionReader, check_batch_size
-from exactlog.wal.region_writer import RegionWriter
+from exactlog.wal.region_writer import RegionWriter, closed
 from exactlog.wal.write_queue import WriteQueue
 
 _log = logging.getLogger(__name__)
@@ -53,6 +53,7 @@ class Region(Generic[Payload]):
         self._replayed_count = opened.replayed_count
         self._writer: RegionWriter | None = None
         self._is_closed = False
+        self._closing = asyncio.Lock()
         self._saving_marks: asyncio.Task[None] | None = None
         self._unfinished_drops: set[int] = set()
         self._applier = Applier(topics.region)
@@ -273,7 +274,7 @@ class Region(Generic[Payload]):
         writer.marks_since += 1
         if durable:
             await writer.write_snapshot()
-        elif self._saving_marks is None or self._saving_marks.done():
+        elif not self._is_closed and (self._saving_marks is None or self._saving_marks.done()):
             self._saving_marks = asyncio.create_task(self._save_marks(writer))
 
     async def _save_marks(self, writer: RegionWriter) -> None:
@@ -360,24 +361,34 @@ class Region(Generic[Payload]):
         )
 
     async def close(self) -> None:
-        """Finish pending writes, write a snapshot if anything changed, and release the region. This is idempotent."""
-        if self._is_closed:
+        """Finish pending writes, write a snapshot if anything changed, and release the region.
+
+        A repeated call waits for the first one, or completes it after a cancellation.
+        """
+        if self._is_closed and self._applier.is_caller_inside:  # the first call may be waiting for this caller
             return
         self._is_closed = True
         if self._writer is None:
             return
+        async with self._closing:
+            if not self._writer.is_closed:
+                await self._release(self._writer)
+        await self._applier.finish()  # a concurrent call may have resolved a write that was in doubt
+
+    async def _release(self, writer: RegionWriter) -> None:
         await self._queue.close()
         await self._applier.finish()
         if self._saving_marks is not None:
             await stop_task(self._saving_marks)
         try:
-            if self._writer.replayed_since or self._writer.marks_since:
-                await self._writer.write_snapshot()
+            if writer.replayed_since or writer.marks_since:
+                await writer.settle()
+                await self._applier.finish()  # the function of a write that was in doubt may mark too
+                await writer.write_snapshot()
         except ExactlogError as error:  # no data is lost; at worst, marked entries are replayed
             _log.log(self._level_of_lost_snapshot(), "region %s was closed without a snapshot: %s", self.region, error)
         finally:
-            await self._writer.close()
-        await self._applier.finish()  # the snapshot may have resolved a write that was in doubt
+            await writer.close()
 
     def _level_of_lost_snapshot(self) -> int:
         """Return the log level. A fenced owner cannot write a snapshot, which is normal in a handover."""
@@ -385,9 +396,7 @@ class Region(Generic[Payload]):
 
     def _check_open(self) -> None:
         if self._is_closed and not self._applier.is_caller_inside:  # a pending write's function may flush and mark
-            raise RegionClosedError(
-                f"region {self.region} is closed", region=self.region, hint="call open_region to open it again"
-            )
+            raise closed(self.region)
 
     def _owner(self) -> RegionWriter:
         self._check_open()

@@ -7,7 +7,7 @@ from contextlib import aclosing
 from functools import partial
 
 from exactlog.core.model.errors import ExactlogError, UnavailableError
-from exactlog.core.wal.errors import RegionFenced, WriteOutcomeUnknownError
+from exactlog.core.wal.errors import RegionClosedError, RegionFenced, WriteOutcomeUnknownError
 from exactlog.core.wal.log_entry_format import LogKey
 from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.core.wal.region_snapshot_format import encode_meta_key, encode_snapshot
@@ -36,6 +36,7 @@ class RegionWriter:
         replayed_since: the number of entries since the last snapshot.
         marks_since: the number of marks since the last snapshot.
         is_fenced: whether another owner has the region.
+        is_closed: whether the writer is released.
     """
 
     def __init__(
@@ -51,6 +52,7 @@ class RegionWriter:
         self.replayed_since = 0
         self.marks_since = 0
         self.is_fenced = False
+        self.is_closed = False
         self._log_check = log_check
         self._backend = backend
         self._topics = topics
@@ -115,6 +117,7 @@ class RegionWriter:
     async def close(self) -> None:
         """Release the writer after the current append."""
         async with self._lock:
+            self.is_closed = True
             await self._writer.close()
 
     # ---------------------------------------------------------------------------------------------------------
@@ -161,6 +164,8 @@ class RegionWriter:
 
     async def _settle(self) -> None:
         """Resolve an append with an unknown outcome, and confirm ownership after the writer's id was renewed."""
+        if self.is_closed:  # a write that was resolved now would be applied, and replayed by the next owner too
+            raise closed(self._topics.region)
         self.check_may_write()
         keys = self._unsettled
         if keys is not None:
@@ -229,3 +234,8 @@ class RegionWriter:
             region=self._topics.region,
             hint="close the region here, or open it again to take it back, which fences the other owner",
         )
+
+
+def closed(region: int) -> RegionClosedError:
+    """Return the error for a call of a closed region."""
+    return RegionClosedError(f"region {region} is closed", region=region, hint="call open_region to open it again")

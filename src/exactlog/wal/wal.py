@@ -270,15 +270,19 @@ class Wal(Generic[Payload]):
             check_marks_are_flushed(meta, behind)
 
     async def _release(self, region: int) -> None:
-        found = self._regions.pop(region, None)
-        self._metas.pop(region, None)
-        cleaner = self._cleaners.pop(region, None)
+        """Close a region. It stays listed after a cancellation, so that the next opening waits for its writes."""
+        found = self._regions.get(region)
+        if found is None:
+            return
+        cleaner = self._cleaners.get(region)
         if cleaner is not None:
             cleaner.cancel()
+        await found.close()
+        if cleaner is not None:
             await asyncio.wait([cleaner])
-        if found is not None:
-            await found.close()
-            self._acknowledged[region] = found.sequences_before_change()
+            del self._cleaners[region]
+        del self._regions[region], self._metas[region]
+        self._acknowledged[region] = found.sequences_before_change()
 
     def _start_cleaner(self, region: Region[Payload]) -> None:
         if self._clean_interval_s is not None:
@@ -317,7 +321,7 @@ async def _clean_periodically(region: Region[Any], interval_s: float) -> None:
         await asyncio.sleep(interval_s)
         try:
             await region.clean()
-        except RegionFenced as error:
+        except (RegionFenced, RegionClosedError) as error:
             _log.info("%s", error)
         except ExactlogError as error:
             _log.warning("region %s was not cleaned: %s", region.region, error)

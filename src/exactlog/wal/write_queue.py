@@ -6,11 +6,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from exactlog.core.model.errors import ExactlogError
-from exactlog.core.wal.errors import RegionClosedError, WalError
+from exactlog.core.wal.errors import WalError
 from exactlog.core.wal.limits import PENDING_BYTES_MAX, WRITE_GROUP_BYTES_MAX, WRITE_GROUP_CALLS_MAX
 from exactlog.core.wal.write_batches import AssignedGroup, WriteBatch
 from exactlog.wal.applier import Applier, Written
-from exactlog.wal.region_writer import RegionWriter
+from exactlog.wal.region_writer import RegionWriter, closed
 
 
 class _Call:
@@ -51,7 +51,7 @@ class WriteQueue:
             self._group_ended.clear()
             await self._group_ended.wait()
         if self._is_closed:
-            raise RegionClosedError(f"region {self._region} is closed", region=self._region)
+            raise closed(self._region)
         self._writer.check_may_write()
         call = _Call(batch, asyncio.get_running_loop().create_future(), apply)
         self._calls.append(call)

@@ -61,15 +61,12 @@ async def written(opened):
             if number == 3:
                 await region.write_snapshot()
             await region.write_batch({3: [b"%d" % number] * 3, 4 + number % 2: [b"other"] * 2})
-        region._is_closed = True  # as after a kill, no final snapshot is written
+        region._writer.is_closed = True  # as after a kill, no final snapshot is written
         return await told(region)
 
 
 async def told(region):
-    region._is_closed = False
-    entries = [(entry.table, entry.sequence, entry.payload, entry.offset) async for entry in region.scan()]
-    region._is_closed = True
-    return entries
+    return [(entry.table, entry.sequence, entry.payload, entry.offset) async for entry in region.scan()]
 
 
 async def batches(opened, topic):
@@ -171,7 +168,6 @@ async def test_corruption_in_an_open_region_is_reported_and_can_be_cleaned_away(
         with pytest.raises(UnreadableRecordError, match=r"region 1.*offset 0 to 0") as rejected:
             await told(region)
         assert rejected.value.offset == 0
-        region._is_closed = False
         with contextlib.suppress(UnreadableRecordError):
             assert [entry.sequence async for entry in region.read(3)] == []
         await region.mark_deleted(3, 1)

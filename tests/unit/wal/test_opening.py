@@ -270,7 +270,7 @@ async def test_trim_past_the_snapshot_reports_the_lost_entries(backend):
     async with opened(backend) as wal:
         region = await wal.open_region(1)
         await region.write(3, [b"c", b"d", b"e"])
-        region._is_closed = True  # as after a crash, no snapshot is written
+        region._writer.is_closed = True  # as after a crash, no snapshot is written
     await backend.delete_before(DATA, 4)
 
     async with opened(backend) as wal:

@@ -1,10 +1,12 @@
 """Each test forces one order of two concurrent calls of a region."""
 
+import asyncio
+
 import pytest
 
 from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.errors import UnavailableError
-from exactlog.wal import RegionFenced, Wal, WriteOutcomeUnknownError
+from exactlog.wal import RegionClosedError, RegionFenced, Wal, WriteOutcomeUnknownError
 from tests.unit.wal.failing_backend import FailingBackend
 
 
@@ -109,3 +111,34 @@ async def test_concurrent_creation_reports_no_lost_snapshots(backend, wal, other
 
     after_next(backend, "list_topics", create_and_write)
     assert await (await wal.open_region(1, create=True)).sequence_num(7) == 1
+
+
+@pytest.mark.parametrize("is_cancelled", [True, False])
+async def test_opening_waits_for_the_functions_of_an_unfinished_close(wal, region, is_cancelled):
+    applied = asyncio.Event()
+    writing = asyncio.create_task(region.write(7, [b"a"], apply=lambda _: applied.wait()))
+    closing = asyncio.create_task(wal.close_region(1) if is_cancelled else region.close())
+    await asyncio.sleep(0)
+    if is_cancelled:
+        closing.cancel()
+    asyncio.get_running_loop().call_later(0.05, applied.set)
+    reopened = await wal.open_region(1)
+    assert applied.is_set()
+    assert await writing == await reopened.sequence_num(7) == 1
+
+
+async def test_cleaning_that_a_close_overtakes_applies_no_write(backend, region):
+    applied = []
+    await region.mark_deleted(7, await region.write(7, [b"a"]), durable=True)
+    await write_in_doubt(backend, region, apply=applied.append)
+    after_next(backend, "bounds", region.close)
+    with pytest.raises(RegionClosedError):
+        await region.clean()
+    assert applied == []
+
+
+async def test_close_saves_the_mark_of_a_write_that_was_in_doubt(backend, region, other):
+    await region.write(7, [b"a"])
+    await write_in_doubt(backend, region, apply=lambda sequence: region.mark_deleted(7, sequence))
+    await region.close()
+    assert (await (await other.open_region(1)).stats()).pin is None

@@ -101,7 +101,7 @@ async def test_broker_killed_during_writes_loses_no_acknowledged_write(exactlog_
             await asyncio.to_thread(broker.restart)
         is_over.set()
         await asyncio.gather(*writers)
-        region._is_closed = True  # as after a crash, no snapshot is written
+        region._writer.is_closed = True  # as after a crash, no snapshot is written
 
     async with Wal.open(url) as wal:
         region = await wal.open_region(1)

@@ -207,7 +207,7 @@ async def test_recovery_reads_only_records_after_the_snapshot(backend, wal):
         record = (encode_log_key(key), b"\x00") if offset >= 64 else (None, None)
         assert backend.put(DATA, *record) == offset
     backend.put(META, encode_meta_key(1), encode_snapshot(SNAPSHOT))
-    filler._is_closed = True  # it must not write its own snapshot
+    filler._writer.is_closed = True  # it must not write its own snapshot
     async with Wal.open(backend, namespace="ts") as again:
         region = await again.open_region(1)
 
@@ -389,7 +389,7 @@ async def test_clean_deletes_nothing_if_its_snapshot_fails(backend):
             await region.clean()
         assert (await backend.bounds(DATA)).start == 0
         failing.is_dead = True
-        region._is_closed = True
+        region._writer.is_closed = True
 
     async with opened(backend) as wal:
         assert await sequences(await wal.open_region(1)) == list(range(1, 11))
@@ -400,7 +400,7 @@ async def test_mark_lost_in_a_crash_can_be_set_again(backend):
     async with opened(backend) as wal:
         region = await wal.open_region(1, create=True)
         await region.write(3, [b"x"] * 10)
-        region._is_closed = True  # a crash between the flush and the mark
+        region._writer.is_closed = True  # a crash between the flush and the mark
     async with opened(backend) as wal:
         region = await wal.open_region(1)
         await region.mark_deleted(3, 10)
