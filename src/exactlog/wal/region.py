@@ -347,14 +347,15 @@ class Region(Generic[Payload]):
         """Return the region's state, including the table that prevents its log from being trimmed."""
         self._check_open()
         bounds = await self._backend.bounds(self._topics.data)
+        end = max(bounds.end, self._meta.high_watermark)  # the tables include the writes since the request
         pin = self._meta.pin()
         return RegionStats(
             region=self.region,
             tables=tuple(_table_stats(self._meta.tables[table]) for table in sorted(self._meta.tables)),
             log_start=bounds.start,
-            end=bounds.end,
+            end=end,
             pin=pin,
-            pinned_offsets=0 if pin is None else bounds.end - pin.offset,
+            pinned_offsets=0 if pin is None else end - pin.offset,
             reader_offsets=self._reader.reader_offsets,
             replay_count=self._replayed_count if self._writer is None else self._writer.replayed_since,
             findings=self.findings,

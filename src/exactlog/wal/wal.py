@@ -235,7 +235,11 @@ class Wal(Generic[Payload]):
     async def stats(self) -> list[RegionStats]:
         """Return the statistics of all open regions."""
         self._open_backend()
-        return [await self._regions[region].stats() for region in sorted(self._regions)]
+        found = []
+        for _, region in sorted(self._regions.items()):
+            with contextlib.suppress(RegionClosedError):  # it is no longer one of the open regions
+                found.append(await region.stats())
+        return found
 
     # ---------------------------------------------------------------------------------------------------------
 

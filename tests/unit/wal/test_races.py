@@ -142,3 +142,15 @@ async def test_close_saves_the_mark_of_a_write_that_was_in_doubt(backend, region
     await write_in_doubt(backend, region, apply=lambda sequence: region.mark_deleted(7, sequence))
     await region.close()
     assert (await (await other.open_region(1)).stats()).pin is None
+
+
+async def test_stats_include_a_concurrent_write_in_the_end(backend, region):
+    after_next(backend, "bounds", lambda: region.write(7, [b"a", b"b"]))
+    stats = await region.stats()
+    assert (stats.end, stats.pinned_offsets) == (2, 2)
+
+
+async def test_stats_omit_a_region_that_closes_meanwhile(backend, wal, region):
+    await wal.open_region(2, create=True)
+    after_next(backend, "bounds", lambda: wal.close_region(2))
+    assert [stats.region for stats in await wal.stats()] == [region.region]
