@@ -268,12 +268,14 @@ class RegionOpening:
         self._is_changed = bool(options.skip_offsets - recovery.meta.skipped_offsets) or plan.missing_from is not None
         recovery.meta.skipped_offsets |= {offset for offset in options.skip_offsets if offset < bounds.end}
         reject = reject_unless_skipped(self._topics.region, recovery.meta.skipped_offsets)
+        # The snapshot can be newer than the bounds. In its smaller form, only the replay finds its entries' offsets.
+        end = max(bounds.stable_end, min(recovery.meta.high_watermark, history.end_offset))
 
         def on_damage(found: DamagedRecordsError) -> None:
             reject(found)
-            recovery.replay_damage(found.offset, min(found.next_offset, bounds.stable_end))
+            recovery.replay_damage(found.offset, min(found.next_offset, end))
 
-        lists = readable_records(self._backend, topic, plan.start, bounds.stable_end, on_damage=on_damage)
+        lists = readable_records(self._backend, topic, plan.start, end, on_damage=on_damage)
         async for records in lists:
             for record in records:
                 recovery.replay(record.offset, record.key, record.value)

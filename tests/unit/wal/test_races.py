@@ -4,9 +4,10 @@ import asyncio
 
 import pytest
 
+from exactlog.core.wal.limits import SNAPSHOT_RUNS_MAX
 from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.errors import UnavailableError
-from exactlog.wal import RegionClosedError, RegionFenced, Wal, WriteOutcomeUnknownError
+from exactlog.wal import Included, RegionClosedError, RegionFenced, Wal, WriteOutcomeUnknownError
 from tests.unit.wal.failing_backend import FailingBackend
 
 
@@ -154,3 +155,16 @@ async def test_stats_omit_a_region_that_closes_meanwhile(backend, wal, region):
     await wal.open_region(2, create=True)
     after_next(backend, "bounds", lambda: wal.close_region(2))
     assert [stats.region for stats in await wal.stats()] == [region.region]
+
+
+async def test_read_only_opening_reads_every_entry_of_a_newer_snapshot_without_offsets(backend, wal, other):
+    async def write_and_snapshot():
+        await asyncio.gather(*(owner.write_batch(dict.fromkeys(range(100), (b"a",))) for _ in range(last)))
+        await owner.write_snapshot()
+
+    last = SNAPSHOT_RUNS_MAX // 100 + 1
+    owner = await other.open_region(1, create=True)
+    after_next(backend, "bounds", write_and_snapshot)
+    reader = await wal.open_region(1, read_only=True)
+    assert await reader.sequence_num(7) == last
+    assert [entry.sequence async for entry in reader.read(7, Included(last))] == [last]
