@@ -16,6 +16,7 @@ from starlette.types import Message, Receive, Scope, Send
 
 from exactlog.broker.dispatch import LATENCY_BOUNDS_S
 from exactlog.broker.services import BrokerServices
+from exactlog.broker.state.fetch_budget import Hold
 from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.metrics import Counter, Histogram, report_limit
@@ -30,11 +31,12 @@ from exactlog.http.console import pages
 from exactlog.http.console.rendering import error_page
 from exactlog.http.exchange import ClientGoneError, Exchange, Handler, ServerState, problem_response
 from exactlog.http.guard import SECURITY_HEADERS, check_host, check_origin
-from exactlog.http.limits import REQUESTS_IN_FLIGHT_MAX, STREAMS_MAX
+from exactlog.http.limits import RECORD_BYTES_PER_READ_MIN, REQUESTS_IN_FLIGHT_MAX, STREAMS_MAX
 from exactlog.http.local_connection import LocalBroker
 from exactlog.http.pacing import Pacer
 from exactlog.http.problems import ProblemError, as_problem, unavailable
 from exactlog.http.registry import serving as registry
+from exactlog.http.sending import send_body
 from exactlog.http.trends import Trends
 from exactlog.network.connection import Peer
 from exactlog.storage.fs.filesystem import Filesystem
@@ -75,7 +77,8 @@ class Application:
 
     def caller(self, peer: Peer) -> Caller:
         """Return access to the broker for the client at `peer`."""
-        return Caller(self._services, self._broker, self._filesystem, peer)
+        hold = Hold(self._services.fetch_budget, bytes_min=RECORD_BYTES_PER_READ_MIN)
+        return Caller(self._services, self._broker, self._filesystem, peer, hold)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle one request."""
@@ -89,7 +92,9 @@ class Application:
             if message["type"] == "http.response.start":
                 status = message["status"]
                 message["headers"] = [*message["headers"], *SECURITY_HEADERS, *cors_headers]
-            await send(message)
+                await send(message)
+            else:
+                await send_body(message, caller.hold, scope=scope, receive=receive, send=send)
 
         caller = self.caller(Peer(*(scope["client"] or ("unknown", 0))))
         exchange = Exchange(self.state, caller, scope, headers, receive, send_secured)
@@ -116,6 +121,7 @@ class Application:
             if not self._broker.is_closed:
                 raise
         finally:
+            caller.hold.release()
             self.state.requests_in_flight -= 1
             self.state.body_bytes_in_flight -= exchange.body_bytes
             if status:

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from exactlog.broker.security.audit import HTTP
 from exactlog.broker.services import BrokerServices
+from exactlog.broker.state.fetch_budget import Hold
 from exactlog.broker.topics.partition_lookup import OPENING_WAIT_S, closed_partitions, offline_reason
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.client.ports import Client, ClientSettings
@@ -32,13 +33,15 @@ class Caller(Struct, frozen=True):
     """The broker, as the HTTP client at `peer` may use it.
 
     Changes are Kafka requests, which the broker's handlers authorize. Reads use the committed state directly, because
-    the Kafka protocol has no versions, and are authorized here with the same operations.
+    the Kafka protocol has no versions, and are authorized here with the same operations. They count their records
+    in `hold`, which the application releases.
     """
 
     services: BrokerServices
     broker: LocalBroker
     filesystem: Filesystem
     peer: Peer
+    hold: Hold
     identity: Identity = Identity()
 
     def as_broker(self) -> "Caller":

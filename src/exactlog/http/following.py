@@ -48,7 +48,7 @@ async def poll(
     waits, now = exchange.server.waits, asyncio.get_running_loop().time
     while True:
         await publish(log)
-        page = await read_page(log, start, isolation=isolation, limit=limit)
+        page = await read_page(log, start, isolation=isolation, limit=limit, hold=exchange.caller.hold)
         _check_may_read(exchange, log)
         if page.found or now() >= deadline or waits.is_stopping:
             return page
@@ -64,7 +64,14 @@ async def stream(exchange: Exchange, log: PartitionLog, start: ReadPosition, iso
     client falls behind in the log instead of using memory.
     """
     waits, send = exchange.server.waits, exchange.send
-    read = partial(read_page, log, isolation=isolation, limit=_EVENTS_PER_WRITE_MAX, bytes_max=_BYTES_PER_WRITE_MAX)
+    read = partial(
+        read_page,
+        log,
+        isolation=isolation,
+        limit=_EVENTS_PER_WRITE_MAX,
+        hold=exchange.caller.hold,
+        bytes_max=_BYTES_PER_WRITE_MAX,
+    )
     page = await read(resume_offset(log, start))  # can still fail with a status
     await send({"type": "http.response.start", "status": 200, "headers": _STREAM_HEADERS})
     events = _Events(exchange.caller, log, start)
@@ -72,7 +79,9 @@ async def stream(exchange: Exchange, log: PartitionLog, start: ReadPosition, iso
     content, last = b"id: %b\n\n" % print_event_id(start).encode() + await events.encode(page), b""
     try:
         while not waits.is_stopping and exchange.scope["method"] != "HEAD":
+            page.found.clear()  # the budget counts only the content from here on, and only until it is sent
             await send({"type": "http.response.body", "body": content or b":\n\n", "more_body": True})
+            del content
             if readable_end(log, isolation) <= page.next_offset and log.failure is None:
                 await waits.changed(log, _HEARTBEAT_S)
             else:

@@ -28,6 +28,7 @@ from exactlog.http.limits import HEAD_BYTES_MAX, IDLE_TIMEOUT_S, RECEIVE_TIMEOUT
 from exactlog.http.local_connection import LocalBroker
 from exactlog.http.problems import MEDIA_TYPE, RETRY_AFTER_S, ProblemError, invalid, outcome_unknown, unavailable
 from exactlog.http.registry import serving as registry
+from exactlog.http.sending import IS_CLOSING
 from exactlog.network.connection import Peer
 from exactlog.network.server import LISTEN_BACKLOG, bind
 from exactlog.network.tls import Certificates, TlsLayer
@@ -159,6 +160,7 @@ class _Protocol(HttpToolsProtocol):
 
     def connection_made(self, transport: Any) -> None:  # noqa: ANN401  uvicorn narrows the type
         super().connection_made(transport)
+        self.app_state[IS_CLOSING] = transport.is_closing
         if self._broker.is_closed:  # the connection was accepted just before `abort`, which did not see it
             transport.abort()
         elif len(self.connections) > self._connections_max:

@@ -33,6 +33,7 @@ _DEFERRED_BYTES: Final = 128  # too many request bytes are deferred in the handl
 _ORDER: Final = 256  # the next frame must wait until all earlier ones have their responses
 
 _WRITE_THRESHOLD_BYTES: Final = 1024 * 1024  # write immediately when this many response bytes are ready
+_LARGE_WRITE_BYTES: Final = 64 * 1024  # from this size, a write counts in full until it is freed
 _HANDLER_FAILED: Final = "connection %d from %s closed: its handler failed"
 
 
@@ -161,6 +162,7 @@ class Connection(asyncio.BufferedProtocol):
         "_is_reading",
         "_is_revoked",
         "_kinds_in_flight",
+        "_large_writes",
         "_login",
         "_login_deadline_ms",
         "_outgoing",
@@ -175,6 +177,7 @@ class Connection(asyncio.BufferedProtocol):
         "_unsent_bytes",
         "_unsent_bytes_max",
         "_unwritten_bytes",
+        "_written_bytes",
         "client_software",
         "has_follower_reads",
         "has_token",
@@ -219,6 +222,8 @@ class Connection(asyncio.BufferedProtocol):
             _WRITE_THRESHOLD_BYTES, owner.limits.pending_bytes_max
         )  # threshold for `_write_backlog`
         self._unwritten_bytes = 0  # size of the transport's write buffer at the last `expire`
+        self._written_bytes = 0  # all bytes ever passed to the transport
+        self._large_writes: list[tuple[int, int]] = []  # the start and end, within those, of each that is not freed
         self._deferred_bytes = 0
         self._pauses = 0
         self._reason = ""  # why the connection is closing
@@ -233,8 +238,13 @@ class Connection(asyncio.BufferedProtocol):
 
     @property
     def pending_bytes(self) -> int:
-        """The response bytes that have not yet been sent to the peer."""
-        return self._unsent_bytes + (self._transport.get_write_buffer_size() if self._transport else 0)
+        """The memory of unfinished responses. The transport keeps a whole write until it has sent the last byte."""
+        if self._transport is None:
+            return self._unsent_bytes
+        if not self._has_turn:
+            self._forget_sent_writes()
+        kept_bytes = self._written_bytes - self._large_writes[0][0] if self._large_writes else 0
+        return self._unsent_bytes + max(kept_bytes, self._transport.get_write_buffer_size())
 
     def require_login(self, login: Login | None, *, timeout_ms: int, frame_bytes_max: int) -> None:
         """Limit a new connection's frames and lifetime until `authenticate`. `login` is None if TLS alone decides."""
@@ -303,6 +313,8 @@ class Connection(asyncio.BufferedProtocol):
     def response_ready(self, size: int) -> None:
         """Record that a frame has its response. `size` includes the size prefix."""
         self._unsent_bytes += size
+        if size >= _LARGE_WRITE_BYTES and not (self.is_noted_unwritten or self.is_closing):
+            self._owner.note_unwritten(self)  # one append can complete many fetches before any of them is written
         if not (self._has_turn or self._is_parsing) and self._replies and self._replies[0].parts is not None:
             self._schedule()
         if self._unsent_bytes >= self._unsent_bytes_max:
@@ -371,6 +383,7 @@ class Connection(asyncio.BufferedProtocol):
     def take_turn(self) -> None:
         """Write the responses that are ready, then resume reading if no reason to pause remains."""
         self._has_turn = False
+        self._forget_sent_writes()
         self._flush()
         if self._owner.is_reading_paused:
             self._pause_server_wide()
@@ -525,10 +538,20 @@ class Connection(asyncio.BufferedProtocol):
         self._unsent_bytes -= byte_count
         if transport.is_closing():
             return
+        self._written_bytes += byte_count
+        if byte_count >= _LARGE_WRITE_BYTES:
+            self._large_writes.append((self._written_bytes - byte_count, self._written_bytes))
+            self._schedule()  # it counts until that turn, because uvloop frees even a sent write only then
         write_parts(transport, parts, byte_count=byte_count, is_vectored=self._owner.is_vectored)
         self._owner.metrics.bytes_sent.value += byte_count
         if not self.is_noted_unwritten:
             self._owner.note_unwritten(self)
+
+    def _forget_sent_writes(self) -> None:
+        if self._large_writes and self._transport is not None:
+            sent_bytes = self._written_bytes - self._transport.get_write_buffer_size()
+            while self._large_writes and self._large_writes[0][1] <= sent_bytes:
+                del self._large_writes[0]
 
     def _flush(self) -> None:
         """Write the responses that are ready, then clear the pause reasons that no longer apply."""

@@ -28,7 +28,7 @@ class NetworkMetrics:
             f"{_PREFIX}_reading_paused_total", "Times a connection's reading paused."
         )
         registry.gauge(f"{_PREFIX}_connection_count", "Connections open now.", read=read_connection_count)
-        registry.gauge(f"{_PREFIX}_pending_bytes", "Response bytes not yet sent to clients.", read=read_pending_bytes)
+        registry.gauge(f"{_PREFIX}_pending_bytes", "Bytes of responses not yet fully sent.", read=read_pending_bytes)
 
     def connections_closed(self, reason: str) -> Counter:
         """Return the counter of connections closed for this reason."""

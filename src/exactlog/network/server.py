@@ -72,7 +72,7 @@ class TcpServer:
 
     @property
     def pending_bytes(self) -> int:
-        """The response bytes not yet sent to peers, over all connections."""
+        """The memory of the responses that are not completely sent, over all connections."""
         total = 0
         for connection in tuple(self._unwritten):
             pending_bytes = connection.pending_bytes

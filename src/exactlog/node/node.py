@@ -625,6 +625,11 @@ class _Parts:
             "Memory of the records that were read in advance for lagging consumers.",
             read=lambda: budget.prefetches.size_bytes,
         )
+        self._node.metrics_registry.gauge(
+            "exactlog_fetch_in_flight_bytes",
+            "Memory that is held for Kafka and HTTP readers, and counts against fetch.bytes.in.flight.max.",
+            read=lambda: budget.used_bytes,
+        )
         return budget
 
     def _assemble_services(self, leader_epoch: int) -> BrokerServices:

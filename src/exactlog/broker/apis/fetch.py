@@ -51,6 +51,7 @@ from exactlog.broker.handling.leader_epochs import leader_epoch_error
 from exactlog.broker.rejection import Rejection, reject
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
+from exactlog.broker.state.fetch_budget import Hold
 from exactlog.broker.state.fetch_sessions import FetchScope, Partition, Read, needs_attention
 from exactlog.broker.state.idle_partitions import Watched
 from exactlog.broker.topics.partition_lookup import find_partition, open_partitions
@@ -322,12 +323,19 @@ class _Fetch:
 
         That `_read` still decides the response. If a partition has changed since, it reads the page cache again.
         """
-        self.bytes_max = self.context.broker.fetch_budget.clip(self.bytes_max)
+        hold = Hold(self.context.broker.fetch_budget)
+        try:
+            await self._read_each_ahead(unread, hold)
+        finally:
+            hold.release_after_task()
+
+    async def _read_each_ahead(self, unread: list[tuple[PartitionLog, FetchPartition]], hold: Hold) -> None:
         self.batches_left = VERIFIED_PER_TURN_MAX
         reads = CachedReads()
         bytes_read = 0
         for number, (partition, part) in enumerate(unread, 1):
             size = await self._read_one_ahead(partition, part, reads, bytes_read)
+            hold.add(size)
             bytes_read += size
             if bytes_read >= self.bytes_max and bytes_read:
                 self.bytes_max = min(bytes_read, self.request.max_bytes)  # so `_read` keeps an oversized first batch
@@ -355,7 +363,8 @@ class _Fetch:
     def _attempt(
         self, partition: PartitionLog, part: FetchPartition, reads: CachedReads, bytes_read: int
     ) -> PartitionData | CacheMissError:
-        bytes_left = max(0, self.bytes_max - bytes_read)
+        bytes_left = self.context.broker.fetch_budget.clip(self.bytes_max - bytes_read)
+        self.bytes_max = bytes_read + bytes_left  # `_read` must not use later room for records that are not loaded
         try:
             with reads:
                 return self._read_partition(partition, part, bytes_left=bytes_left, is_first=bytes_read == 0)
@@ -366,6 +375,9 @@ class _Fetch:
         """Read all partitions within the byte limits of the request and the broker."""
         ahead, self.ahead, self.batches_left = self.ahead, {}, VERIFIED_PER_TURN_MAX
         bytes_left = self.context.broker.fetch_budget.clip(self.bytes_max)
+        if ahead:  # the budget has already admitted these records
+            bytes_ahead = sum(len(each.records or b"") for each in ahead.values())
+            bytes_left = max(bytes_left, min(bytes_ahead, self.bytes_max))
         bytes_read = 0
         is_urgent = False
         read: list[Read] = []

@@ -31,6 +31,7 @@ from exactlog.broker.handling.share_requests import (
 from exactlog.broker.handling.share_starts import deliverable_end, start_window
 from exactlog.broker.handling.turns import CHEAP_ENTRIES_PER_TURN, in_turns
 from exactlog.broker.request_context import RequestContext
+from exactlog.broker.state.fetch_budget import Hold
 from exactlog.broker.topics.partition_lookup import find_partition, open_partitions
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.group.share.window import Demand, ShareWindow, is_last_attempt
@@ -84,6 +85,7 @@ class _Fetch:
         )
         self._records_left = min(request.max_records, _RECORDS_MAX)
         self._bytes_left = request.max_bytes
+        self._hold = Hold(self._broker.fetch_budget)
         self._logs: dict[PartitionId, PartitionLog] = {}
         self._errors: dict[PartitionId, ErrorCode] = {}
         self._acquired: dict[PartitionId, tuple[Buffer, list[AcquiredRecords]]] = {}
@@ -92,6 +94,12 @@ class _Fetch:
 
     async def run(self) -> None:
         """Acquire records, and wait until the response may be sent."""
+        try:
+            await self._acquire_and_commit()
+        finally:
+            self._hold.release_after_task()
+
+    async def _acquire_and_commit(self) -> None:
         if self._member.is_open and self._records_left > 0 and self._bytes_left > 0:
             await self._for_each(self._member.session.partitions, self._prepare)
             await self._for_each(self._logs, self._acquire)
@@ -211,6 +219,7 @@ class _Fetch:
 
     def _add(self, partition_id: PartitionId, records: Buffer, acquired: list[AcquiredRecords]) -> None:
         self._acquired[partition_id] = (records, acquired)
+        self._hold.add(len(records))
         self._bytes_left -= len(records)
         for each in acquired:
             count = each.last_offset - each.first_offset + 1

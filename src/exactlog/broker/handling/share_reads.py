@@ -17,6 +17,7 @@ from exactlog.core.protocol.messages.share_fetch import AcquiredRecords
 from exactlog.core.record.batch_format import iter_headers
 from exactlog.storage.partition.committed_log import CommittedLog
 from exactlog.storage.segments.lookup import end_of_batch, verify_batches
+from exactlog.storage.segments.segment import slice_of
 
 _BATCHES_MAX: Final = 2_000  # per read; about 10 ms of the event loop
 
@@ -32,7 +33,7 @@ class ReadBatches(Struct, frozen=True):
         """Return the batches from the first acquired record to the last."""
         first = bisect_right(self.batches, acquired[0].first_offset, key=attrgetter("end"))
         last = bisect_right(self.batches, acquired[-1].last_offset, key=attrgetter("end"))
-        return memoryview(self.content)[self.positions[first] : self.positions[last + 1]]
+        return slice_of(self.content, self.positions[first], self.positions[last + 1])
 
 
 def read_for_share(

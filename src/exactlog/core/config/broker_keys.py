@@ -362,7 +362,7 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     )
     fetch_bytes_in_flight_max: Long = setting(
         limits.FETCH_BYTES_IN_FLIGHT_MAX,
-        "The maximum size of fetched data not yet sent, across all connections.",
+        "The memory for records on their way to all Kafka and HTTP readers. Beyond it, each read gets one batch.",
         Between(1),
     )
     open_files_max: int = setting(

@@ -18,6 +18,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from exactlog.broker.state.fetch_budget import Hold
 from exactlog.core.codec.compression import Compression
 from exactlog.core.log.positions import ReadPosition, check_continuity, check_position
 from exactlog.core.model.authorization import Operation
@@ -34,6 +35,7 @@ from exactlog.http.operations.log_scan import (
     batches_before,
     batches_from,
     header_at,
+    memory_of,
     records_of,
     size_of,
 )
@@ -48,7 +50,6 @@ from exactlog.storage.partition.partition_log import PartitionLog
 _CHUNK_BYTES: Final = 16 * 1024
 _RECORDS_PER_PAUSE: Final = 32
 _SEARCH_BYTES_PER_PAUSE: Final = 128 * 1024
-_RECORD_OBJECT_BYTES: Final = 200
 
 
 class TopicPage(Struct, frozen=True):
@@ -120,7 +121,7 @@ async def browse(
         for index, reader in enumerate(readers):
             await reader.seek(None if isinstance(start, Selection) else start.position(index), offset)
         unread = sum(reader.remaining for reader in readers)
-        found, is_cut_short = await _merge(readers, pacer, limit=limit, bytes_max=bytes_max)
+        found, is_cut_short = await _merge(readers, pacer, caller.hold, limit=limit, bytes_max=bytes_max)
     positions = []
     for reader in readers:
         await pacer.pause()
@@ -146,7 +147,7 @@ async def _logs(caller: Caller, name: str, partition: int | None) -> list[Partit
 
 
 async def _merge(
-    readers: list["_PartitionReader"], pacer: Pacer, *, limit: int, bytes_max: int
+    readers: list["_PartitionReader"], pacer: Pacer, hold: Hold, *, limit: int, bytes_max: int
 ) -> tuple[list[tuple[int, Found]], bool]:
     """Return the next matches of all partitions, and whether a limit of the search ended it."""
     heap = []
@@ -168,9 +169,13 @@ async def _merge(
             has_advanced = True
         elif has_advanced and (monotonic() >= deadline or held_bytes >= limits.SEARCH_BYTES_HELD_MAX):
             return found, True
+        elif found and not hold.clip(1):
+            break
         else:
-            await reader.load(limit - len(found))
-            held_bytes += sum(size_of(each.record) + _RECORD_OBJECT_BYTES for each in reader.matches)
+            await reader.load(limit - len(found), hold)
+            loaded_bytes = memory_of(reader.matches)
+            hold.add(loaded_bytes)
+            held_bytes += loaded_bytes
             has_advanced |= not reader.matches
         await pacer.pause()
         if reader.remaining:
@@ -270,8 +275,11 @@ class _PartitionReader:
             batches, self._loaded_to = batches_from(log, self._low, self._high, bytes_max=_CHUNK_BYTES)
         return batches
 
-    async def load(self, limit: int) -> None:
-        """Read the next chunk, and keep up to `limit` of its matches. A chunk without any is passed immediately."""
+    async def load(self, limit: int, hold: Hold) -> None:
+        """Read the next chunk, and keep up to `limit` of its matches. A chunk without any is passed immediately.
+
+        Matches after the first are kept only as far as the fetch budget allows.
+        """
         batches = await when_cached(self._read_chunk)
         if batches is None:
             return
@@ -286,6 +294,10 @@ class _PartitionReader:
                     break
         if not self.matches:
             self._move(self._loaded_to)
+        elif (excess := size - hold.clip(size)) > 0:
+            while excess > 0 and len(self.matches) > 1:
+                excess -= size_of(self.matches.pop().record)
+            self._loaded_to = self._past(self.matches[-1])
 
     async def _matches_in(self, batch: Batch, limit: int) -> deque[Record]:
         """Return the first `limit` unread matches of a batch, in the selected order."""

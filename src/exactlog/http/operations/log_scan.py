@@ -1,7 +1,7 @@
 """Scans a partition's committed log, and determines the outcome of each record's transaction."""
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final, Literal
 
 from msgspec import Struct
@@ -27,6 +27,7 @@ ALL_STATES: Final[frozenset[State]] = frozenset({"committed", "open", "aborted",
 DATA_STATES: Final[frozenset[State]] = frozenset({"committed", "open", "aborted"})
 COMMITTED_ONLY: Final[frozenset[State]] = frozenset({"committed"})
 
+RECORD_OBJECT_BYTES: Final = 200
 _CHUNK_BYTES: Final = 128 * 1024  # bounds the time for which one scan occupies the event loop
 
 
@@ -53,7 +54,20 @@ def size_of(record: Record) -> int:
     return len(record.key or b"") + len(record.value or b"") + headers
 
 
-def scan(log: PartitionLog, start: int, end: int, *, states: frozenset[State], limit: int) -> tuple[list[Found], int]:
+def memory_of(found: Iterable[Found]) -> int:
+    """Estimate the memory of decoded records."""
+    return sum(size_of(each.record) + RECORD_OBJECT_BYTES for each in found)
+
+
+def scan(
+    log: PartitionLog,
+    start: int,
+    end: int,
+    *,
+    states: frozenset[State],
+    limit: int,
+    bytes_max: int = RECORD_BYTES_PER_READ_MAX,
+) -> tuple[list[Found], int]:
     """Read one chunk from `start`, and return its records in the given states and the offset at which to continue.
 
     `end` is exclusive and must be a batch boundary above `start`, such as the last stable offset.
@@ -73,7 +87,7 @@ def scan(log: PartitionLog, start: int, end: int, *, states: frozenset[State], l
         for record in records_of(batch.header, decompress(batch.header.compression, batch.stored)):
             if record.offset < start:
                 continue
-            if len(found) >= limit or size >= RECORD_BYTES_PER_READ_MAX:
+            if len(found) >= limit or (found and size >= bytes_max):
                 return found, record.offset
             found.append(Found(record, batch.header, batch.state))
             size += size_of(record)

@@ -8,10 +8,19 @@ from typing import Final
 
 from msgspec import Struct
 
+from exactlog.broker.state.fetch_budget import Hold
 from exactlog.core.model.errors import NotFoundError
 from exactlog.http.limits import RECORD_BYTES_PER_READ_MAX, STREAMS_MAX
 from exactlog.http.models import Isolation
-from exactlog.http.operations.log_scan import ALL_STATES, COMMITTED_ONLY, DATA_STATES, Found, scan, size_of
+from exactlog.http.operations.log_scan import (
+    ALL_STATES,
+    COMMITTED_ONLY,
+    DATA_STATES,
+    RECORD_OBJECT_BYTES,
+    Found,
+    scan,
+    size_of,
+)
 from exactlog.http.problems import ProblemError, unavailable
 from exactlog.storage.fs.cached_reads import when_cached
 from exactlog.storage.partition.partition_log import DELETED, PartitionLog
@@ -129,9 +138,10 @@ async def read_page(
     *,
     isolation: Isolation,
     limit: int,
+    hold: Hold,
     bytes_max: int = RECORD_BYTES_PER_READ_MAX,
 ) -> Page:
-    """Read up to `limit` records from `start`.
+    """Read up to `limit` records from `start`. A full budget ends the page early, but never before a record.
 
     The version is taken first, so it never includes an offset above the end that the records were read to.
     """
@@ -142,12 +152,15 @@ async def read_page(
 
     def read_chunk() -> tuple[list[Found], int]:
         check_online(log)
-        return scan(log, position, end, states=STATES[isolation], limit=limit - len(found))
+        room = hold.clip(RECORD_BYTES_PER_READ_MAX)
+        return scan(log, position, end, states=STATES[isolation], limit=limit - len(found), bytes_max=room)
 
-    while position < end and len(found) < limit and size < bytes_max:
+    while position < end and len(found) < limit and (not found or hold.clip(bytes_max - size)):
         if position != start:
             await sleep(0)
         chunk, position = await when_cached(read_chunk)
         found += chunk
-        size += sum(size_of(each.record) for each in chunk)
+        chunk_bytes = sum(size_of(each.record) for each in chunk)
+        size += chunk_bytes
+        hold.add(chunk_bytes + RECORD_OBJECT_BYTES * len(chunk))
     return Page(found, position, version, end)

@@ -74,6 +74,7 @@ async def read_as_of(
     high_watermark = log.high_watermark
     has_tail = log.table.next_offset < high_watermark
     level = IsolationLevel[isolation.upper()]
+    bytes_max = caller.hold.reserve(RECORD_BYTES_PER_READ_MAX) if limit > 1 else 0
 
     def work() -> Page:
         reader = DirectoryReader(caller.filesystem)
@@ -82,19 +83,19 @@ async def read_as_of(
         else:
             view = reader.view_at(Path(log.directory), level, timestamp_ms, has_tail=has_tail)
         end = min(_end_of(view, skips_open=skips_open), high_watermark)
-        return _read_page(view, start, end, limit=limit, newest=newest)
+        return _read_page(view, start, end, limit=limit, bytes_max=bytes_max, newest=newest)
 
     with correcting_advice(log.directory):
         return await asyncio.to_thread(work)
 
 
-def _read_page(view: TableView, start: str, end: int, *, limit: int, newest: int) -> Page:
+def _read_page(view: TableView, start: str, end: int, *, limit: int, bytes_max: int, newest: int) -> Page:
     first = int({"start": view.start_offset, "end": end}.get(start, start))
     next_offset = max(first, end)
     found: list[Found] = []
     size = 0
     for stored in view.read_stored(first, end, include_control=False):
-        if len(found) == limit or size >= RECORD_BYTES_PER_READ_MAX:
+        if len(found) == limit or (found and size >= bytes_max):
             next_offset = stored.record.offset
             break
         is_published = stored.delta_version is not None and stored.delta_version <= newest
@@ -128,6 +129,7 @@ async def read_newest_as_of(
     """Return a version's last committed records below an offset, newest first, and whether older ones may exist."""
     end = (await read_as_of(caller, log, "end", isolation="read_committed", limit=1, version=version)).end_offset
     oldest = log.log_start_offset
+    bytes_max = caller.hold.reserve(bytes_max)
 
     def work() -> tuple[list[Found], bool]:
         table = TableReader(caller.filesystem, log.directory)

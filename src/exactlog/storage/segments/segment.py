@@ -235,7 +235,7 @@ class Segment:
         content = self._read_at(size, position)
         if position + size == end_position or size == first.size_bytes:
             return content
-        return memoryview(content)[: self._last_boundary(content, position)]
+        return slice_of(content, 0, self._last_boundary(content, position))
 
     def read_before(self, offset: int, *, bytes_max: int) -> tuple[Buffer, int]:
         """Read the last batches that start below `offset`: at least one, and otherwise about `bytes_max`.
@@ -494,6 +494,12 @@ class Segment:
         self.size, self._newest_batch, self._indexed_position = 0, None, None
         self.max_timestamp = self.data_max_timestamp = NO_TIMESTAMP
         self.on_appended(headers, 0)
+
+
+def slice_of(content: Buffer, start: int, end: int) -> Buffer:
+    """Return a part of a read. Less than half is copied, because a view keeps the whole read in memory."""
+    part = memoryview(content)[start:end]
+    return bytes(part) if 2 * len(part) < len(content) else part
 
 
 def _starts_at(content: bytes, offset: int) -> bool:
