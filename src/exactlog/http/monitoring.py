@@ -7,8 +7,8 @@ they cost nothing on the write path. They use the names of Kafka's JMX exporter 
 import logging
 import os
 import shutil
+from asyncio.tasks import sleep
 from collections import Counter as Totals
-from collections.abc import Iterable
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from starlette.responses import Response
@@ -16,21 +16,20 @@ from starlette.responses import Response
 from exactlog.broker.services import BrokerServices, Membership
 from exactlog.broker.topics.partition_lookup import offline_reason
 from exactlog.client.transactions import OPEN_STATES
-from exactlog.core.group.limits import is_sink_record
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.metrics import Histogram
 from exactlog.http.caller import Caller
 from exactlog.http.exchange import Exchange, json_response
-from exactlog.http.models import GroupDetail, Health
-from exactlog.http.operations.groups import describe_groups
+from exactlog.http.group_metrics import GroupMetrics, measure_groups, print_groups
+from exactlog.http.models import Health
 from exactlog.http.problems import unavailable
 from exactlog.http.scrape import Scrape
 from exactlog.storage.rate_limited_log import RateLimitedLog
 
 _scrape_errors = RateLimitedLog(logging.getLogger(__name__), logging.WARNING)
 
-_MEDIA_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+_HEADERS = [(b"content-type", b"text/plain; version=0.0.4; charset=utf-8")]
 
 
 async def live(_: Exchange) -> Response:
@@ -74,18 +73,30 @@ def health_notes(services: BrokerServices) -> list[str]:
     return notes
 
 
-async def metrics(exchange: Exchange) -> Response:
-    """Respond with all metrics in Prometheus's text format."""
-    caller = exchange.caller
-    caller.require(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
-    scrape = Scrape()
-    groups: list[GroupDetail] | None = None
+async def metrics(exchange: Exchange) -> None:
+    """Respond with all metrics in Prometheus's text format. The work ends if the client disconnects."""
+    exchange.caller.require(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
+    await exchange.unless_disconnected(_send_metrics(exchange))
+
+
+async def _send_metrics(exchange: Exchange) -> None:
+    caller, send = exchange.caller, exchange.send
+    groups: list[GroupMetrics] | None = None
     try:
-        groups = None if caller.services.is_follower else await describe_groups(caller)
+        groups = None if caller.services.is_follower else await measure_groups(caller)
     except (ExactlogError, OSError) as error:  # the other metrics matter most when something is broken
         _scrape_errors.log("groups", f"/metrics omits consumer groups: {error}")
-    scrape.gauge("exactlog_group_metrics_available", "1 if this scrape includes the groups.", groups is not None)
-    _add_groups(scrape, groups or ())
+    others = _print_others(caller, has_groups=groups is not None)
+    await send({"type": "http.response.start", "status": 200, "headers": _HEADERS})
+    for piece in print_groups(groups or ()):
+        await send({"type": "http.response.body", "body": piece, "more_body": True})
+        await sleep(0)
+    await send({"type": "http.response.body", "body": others})
+
+
+def _print_others(caller: Caller, *, has_groups: bool) -> bytes:
+    scrape = Scrape()
+    scrape.gauge("exactlog_group_metrics_available", "1 if this scrape includes the groups.", has_groups)
     _add_registry(scrape, caller.services)
     _add_broker(scrape, caller)
     if not caller.services.is_follower:  # its open partitions would be counted twice in sums over all members
@@ -95,7 +106,7 @@ async def metrics(exchange: Exchange) -> Response:
     registry = CollectorRegistry()
     registry.register(scrape)
     ProcessCollector(registry=registry)
-    return Response(generate_latest(registry), media_type=_MEDIA_TYPE)
+    return generate_latest(registry)
 
 
 def _add_registry(scrape: Scrape, services: BrokerServices) -> None:
@@ -191,33 +202,6 @@ def _add_partitions(scrape: Scrape, caller: Caller) -> None:
     for topic, count in records.items():
         scrape.counter(f"{prefix}_messagesin_total", "Records and markers appended.", count, topic=topic)
         scrape.counter(f"{prefix}_bytesin_total", "Bytes appended.", sizes[topic], topic=topic)
-
-
-def _add_groups(scrape: Scrape, groups: Iterable[GroupDetail]) -> None:
-    for group in groups:
-        if is_sink_record(group.group):  # A dashboard would compute a lag from its offset.
-            continue
-        scrape.gauge(
-            "kafka_consumergroup_members", "Members of the group.", len(group.members), consumergroup=group.group
-        )
-        for cause in ("rejected", "exhausted", "expired") if group.failed_jobs else ():
-            name, count = "exactlog_share_group_failed_total", getattr(group.failed_jobs, cause)
-            scrape.counter(
-                name, "Jobs that the share group did not accept.", count, consumergroup=group.group, cause=cause
-            )
-        sums: Totals[str] = Totals()
-        for offset in group.offsets:
-            labels = {"consumergroup": group.group, "topic": offset.topic, "partition": str(offset.partition)}
-            if offset.committed_offset is not None:
-                name = "kafka_consumergroup_current_offset"
-                scrape.gauge(name, "The committed offset.", offset.committed_offset, **labels)
-            if offset.unread is not None:
-                sums[offset.topic] += offset.unread
-                scrape.gauge("kafka_consumergroup_lag", "Committed records not yet read.", offset.unread, **labels)
-        for topic, lag in sums.items():
-            scrape.gauge(
-                "kafka_consumergroup_lag_sum", "Lag in the topic.", lag, consumergroup=group.group, topic=topic
-            )
 
 
 def _offline_count(services: BrokerServices) -> int:

@@ -86,7 +86,8 @@ async def page_of_groups(
 
     async def describe(some: Sequence[Group]) -> list[GroupDetail]:
         return await with_uncommitted(
-            caller, await groups.describe_groups(caller, some, topic=topic, wait_s=OPENING_WAIT_S)
+            caller,
+            await groups.describe_groups(caller, [each.group for each in some], topic=topic, wait_s=OPENING_WAIT_S),
         )
 
     found = [each for each in listed if name_matches(each.group, query.search)]

@@ -32,9 +32,11 @@ from exactlog.http.models import (
     ResetOffset,
     ResetResult,
 )
+from exactlog.http.operations.group_positions import group_positions
 from exactlog.http.operations.log_scan import count_committed
 from exactlog.http.problems import invalid
 from exactlog.http.times import parse_time
+from exactlog.storage.partition.partition_log import PartitionLog
 
 _BATCHES_PER_PARTITION_MAX: Final = LAG_BATCHES_MAX // 5  # scanned without yielding to the event loop
 
@@ -57,14 +59,14 @@ async def describe_group(caller: Caller, group_id: str, *, wait_s: float = OPENI
 
 
 async def describe_groups(
-    caller: Caller, groups: Iterable[Group] | None = None, *, topic: str | None = None, wait_s: float = OPENING_WAIT_S
+    caller: Caller, group_ids: Iterable[str], *, topic: str | None = None, wait_s: float = OPENING_WAIT_S
 ) -> list[GroupDetail]:
-    """Describe groups of `list_groups`, by default all of them. With `topic`, only its offsets are included."""
+    """Describe listed groups. With `topic`, only its offsets are included."""
     describer = _Describer(caller, await caller.client(), wait_s)
     described = []
-    for group in await list_groups(caller) if groups is None else groups:
+    for group_id in group_ids:
         try:
-            described.append(await describer.describe(group.group, topic))
+            described.append(await describer.describe(group_id, topic))
         except NotFoundError:
             pass  # it was deleted after the listing
         except KafkaError as error:
@@ -77,15 +79,16 @@ async def describe_groups(
 async def consumers_of(caller: Caller, topic: str) -> list[Group]:
     """Return the groups that have an offset or an assignment in a topic."""
     caller.topic(topic, Operation.DESCRIBE)
-    client, found = await caller.client(), []
+    committers = {
+        each.group for each in await group_positions(caller) if any(key.topic == topic for key in each.offsets)
+    }
+    found = []
     for group in await list_groups(caller):
-        keys = list(await client.list_committed_offsets(group.group))
-        if (group.state != EMPTY or group.type == "share") and not any(key.topic == topic for key in keys):
-            described = await describe_groups(caller, [group], topic=topic, wait_s=0)
-            keys = [TopicPartition(topic, offset.partition) for each in described for offset in each.offsets]
-        if any(key.topic == topic for key in keys):
+        if group.group in committers:
             found.append(group)
-        await sleep(0)
+        elif group.state != EMPTY or group.type == "share":
+            described = await describe_groups(caller, [group.group], topic=topic, wait_s=0)
+            found += [group for each in described if each.offsets]
     return found
 
 
@@ -144,6 +147,20 @@ def _total(counts: list[int | None]) -> int | None:
     return sum(filter(None, counts))
 
 
+class LagCounter:
+    """Counts unread records for one request, within its limit of batch headers."""
+
+    def __init__(self) -> None:
+        self.batches_left = LAG_BATCHES_MAX
+
+    def count(self, log: PartitionLog, offset: int) -> tuple[int, bool]:
+        """Return the committed records from an offset on, and whether that is exact instead of an upper bound."""
+        batches_max = min(self.batches_left, _BATCHES_PER_PARTITION_MAX)
+        unread, is_exact, scanned = count_committed(log, offset, batches_max=batches_max)
+        self.batches_left -= scanned
+        return unread, is_exact
+
+
 class _Describer:
     """Describes the groups of one request, which share budgets for opening partitions and counting lag."""
 
@@ -151,7 +168,7 @@ class _Describer:
         self._opening_deadline = monotonic() + wait_s
         self._caller = caller
         self._client = client
-        self._batches_left = LAG_BATCHES_MAX
+        self._lags = LagCounter()
 
     async def describe(self, group_id: str, topic: str | None = None) -> GroupDetail:
         group = await self._client.describe_group(group_id)
@@ -202,10 +219,8 @@ class _Describer:
         is_exact = True
         lost = 0
         if has_lag and log is not None and committed is not None:
-            batches_max = min(self._batches_left, _BATCHES_PER_PARTITION_MAX)
             offset_lag = max(0, log.last_stable_offset - committed.offset)
-            unread, is_exact, scanned = count_committed(log, committed.offset, batches_max=batches_max)
-            self._batches_left -= scanned
+            unread, is_exact = self._lags.count(log, committed.offset)
             if committed.offset < log.log_start_offset and not isinstance(committed, ShareOffset):
                 lost = history_of(log).count_lost(committed.offset)
             if isinstance(committed, ShareOffset) and committed.lag is not None:

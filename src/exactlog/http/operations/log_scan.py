@@ -158,6 +158,8 @@ def count_committed(log: PartitionLog, start: int, *, batches_max: int) -> tuple
     position, end = max(start, log.log_start_offset), log.last_stable_offset
     if position >= end:
         return 0, True, 0
+    if not batches_max:
+        return end - position, False, 0
     headers: list[BatchHeader] = []
     for header in _headers_from(log, position):
         if header.base_offset >= end or len(headers) == batches_max:

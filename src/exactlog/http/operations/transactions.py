@@ -9,7 +9,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.http.caller import Caller
 from exactlog.http.models import AbortResult, PartitionName, Transaction, TransactionPartition
-from exactlog.http.operations.groups import list_groups
+from exactlog.http.operations.group_positions import group_positions
 from exactlog.http.operations.log_scan import DATA_STATES, count_committed, scan
 from exactlog.http.problems import ProblemError
 
@@ -81,11 +81,10 @@ async def with_partitions(caller: Caller, descriptions: Collection[TransactionDe
     keys = {key for each in descriptions for key in each.partitions}
     positions: _Positions = defaultdict(list)
     if keys:
-        client = await caller.client()
         await caller.open(list(keys))
-        for group in await list_groups(caller):
-            for key, committed in (await client.list_committed_offsets(group.group)).items():
-                positions[key].append((group.group, committed.offset))
+        for group in await group_positions(caller):
+            for key in keys.intersection(group.offsets):
+                positions[key].append((group.group, group.offsets[key]))
     now_ms = caller.services.clock.now_ms()
     transactions = []
     for each in descriptions:
