@@ -29,6 +29,7 @@ class GroupMetrics(Struct, frozen=True, gc=False):
     member_count: int
     offsets: Mapping[TopicPartition, int]
     lags: Mapping[TopicPartition, int]
+    is_lag_exact: bool = True
     failed_jobs: Sequence[tuple[str, int]] = ()
 
 
@@ -42,7 +43,7 @@ async def measure_groups(caller: Caller) -> list[GroupMetrics]:
     await caller.open(sorted(keys))
     lags = _Lags(caller)
     measured = [
-        GroupMetrics(_label(group.group), group.member_count, group.offsets, await lags.of(group.offsets))
+        GroupMetrics(_label(group.group), group.member_count, group.offsets, *await lags.of(group.offsets))
         async for group in in_turns(groups, GROUPS_PER_TURN)
         if group.member_count is not None
     ]
@@ -55,20 +56,24 @@ class _Lags:
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
         self._counter = LagCounter()
-        self._counted: dict[tuple[TopicPartition, int], int] = {}
+        self._counted: dict[tuple[TopicPartition, int], tuple[int, bool]] = {}
 
-    async def of(self, offsets: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
+    async def of(self, offsets: Mapping[TopicPartition, int]) -> tuple[dict[TopicPartition, int], bool]:
+        """Return a group's lags, and whether all of them are exact."""
         lags = {}
+        are_exact = True
         for position in offsets.items():
             key, offset = position
-            if (lag := self._counted.get(position)) is not None:
-                lags[key] = lag
-            elif (log := self._caller.open_log(key)) is not None:
-                lags[key], _ = self._counter.count(log, offset)
+            if (counted := self._counted.get(position)) is None:
+                if (log := self._caller.open_log(key)) is None:
+                    continue
+                counted = self._counter.count(log, offset)
                 if self._counter.batches_left:  # later counts are quick, because they do not read the log
-                    self._counted[position] = lags[key]
+                    self._counted[position] = counted
                     await sleep(0)
-        return lags
+            lags[key], is_exact = counted
+            are_exact &= is_exact
+        return lags, are_exact
 
 
 def _of_share_group(group: GroupDetail) -> GroupMetrics:
@@ -78,7 +83,7 @@ def _of_share_group(group: GroupDetail) -> GroupMetrics:
         len(group.members),
         {key: each.committed_offset for key, each in offsets.items() if each.committed_offset is not None},
         {key: each.unread for key, each in offsets.items() if each.unread is not None},
-        [(cause, getattr(group.failed_jobs, cause)) for cause in _FAILURE_CAUSES if group.failed_jobs],
+        failed_jobs=[(cause, getattr(group.failed_jobs, cause)) for cause in _FAILURE_CAUSES if group.failed_jobs],
     )
 
 

@@ -86,7 +86,7 @@ async def _send_metrics(exchange: Exchange) -> None:
         groups = None if caller.services.is_follower else await measure_groups(caller)
     except (ExactlogError, OSError) as error:  # the other metrics matter most when something is broken
         _scrape_errors.log("groups", f"/metrics omits consumer groups: {error}")
-    others = _print_others(caller, has_groups=groups is not None)
+    others = _print_others(caller, groups)
     await send({"type": "http.response.start", "status": 200, "headers": _HEADERS})
     for piece in print_groups(groups or ()):
         await send({"type": "http.response.body", "body": piece, "more_body": True})
@@ -94,9 +94,11 @@ async def _send_metrics(exchange: Exchange) -> None:
     await send({"type": "http.response.body", "body": others})
 
 
-def _print_others(caller: Caller, *, has_groups: bool) -> bytes:
+def _print_others(caller: Caller, groups: list[GroupMetrics] | None) -> bytes:
     scrape = Scrape()
-    scrape.gauge("exactlog_group_metrics_available", "1 if this scrape includes the groups.", has_groups)
+    scrape.gauge("exactlog_group_metrics_available", "1 if this scrape includes the groups.", groups is not None)
+    estimated = sum(not each.is_lag_exact for each in groups or ())
+    scrape.gauge("exactlog_groups_with_estimated_lag", "Consumer groups whose lag is an upper bound.", estimated)
     _add_registry(scrape, caller.services)
     _add_broker(scrape, caller)
     if not caller.services.is_follower:  # its open partitions would be counted twice in sums over all members
