@@ -30,7 +30,7 @@ EXAMPLES: Final = {
     "group reset-offsets": ("billing orders --to earliest", "billing orders:0 --to @-1h --dry-run"),
     "group config": ("workers -c share.auto.offset.reset=earliest",),
     "group redrive": ("workers --dry-run", "workers", "billing --topic orders.failed"),
-    "group delete": ("billing --yes",),
+    "group delete": ("billing --yes", "job-1 job-2 job-3 --yes"),
     "txn list": ("--state ongoing --duration 5m",),
     "txn abort": ("checkout-1 --yes",),
     "schema list": ("--registry http://127.0.0.1:8080",),

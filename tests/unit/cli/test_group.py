@@ -1,4 +1,5 @@
 import asyncio
+import json
 import shlex
 import threading
 import uuid
@@ -231,6 +232,18 @@ def test_invalid_position_is_a_usage_error(run, arguments):
 def test_deleted_group_is_not_found(run, left_group):
     assert run("group", "delete", left_group, "--yes").value == {"group": left_group, "deleted": True}
     assert run("group", "describe", left_group).code == 3
+
+
+def test_delete_of_several_groups_continues_after_a_rejection(run, member, exactlog_group, topic):
+    first, second = f"{topic}-first", f"{topic}-second"
+    for group in (first, second):
+        run("group", "reset-offsets", group, topic, "--to", "start")
+
+    ran = run("group", "delete", first, exactlog_group, "nobody", second, first, "--yes")
+
+    assert (ran.code, "nobody" in ran.err) == (4, True)
+    assert json.loads(ran.out) == [{"group": first, "deleted": True}, {"group": second, "deleted": True}]
+    assert not {first, second} & {row["group"] for row in run("group", "list").value}
 
 
 def test_delete_requires_yes_and_does_not_prompt(run, left_group):

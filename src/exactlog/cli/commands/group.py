@@ -27,7 +27,7 @@ from exactlog.client.groups import CommittedOffset, GroupDescription, GroupListi
 from exactlog.client.ports import Client, IsolationLevel
 from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
 from exactlog.core.group.limits import is_sink_record, purpose_note
-from exactlog.core.model.errors import ExactlogError, NotFoundError
+from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 
 _GROUP_COLUMNS: Final = ("group", "state", "protocol_type", "type")
@@ -137,20 +137,44 @@ def _warn_of_needless_rewinds(settings: Settings, resets: Iterable[Row]) -> None
 
 
 @group.command()
-@click.argument("group_id", metavar="GROUP", shell_complete=complete_groups)
+@click.argument("group_ids", metavar="GROUP...", nargs=-1, required=True, shell_complete=complete_groups)
 @click.option("--yes", is_flag=True, help="Confirm the deletion.")
 @click.pass_obj
-def delete(settings: Settings, /, *, group_id: str, yes: bool) -> None:
-    """Delete GROUP and its committed offsets. The group must have no members."""
+def delete(settings: Settings, /, *, group_ids: tuple[str, ...], yes: bool) -> None:
+    """Delete each GROUP and its committed offsets. A group must have no members.
+
+    If the broker rejects a group, the others are still deleted, and the command then fails with the first error.
+    """
     if not yes:
-        purpose = purpose_note(group_id)
-        note = f"{purpose} " if purpose else ""
+        notes = [note for note in dict.fromkeys(map(purpose_note, group_ids)) if note]
+        subject = f"group {group_ids[0]}" if len(group_ids) == 1 else f"each of these {len(group_ids)} groups"
         raise InvalidUsageError(
-            f"deleting group {group_id} also deletes its committed offsets", hint=f"{note}Add --yes to confirm."
+            f"deleting {subject} also deletes its committed offsets", hint=" ".join([*notes, "Add --yes to confirm."])
         )
-    _explain_purpose(settings, group_id)
-    run_with_client(settings, lambda client: client.delete_group(group_id))
-    write_object({"group": group_id, "deleted": True}, output=settings.output_of_list())
+    deleted: list[Row] = []
+    rejections: list[ExactlogError] = []
+
+    async def delete_each(client: Client) -> None:
+        for group_id in dict.fromkeys(group_ids):
+            _explain_purpose(settings, group_id)
+            try:
+                await client.delete_group(group_id)
+            except (KafkaError, NotFoundError) as error:
+                rejections.append(error)
+            else:
+                deleted.append({"group": group_id, "deleted": True})
+
+    try:
+        run_with_client(settings, delete_each)
+    finally:
+        if len(group_ids) > 1:
+            write_rows(deleted, columns=("group", "deleted"), output=settings.output_of_list())
+            for rejection in rejections:
+                settings.say(f"not deleted: {rejection}")
+        elif deleted:
+            write_object(deleted[0], output=settings.output_of_list())
+    if rejections:
+        raise rejections[0]
 
 
 @group.command()
