@@ -34,7 +34,7 @@ BOUNDS_BY_PACKAGE: Final = {
     "eventsourcing": Bounds("eventsourcing", "9.5.1", "9.6"),
     "pyiceberg": Bounds("iceberg", "0.12", "0.13"),
     "pyspark": Bounds("spark", "4.0", "5"),
-    "uvicorn": Bounds("http", "0.54", "0.59"),
+    "uvicorn": Bounds("http", "0.30.6", "1"),
 }
 """The packages whose private names exactlog uses. A test compares these bounds with pyproject.toml."""
 

@@ -75,6 +75,27 @@ def test_dev_runs_without_the_http_extra_and_names_it(start_and_stop, monkeypatc
     assert "http://" not in messages
 
 
+@pytest.mark.parametrize("cause", ["uvicorn", "port"])
+def test_dev_serves_kafka_clients_if_its_own_http_cannot_start(start_and_stop, monkeypatch, cause):
+    if cause == "uvicorn":
+        monkeypatch.setattr("uvicorn.__version__", "0.20.0")
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        monkeypatch.setattr(dev, "HTTP_PORT", other.getsockname()[1])
+        monkeypatch.setattr(dev, "is_taken", lambda *_: False)  # as if the port was taken just after the check
+
+        messages = start_and_stop("dev", "--port", 0)
+
+        assert main(["dev", "--port", "0", "--http-port", str(dev.HTTP_PORT)]) != 0
+    (line,) = [line for line in messages.splitlines() if "HTTP" in line]
+    assert ("0.20.0" if cause == "uvicorn" else str(dev.HTTP_PORT)) in line
+    assert "serves Kafka clients" in messages
+
+
+def test_only_serve_names_the_form_of_the_request_path(start_and_stop, tmp_path):
+    assert "request path" not in start_and_stop("dev", "--port", 0, "--http-port", 0)
+    assert "request path" in start_and_stop("serve", "--port", 0, "--data-dir", tmp_path)
+
+
 def test_console_moves_to_a_free_port_and_runs_without_the_registry_extra(start_and_stop, monkeypatch):
     monkeypatch.setitem(sys.modules, "grpc_tools", None)
     with socket.create_server(("127.0.0.1", 0)) as other:

@@ -1,6 +1,6 @@
 """`exactlog dev`: runs a throwaway broker with every installed feature."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from importlib.util import find_spec
 from typing import Final
 
@@ -14,6 +14,7 @@ from exactlog.cli.settings import BOOTSTRAP_DEFAULT, Command, Settings
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.extras import install_hint
 from exactlog.node.config import load_config
+from exactlog.secret_text import first_line
 
 HTTP_PORT: Final = 8080
 
@@ -45,24 +46,45 @@ def dev(settings: Settings, /, *, port: int | None, http_port: int | None, assig
     values.update(map(split_setting, assignments))
     if "data.dir" in values:
         raise InvalidUsageError("dev keeps its records in memory", hint="Use `exactlog serve --data-dir DIR`.")
+    has_started = False
+
+    def run(chosen: Mapping[str, str], http_failure: str | None = None) -> int:
+        config = load_config(overrides=chosen.items())
+
+        def welcome(node: RunningNode) -> None:
+            nonlocal has_started
+            has_started = True
+            for line in _next_steps(node, config, settings, http_failure):
+                settings.say(line)
+
+        return run_broker(config, settings, is_form_printed=False, after_announcing=welcome)
+
+    with_http = _with_http(values)
+    try:
+        return run(with_http)
+    except Exception as error:  # another project's packages can fail in any way
+        is_requested = any(key.startswith(("http.", "schema.registry.")) for key in values)
+        if has_started or is_requested or "http.port" not in with_http:
+            raise
+        failure = first_line(error).rstrip(".")
+    return run(values, failure)  # if HTTP was not the cause, this fails with the real one
+
+
+def _with_http(given: Mapping[str, str]) -> dict[str, str]:
+    """Turn on HTTP and the schema registry, if they are installed and the user has not decided."""
+    values = dict(given)
     if "http.port" not in values and _is_installed("http"):
         values["http.port"] = "0" if is_taken("127.0.0.1", HTTP_PORT) else str(HTTP_PORT)
     if values.get("http.port", "-1") != "-1" and _is_installed("registry"):
         values.setdefault("schema.registry.enable", "true")
-    config = load_config(overrides=values.items())
-
-    def welcome(node: RunningNode) -> None:
-        for line in _next_steps(node, config, settings):
-            settings.say(line)
-
-    return run_broker(config, settings, after_announcing=welcome)
+    return values
 
 
 def _is_installed(extra: str) -> bool:
     return all(find_spec(package) is not None for package in _PACKAGES_BY_EXTRA[extra])
 
 
-def _next_steps(node: RunningNode, config: BrokerConfig, settings: Settings) -> Iterator[str]:
+def _next_steps(node: RunningNode, config: BrokerConfig, settings: Settings, http_failure: str | None) -> Iterator[str]:
     command = "exactlog"
     if node.bootstrap_servers != BOOTSTRAP_DEFAULT or settings.bootstrap != BOOTSTRAP_DEFAULT:
         command += f" -b {node.bootstrap_servers}"
@@ -74,7 +96,9 @@ def _next_steps(node: RunningNode, config: BrokerConfig, settings: Settings) -> 
     yield f"  bootstrap.servers={node.bootstrap_servers}"
     if config.schema_registry_enable:
         yield f"  schema.registry.url={node.http_url}"
-    if not _is_installed("http"):
+    if http_failure is not None:
+        yield f"The console and the schema registry are off, because HTTP cannot start: {http_failure}."
+    elif not _is_installed("http"):
         yield f"The console and the schema registry are off. {install_hint('http')}"
     elif not _is_installed("registry"):
         yield f"The schema registry is off. {install_hint('registry')}"

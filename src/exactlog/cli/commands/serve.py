@@ -166,6 +166,7 @@ def run_broker(
     *,
     is_ready_printed: bool = False,
     restores: bool = False,
+    is_form_printed: bool = True,
     after_announcing: Callable[[RunningNode], None] = lambda _: None,
 ) -> ExitCode:
     """Run a broker in this process until a signal stops it. Import no storage or broker module before this call."""
@@ -191,7 +192,7 @@ def run_broker(
         release_when_idle()
         for warning in port_warnings:
             settings.say(warning)
-        announce(node, config, settings, is_ready_printed=is_ready_printed)
+        announce(node, config, settings, is_ready_printed=is_ready_printed, is_form_printed=is_form_printed)
         after_announcing(node)
 
     reuse_buffers()
@@ -225,14 +226,17 @@ def arm_kill(text: str, settings: Settings) -> None:
     settings.say(f"warning: SIGKILL will end this broker at {name}:{count} ({KILL_AT})")
 
 
-def announce(node: RunningNode, config: BrokerConfig, settings: Settings, *, is_ready_printed: bool) -> None:
+def announce(
+    node: RunningNode, config: BrokerConfig, settings: Settings, *, is_ready_printed: bool, is_form_printed: bool = True
+) -> None:
     """Print the broker's address on standard error and, if requested, the ready line on standard output."""
     store = "in memory" if config.data_dir is None else f"in {config.data_dir} (flush mode {config.flush_mode})"
     settings.say(f"exactlog {__version__} serves Kafka clients at {node.bootstrap_servers}")
     if node.http_url is not None:
         settings.say(f"the console and the HTTP API are at {node.http_url}")
     settings.say(f"records are kept {store}; cluster {node.cluster_id}, node {node.node_id}")
-    settings.say(compiled.describe_broker_form())
+    if is_form_printed:
+        settings.say(compiled.describe_broker_form())
     for listener in config.client_listeners:
         if listener.host in ANY_ADDRESS and listener.advertised is None:
             advice = f"advertised.listeners={listener.name}://" if config.listeners else "--advertised "
