@@ -5,8 +5,8 @@ quote a login.
 """
 
 import re
-from collections import deque
 from collections.abc import Iterator, Mapping
+from itertools import count
 from traceback import format_exception_only
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, unquote
@@ -30,14 +30,25 @@ _FORMS: Final = (
 _WORD: Final = r".{0,7}|[A-Za-z]{8,15}"
 """Hiding a password such as `postgres` wherever it occurs would garble messages, and so reveal it."""
 
-_noted: deque[str] = deque(maxlen=256)  # Temporary keys keep arriving.
+_NOTED_MAX: Final = 256
+
+# Each maps a secret to the number of its last use. Renewals keep arriving, and must not evict a secret that a library
+# was given once and still uses.
+_lasting: dict[str, int] = {}
+_temporary: dict[str, int] = {}
+_uses = count()
 
 
-def note_secrets(*secrets: str | None) -> None:
-    """Remember secrets that are about to be passed to a library or a server."""
+def note_secrets(*secrets: str | None, is_temporary: bool = False) -> None:
+    """Remember secrets that are about to be passed to a library or a server. Temporary ones get renewed."""
     for secret in secrets:
-        if secret and secret not in _noted and not re.fullmatch(_WORD, secret):
-            _noted.extend({secret, quote(secret, safe="", errors="replace")})
+        if secret and not re.fullmatch(_WORD, secret):
+            noted = _temporary if is_temporary or secret in _temporary else _lasting
+            noted[secret] = next(_uses)
+            if len(noted) > _NOTED_MAX:
+                uses = noted.copy()  # other threads may change it
+                for unused in sorted(uses, key=uses.__getitem__)[:-_NOTED_MAX]:
+                    noted.pop(unused, None)
 
 
 def note_settings(settings: Mapping[str, object]) -> None:
@@ -52,7 +63,9 @@ def note_settings(settings: Mapping[str, object]) -> None:
 
 
 def without_secrets(text: str) -> str:
-    for secret in sorted(_noted, key=len, reverse=True):
+    noted = [*_lasting, *_temporary]
+    spellings = {*noted, *(quote(secret, safe="", errors="replace") for secret in noted)}
+    for secret in sorted(spellings, key=len, reverse=True):
         text = text.replace(secret, _HIDDEN)
     for form in _FORMS:
         text = re.sub(form, rf"\1{_HIDDEN}", text, flags=re.IGNORECASE)

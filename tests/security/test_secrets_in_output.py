@@ -16,6 +16,7 @@ from demo.ports import reserve_ports
 from exactlog.backup import list_cuts
 from exactlog.cli.main import main
 from exactlog.client.registry import RegistryClient
+from exactlog.clouds.s3 import S3Settings
 from exactlog.cluster.protocol.state_store import EtcdLogin, EtcdStateStore
 from exactlog.errors import ExactlogError
 from exactlog.journal.stores.store_url import journal_store
@@ -24,7 +25,7 @@ from exactlog.pipeline.export.delta.log import DeltaLog
 from exactlog.pipeline.export.iceberg.io import location_of
 from exactlog.pipeline.export.run import following
 from exactlog.pipeline.locations import parse_location
-from exactlog.secret_text import without_secrets
+from exactlog.secret_text import note_settings, without_secrets
 from exactlog.testing import Broker, Security
 from tests.peers.cloud_emulators import set_cloud_variables
 from tests.peers.s3_server import S3Server
@@ -199,3 +200,16 @@ def test_secret_of_a_failed_login_is_in_no_output(login, port, broker, *, monkey
 )
 def test_secret_that_was_never_noted_is_found_by_its_form(text):
     assert without_secrets(text.format(uuid4().hex)) == text.format("***")
+
+
+def test_renewed_keys_evict_neither_a_lasting_secret_nor_keys_in_use():
+    lasting = str(uuid4())
+    note_settings({"token": lasting})
+    in_use, *renewed = (S3Settings(secret_key=f"{uuid4()}/", session_token=f"{uuid4()}=") for _ in range(300))
+
+    for keys in renewed:
+        in_use.with_current_keys()
+        note_settings({"s3.session-token": keys.with_current_keys().session_token})
+        assert without_secrets(f"{lasting} {in_use.secret_key} {keys.session_token}") == "*** *** ***"
+
+    assert without_secrets(renewed[0].secret_key) == renewed[0].secret_key

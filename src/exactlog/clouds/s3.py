@@ -58,10 +58,10 @@ class S3Settings(Struct, frozen=True):
 
     def with_current_keys(self) -> "S3Settings":
         if self.profile_credentials is None:
-            note_secrets(self.secret_key, self.session_token)
+            note_secrets(self.secret_key, self.session_token, is_temporary=bool(self.session_token))
             return self
         key, secret, token = self.profile_credentials.current_keys()
-        note_secrets(secret, token)
+        note_secrets(secret, token, is_temporary=bool(token))
         return replace(self, access_key=key, secret_key=secret, session_token=token, profile_credentials=None)
 
     def url(self, path: str) -> str:

@@ -242,7 +242,7 @@ class EtcdStateStore:
         return self._post(attempt, method, request, token=self._token)
 
     def _post(self, attempt: _Attempt, method: str, request: object, *, token: str | None = None) -> dict[str, Any]:
-        note_secrets(token)
+        note_secrets(token, is_temporary=True)
         headers = {"Content-Type": "application/json", **({"Authorization": token} if token else {})}
         with closing(self._connect(attempt.endpoint)) as connection:
             attempt.repeat_at = math.inf
