@@ -164,6 +164,11 @@ class PartitionStore:
         self._filesystem.rename(staging, f"{self._root}/{name}")
         CREATE_AFTER_RENAME.reach()
 
+    def occupied_directory(self, topic_partition: TopicPartition) -> str | None:
+        """Return a partition's directory if it already has content, so that `create` would fail."""
+        directory = f"{self._root}/{print_partition_directory_name(topic_partition.topic, topic_partition.partition)}"
+        return directory if self._filesystem.exists(directory) and self._filesystem.list_names(directory) else None
+
     def sync_root(self) -> None:
         """Make the directory entries of the partitions durable."""
         sync_names(self._filesystem, self._root)

@@ -61,7 +61,9 @@ async def handle(request: CreateTopicsRequest, context: RequestContext) -> Creat
             valid[name] = _validate(topics[0], context, validate_only=request.validate_only)
         except KafkaError as error:
             errors[name] = error
-    if not request.validate_only:
+    if request.validate_only:
+        errors |= await context.broker.topics.check_directories(list(valid.values()))
+    else:
         errors |= await context.broker.topics.create_all(list(valid.values()))
     defaults = describe_broker_config(context.broker.running.layers)
     results = [

@@ -15,6 +15,7 @@ import logging
 from asyncio.tasks import sleep
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Executor
+from contextlib import suppress
 from functools import partial
 from uuid import UUID
 
@@ -314,6 +315,8 @@ class TopicRegistry:
                 names_accepted[collision_key(topic.name)] = topic.name
                 config = self._config_of(topic.name, topic.overrides)  # the broker's defaults may have changed
                 accepted.append(replace(topic, config=config))
+            errors |= await self._directory_errors(accepted)
+            accepted = [topic for topic in accepted if topic.name not in errors]
             if len(accepted) > 1 and await self._try_create(accepted) is None:
                 return errors
             for topic in accepted:  # After a disk error, this finds out which of the topics it concerns.
@@ -321,6 +324,39 @@ class TopicRegistry:
                     reason = f"topic {topic.name} could not be created: {failure}"
                     errors[topic.name] = logged_error("topic creation", ErrorCode.KAFKA_STORAGE_ERROR, reason)
         return errors
+
+    async def check_directories(self, topics: Sequence[Topic]) -> dict[str, KafkaError]:
+        """Return the errors that the existing directories would cause in `create_all`."""
+        async with self._changing:
+            return await self._directory_errors(topics)
+
+    async def _directory_errors(self, topics: Sequence[Topic], *, first_index: int = 0) -> dict[str, KafkaError]:
+        """Reject the topics for whose new partitions a directory exists, such as a table of `exactlog.log`."""
+        found: dict[str, str] = {}
+        with suppress(OSError):  # the creation reports a failing disk
+            await self._on_catalog_thread(partial(self._find_unregistered, topics, first_index, found))
+        return {
+            name: logged_error(
+                "topic creation",
+                ErrorCode.INVALID_TOPIC_EXCEPTION,
+                f"Topic {name} needs the directory {directory}, which holds a table that is not registered with this "
+                "broker. Move it out of the data directory, or use another topic name.",
+            )
+            for name, directory in found.items()
+        }
+
+    def _find_unregistered(self, topics: Sequence[Topic], first_index: int, found: dict[str, str]) -> None:
+        for topic in topics:
+            keys = (TopicPartition(topic.name, index) for index in range(first_index, topic.partition_count))
+            directory = next(filter(None, map(self._store.occupied_directory, keys)), None)
+            if directory is not None and not self._has_leftovers(topic.name):
+                found[topic.name] = directory
+
+    def _has_leftovers(self, name: str) -> bool:
+        """Return whether a disk error has left directories of this name, which the next startup removes."""
+        plans = self._catalog.partition_plans()
+        namesakes = [each for each in self._catalog.topics() if each.name == name]
+        return any(each.state is not TopicState.LIVE or each.topic_id in plans for each in namesakes)
 
     async def _try_create(self, topics: Sequence[Topic]) -> OSError | None:
         """Create all of the topics, or create none and return the reason."""
@@ -339,13 +375,17 @@ class TopicRegistry:
         """Add partitions to a topic. They are durable and usable on return.
 
         Raises:
-            KafkaError: UNKNOWN_TOPIC_OR_PARTITION or INVALID_PARTITIONS after a concurrent change, or
+            KafkaError: UNKNOWN_TOPIC_OR_PARTITION or INVALID_PARTITIONS after a concurrent change,
+                INVALID_TOPIC_EXCEPTION if a table has the directory of a new partition, or
                 KAFKA_STORAGE_ERROR for a disk error. The topic is then unchanged.
         """
         async with self._changing:
             now = self._current(topic)
             if partition_count <= now.partition_count:
                 raise KafkaError(ErrorCode.INVALID_PARTITIONS, f"Topic already has {now.partition_count} partition(s).")
+            grown = replace(now, partition_count=partition_count)
+            if errors := await self._directory_errors([grown], first_index=now.partition_count):
+                raise errors[now.name]
             try:
                 await self._on_catalog_thread(partial(self._grow_files, now, partition_count))
             except OSError as error:
@@ -355,7 +395,7 @@ class TopicRegistry:
                     ErrorCode.KAFKA_STORAGE_ERROR,
                     f"partitions of topic {topic.name} could not be created: {error}",
                 ) from error
-            self._register(replace(now, partition_count=partition_count))
+            self._register(grown)
 
     async def alter_config(self, topic: Topic, change: Callable[[Topic], TopicConfig]) -> None:
         """Change a topic's configuration. The change is durable and in effect on return.

@@ -19,6 +19,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import ZERO_UUID, BrokerId, LeaderEpoch, TopicPartition
 from exactlog.core.protocol.api_keys import ApiKey
+from exactlog.core.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest, CreateTopicsResponse
 from exactlog.core.protocol.messages.metadata import (
     MetadataRequest,
     MetadataRequestTopic,
@@ -253,6 +254,19 @@ class Cluster:
             self._newest[topic.listing.topic_id] = topic
         self._topics[topic.name] = topic
 
+    async def _why_invalid(self, name: str) -> str | None:
+        """Return why a topic cannot be created. Unlike Metadata, a dry run of CreateTopics has a message."""
+        topic = CreatableTopic(name=name, num_partitions=-1, replication_factor=-1)
+        request = CreateTopicsRequest(topics=(topic,), timeout_ms=self._settings.request_timeout_ms, validate_only=True)
+        try:
+            connection = await self.controller_connection()
+            version = connection.versions.pick(ApiKey.CREATE_TOPICS, at_least=4)
+            response = await connection.request(request, CreateTopicsResponse, version=version)
+        except ExactlogError:
+            return None  # the caller still reports the error code
+        invalid = (each for each in response.topics if each.error_code == ErrorCode.INVALID_TOPIC_EXCEPTION)
+        return next((each.error_message for each in invalid), None)
+
     async def topic(self, name: str, *, may_create: bool = False) -> TopicMetadata:
         """Return a topic's metadata from the cache, or request it.
 
@@ -267,6 +281,8 @@ class Cluster:
         response = await self.metadata([name], may_create=may_create)
         for topic in response.topics:
             if topic.name == name:
+                if may_create and topic.error_code == ErrorCode.INVALID_TOPIC_EXCEPTION:
+                    raise rejection(topic.error_code, f"create topic {name}", await self._why_invalid(name))
                 if topic.error_code:
                     raise topic_error(name, topic.error_code)
                 if (rejected := self._id_rejection(name, topic.topic_id)) is not None:
