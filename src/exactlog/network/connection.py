@@ -519,6 +519,7 @@ class Connection(asyncio.BufferedProtocol):
             if reply.size != SKIPPED:
                 outgoing.append(pack_size(reply.size))
                 outgoing.extend(reply.parts)
+                reply.parts = ()  # a handler may keep the reply, as a share session keeps its first request
                 byte_count += reply.size
                 response_count += 1
         if finished_count == len(self._replies):

@@ -219,6 +219,18 @@ def test_only_responses_blocked_by_an_earlier_one_pause_reading():
     assert owner.transport.is_reading
 
 
+def test_large_response_counts_in_full_until_its_last_byte_is_sent():
+    owner = PlayedOwner(ToyHandler(lambda _connection, _frame, reply: reply.send([bytes(100_000 - 4)])))
+    for unwritten_bytes in (1, 100_001):
+        owner.transport.unwritten_bytes = unwritten_bytes
+        owner.receive(b"\0\0\0\1x")
+    owner.run_turns()
+
+    for unwritten_bytes, expected in ((100_001, 200_000), (100_000, 100_000), (1, 100_000), (0, 0)):
+        owner.transport.unwritten_bytes = unwritten_bytes
+        assert owner.connection.pending_bytes == expected
+
+
 def test_connection_with_unread_responses_is_idle_unless_the_peer_is_reading():
     owner = PlayedOwner(ToyHandler(echo), idle_ms_max=100)
     owner.transport.unwritten_bytes = 1_000
