@@ -1,7 +1,5 @@
 """What confluent-kafka's consumers cost the broker: processor time for idle partitions, and memory for a long read."""
 
-import os
-import re
 from collections.abc import Callable, Generator
 from contextlib import closing
 from functools import cache, partial
@@ -14,6 +12,8 @@ from bench.latency import consumer_at_end, next_value, topic_with
 from bench.loads import TIMEOUT_S, alter_config, client_settings, loadgen
 from bench.rows import VALUE, Figures, MeasurementError, Row, Run, Session, latencies_ms
 from bench.systems import new_broker, new_folder, processor_ms, shared_broker
+from tests.peers.probe import peak_mb
+from tests.support.reader_crowds import evict_from_page_cache
 
 PARTITIONS: Final = 500
 _TOPIC: Final = "scans"
@@ -83,25 +83,14 @@ def _peaks(read: Reader, session: Session) -> Run:
         peaks = {}
         count = 0
         with new_broker(session, data=data) as broker, closing(read(broker.address)) as polls:
-            _evict_from_page_cache(data)
+            evict_from_page_cache(data)
             for key, wanted in (("tenth", total // 10), (VALUE, total)):
                 while count < wanted:
                     count += next(polls)
-                peaks[key] = _peak_mb(broker.ready["pid"])
+                peaks[key] = peak_mb(broker.ready["pid"])
         return peaks
 
     return run
-
-
-def _evict_from_page_cache(data: Path) -> None:
-    for path in data.glob(f"topic={_TOPIC}-*/*.log"):
-        with path.open("rb") as file:
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-
-
-def _peak_mb(pid: int) -> float:
-    (kib,) = re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
-    return int(kib) * 1024 / 1e6
 
 
 def _memory_row(name: str, work: str, read: Reader) -> Row:

@@ -22,6 +22,8 @@ from tests.security.permissions import CLUSTER, GROUP, HIDDEN, ID, TOPIC
 from tests.security.support import PASSWORD, QUICK, USERS, SecureClient, acl, connected
 from tests.support.job_queues import JobQueue
 from tests.support.raw_client import batch_of
+from tests.support.raw_consumers import join
+from tests.support.raw_groups import commit
 from tests.support.valid_requests import prepare
 from tests.support.waiting import wait_until
 
@@ -241,6 +243,22 @@ def test_groups_and_transactions_show_no_topic_that_the_user_may_not_describe(br
 
     assert http.get(f"groups/{topic.name}-offsets").json["offsets"] == []
     assert http.get(f"transactions/{topic.name}").json["partitions"] == []
+
+
+@pytest.mark.parametrize(
+    ("visible", "expected"),
+    [((TOPIC,), set()), ((GROUP,), {"members"}), ((GROUP, TOPIC), {"members", "current_offset", "lag", "lag_sum"})],
+)
+def test_scrape_has_only_the_groups_and_offsets_that_the_user_may_describe(broker, admin, user_with, visible, expected):
+    topic = admin.create_topic()
+    commit(admin, f"{topic.name}-idle", topic, 0)
+    join(admin, f"{topic.name}-working", topic.name)
+    http = Https(broker, user_with(*(("DESCRIBE", each) for each in (CLUSTER, *visible))))
+
+    text = http.get("/metrics").body.decode()
+
+    assert set(re.findall(rf'kafka_consumergroup_(\w+).consumergroup="{topic.name}-idle"', text)) == expected
+    assert (f"{topic.name}-working" in text) == (visible == (GROUP, TOPIC))
 
 
 @pytest.mark.parametrize(("revoked", "status"), [("acl", 403), ("user", 401)])

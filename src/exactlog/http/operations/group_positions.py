@@ -15,7 +15,7 @@ from exactlog.broker.handling.turns import in_turns
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import UnavailableError
+from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.ids import ZERO_UUID, TopicPartition
 from exactlog.http.caller import Caller
 
@@ -64,7 +64,7 @@ async def share_group_ids(caller: Caller) -> list[str]:
 async def _shards(caller: Caller) -> list[GroupShard]:
     runners = await caller.services.groups.load_all()
     if isinstance(runners, ErrorCode):
-        raise UnavailableError(f"cannot list the groups: {runners.name}", kafka_error=runners)
+        raise KafkaError(runners, f"cannot list the groups: {runners.name}")
     return [runner.machine for runner in runners]
 
 

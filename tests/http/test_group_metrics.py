@@ -1,0 +1,84 @@
+"""A scrape has every group, at a cost that does not grow by a request for each."""
+
+import asyncio
+import threading
+from contextlib import closing
+from http.client import HTTPConnection
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+from exactlog.http import monitoring
+from exactlog.http.operations import groups
+from exactlog.testing import Broker
+from tests.http.support import Http, transact
+from tests.support.raw_client import RawClient, batch_of
+from tests.support.raw_groups import Member, commit, form_group
+from tests.support.waiting import TIMEOUT_S, wait_until
+
+
+@pytest.fixture
+def broker():
+    with Broker(http=True) as running:
+        yield running
+
+
+def scrape(broker):
+    """Return the samples' values by family and group. Each family must be in one piece."""
+    families = list(text_string_to_metric_families(Http(broker.http_url).get("/metrics").body.decode()))
+    assert len({family.name for family in families}) == len(families)
+    return {
+        family.name: {each.labels.get("consumergroup"): each.value for each in family.samples} for family in families
+    }
+
+
+def test_scrape_has_every_group_without_any_kafka_request_for_them(broker):
+    offsets = {f'{number} "é\\\n'.ljust(900): number % 4 for number in range(150)}
+    with RawClient(broker.port) as raw:
+        topic = raw.create_topic()
+        raw.produce(topic, batch_of(b"a", b"b", b"c"))
+        for group, offset in offsets.items():
+            commit(raw, group, topic, offset)
+
+    found = scrape(broker)
+
+    assert found["kafka_consumergroup_current_offset"] == offsets
+    assert found["kafka_consumergroup_lag"] == {group: 3 - offset for group, offset in offsets.items()}
+    assert found["kafka_consumergroup_lag_sum"] == found["kafka_consumergroup_lag"]
+    assert found["kafka_consumergroup_members"] == dict.fromkeys(offsets, 0)
+    assert not any(value for name, value in broker.metrics().items() if "OffsetFetch" in name)
+
+
+def test_groups_with_members_and_then_the_newest_get_the_exact_lags(broker, monkeypatch):
+    monkeypatch.setattr(groups, "LAG_BATCHES_MAX", 4)  # each count reads one batch and its marker
+    with RawClient(broker.port) as raw:
+        topic = raw.create_topic()
+        transact(broker, "t", topic.name, "a", "b", "c", end="commit")
+        wait_until(lambda: raw.fetch(topic, 0).last_stable_offset == 4)
+        for offset, group in enumerate(("working", "earlier", "later")):
+            commit(raw, group, topic, offset)
+            broker.clock.advance_ms(10)
+        form_group(Member(raw, "working"))
+
+        found = scrape(broker)
+
+    assert found["kafka_consumergroup_lag"] == {"working": 3, "later": 1, "earlier": 2 + 1}
+    assert found["exactlog_groups_with_estimated_lag"] == {None: 1}
+
+
+def test_scrape_ends_when_its_client_disconnects(broker, monkeypatch):
+    has_begun, has_ended = threading.Event(), threading.Event()
+
+    async def measure_forever(_caller):
+        has_begun.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            has_ended.set()
+
+    monkeypatch.setattr(monitoring, "measure_groups", measure_forever)
+    with closing(HTTPConnection(*Http(broker.http_url).address)) as connection:
+        connection.request("GET", "/metrics")
+        assert has_begun.wait(TIMEOUT_S)
+
+    assert has_ended.wait(TIMEOUT_S)
