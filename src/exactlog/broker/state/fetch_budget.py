@@ -40,8 +40,12 @@ class FetchBudget:
         return max(0, min(bytes_wanted, self._bytes_max - self.used_bytes))
 
     def may_prefetch(self, size: int) -> bool:
-        """Return whether a prefetch leaves three quarters of the budget to the records that were requested."""
-        return self.used_bytes + size <= self._bytes_max // _PREFETCH_DIVISOR
+        """Return whether prefetches stay within a quarter of the budget, and leave half of it free.
+
+        The difference is for the response that a prefetch follows, which still counts even if it is completely sent.
+        """
+        quarter = self._bytes_max // _PREFETCH_DIVISOR
+        return self.prefetches.size_bytes + size <= quarter and self.used_bytes + size <= 2 * quarter
 
 
 class Hold:
