@@ -4,8 +4,9 @@ import asyncio
 import sqlite3
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
+from uuid import uuid4
 
 import pytest
 from confluent_kafka import Consumer, Producer
@@ -15,7 +16,8 @@ from exactlog.client import TopicPartition
 from exactlog.client.redrive import Redrive
 from exactlog.client.redrive_plan import plan_redrive
 from exactlog.core.group.share.dead_letter_format import processor_letter_headers
-from exactlog.eos import ConfigError, DataLossError, LogChangedError, RecordFailedError
+from exactlog.core.record.batch_builder import NewRecord
+from exactlog.eos import ConfigError, DataLossError, LogChangedError, Processor, RecordFailedError
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import group_offsets, invoices, processor, trim
 from tests.conformance.eos.test_processor_database import Books
@@ -23,7 +25,7 @@ from tests.contract.positions.logs import ChangingLog
 from tests.http.support import with_client
 from tests.support.waiting import TIMEOUT_S, wait_until
 
-pytestmark = pytest.mark.xdist_group("processor-database")
+pytestmark = pytest.mark.xdist_group("kafka")
 
 broker = processors.broker
 start = processors.start
@@ -222,6 +224,23 @@ def test_changed_topic_stops_a_refill_until_it_is_accepted(books, tmp_path, chan
         books.run(log.broker, refill=True, accept_loss=True)
 
         assert (books.calls, sent(log.broker)) == (calls, [0, 1, 2])
+
+
+@pytest.mark.slow
+def test_compacted_topic_is_refilled_only_if_its_broker_reports_it_intact(broker_name, bootstrap, judge, books):
+    topic = judge.create_topic(f"prices-{uuid4().hex}", **{"cleanup.policy": "compact"})
+    options = {"group": topic, "topics": [topic], "database": books.url}
+    reader = Processor({"bootstrap.servers": bootstrap}, handle=lambda *_: books.calls.append(1), **options)
+    reader.run(follow=False)
+    books.back_up()
+    with_client(bootstrap, lambda client: client.produce(topic, [NewRecord(b"1", b"tea")]))
+    reader.run(follow=False)
+    books.restore()
+
+    with suppress(DataLossError):
+        reader.run(follow=False, refill=True)
+
+    assert books.calls == ([1] if broker_name == "exactlog" else [])
 
 
 def test_refill_needs_a_database_with_a_position(broker, books):

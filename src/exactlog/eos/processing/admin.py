@@ -11,6 +11,7 @@ from confluent_kafka.admin import AdminClient, ConfigResource, OffsetSpec  # typ
 from confluent_kafka.cimpl import NewTopic
 
 from exactlog.core.log.positions import PartitionHistory
+from exactlog.core.protocol.messages.list_offsets import DELETED_RECORDS_END
 from exactlog.eos.consumer_state import PartitionKey
 
 # ruff: noqa: ANN401  the client's results are not typed
@@ -88,6 +89,11 @@ class Admin:
             each: PartitionHistory(topic_id=ids[each[0]], start_offset=starts[each], end_offset=ends[each])
             for each in partitions
         }
+
+    def is_exactlog(self, partition: PartitionKey) -> bool:
+        """Return whether a partition's broker reports its deleted records, as no other does."""
+        query = OffsetSpec.for_timestamp(DELETED_RECORDS_END)
+        return self._offsets([partition], query)[partition] >= 0
 
     def close(self) -> None:
         self._client = None

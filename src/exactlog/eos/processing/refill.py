@@ -129,8 +129,9 @@ class Refill:
         return start if start.offset >= history.start_offset else history.advance(start, history.start_offset)
 
     def _intact_from(self, partition: PartitionKey, history: PartitionHistory) -> int:
-        is_unreported = history.deleted_records_end is None  # Apache Kafka does not say how far it has compacted
-        if is_unreported and "compact" in self._admin.configs(partition[0]).get("cleanup.policy", ""):
+        is_compacted = "compact" in self._admin.configs(partition[0]).get("cleanup.policy", "")
+        # Only exactlog says how far it has compacted, in the response that has the epochs.
+        if is_compacted and not (history.epochs and self._admin.is_exactlog(partition)):
             return history.end_offset
         return history.intact_from
 
