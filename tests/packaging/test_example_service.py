@@ -44,7 +44,7 @@ def run_example(folder, loop, *arguments):
 def test_example_suite_passes(tmp_path):
     shown = run_example(tmp_path, "Processor")
 
-    assert "= 35 passed, 5 skipped in" in shown, shown
+    assert "= 36 passed, 5 skipped in" in shown, shown
 
 
 @pytest.mark.slow
@@ -53,7 +53,7 @@ def test_example_suite_passes(tmp_path):
 def test_right_loop_passes_the_sweep_under_xdist(tmp_path, loop):
     shown = run_example(tmp_path, loop, "-n2", "-k", SWEEP)
 
-    assert "= 29 passed, 5 skipped in" in shown, shown
+    assert "= 29 passed, 6 skipped in" in shown, shown
 
 
 @pytest.mark.slow

@@ -164,7 +164,7 @@ def test_once(exactlog_sweep):
 
 
 def test_default_cases_have_distinct_ids():
-    assert len({case_id(case) for case in select_cases()}) == 34
+    assert len({case_id(case) for case in select_cases()}) == 35
 
 
 @pytest.mark.parametrize(

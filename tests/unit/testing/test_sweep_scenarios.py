@@ -1,6 +1,8 @@
 """With three orders, the sweep's scenarios pass right workers, and each catches its planted bug."""
 
+import sqlite3
 import sys
+from contextlib import closing
 
 import pytest
 
@@ -20,6 +22,19 @@ def bill(order, transaction):
 
 loop = getattr(billing_loops, sys.argv[1])
 loop({"bootstrap.servers": sys.argv[2]}, group="billing", topics=["orders"], handle=bill, name="worker").run()
+"""
+WORKER_WITH_TWO_DATABASES = """
+import sqlite3, sys
+from exactlog.eos import Processor
+
+def bill(order, transaction):
+    with sqlite3.connect("other.db") as other:
+        for db in (other, transaction.db):
+            db.execute("CREATE TABLE IF NOT EXISTS billed (id)")
+            db.execute("INSERT INTO billed VALUES (1)")
+
+kafka = {"bootstrap.servers": sys.argv[1]}
+Processor(kafka, group="billing", topics="orders", handle=bill, database="sqlite:///shop.db").run()
 """
 
 
@@ -62,6 +77,19 @@ def test_worker_with_auto_commit_loses_its_orders_in_a_stall(bill):
 
     assert invoices == b""
     assert "auto-commit" in str(sweep._timeline)
+
+
+def test_kill_after_the_handler_doubles_only_the_rows_of_another_connection(exactlog_own_broker, tmp_path):
+    exactlog_own_broker.produce("orders", "a")
+    sweep = Sweep(exactlog_own_broker, Case("after_handler"))
+    command = [sys.executable, "-c", WORKER_WITH_TWO_DATABASES, exactlog_own_broker.bootstrap_servers]
+
+    sweep.run(command, group="billing", topics="orders", cwd=tmp_path)
+
+    assert sweep._skip_reason() is None
+    for name, count in [("shop.db", 1), ("other.db", 2)]:
+        with closing(sqlite3.connect(tmp_path / name)) as db:
+            assert db.execute("SELECT count(*) FROM billed").fetchone() == (count,)
 
 
 def test_worker_that_reads_aborted_input_fails(bill):

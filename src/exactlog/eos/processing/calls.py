@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from exactlog.core.group.share.dead_letter_format import is_redriven_for_another_group
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.processing.batch import BATCH_BYTES_MAX, SENT, Handled, Output, ProcessorTransaction, headers_of
+from exactlog.eos.processing.crash_point import crash_if_requested
 from exactlog.eos.processing.handler_tasks import complete
 from exactlog.eos.processing.settings import Job, Wait
 
@@ -44,9 +45,12 @@ class Calls:
     ) -> Outcome:
         """Handle at least one record, and more until one fails, the time is up or the output is large."""
         try:
-            return self._handle(records, seconds, db, after_each)
+            outcome = self._handle(records, seconds, db, after_each)
         finally:
             self._job.call = None
+        if outcome.handled:
+            crash_if_requested()
+        return outcome
 
     def _handle(
         self, records: Sequence[Any], seconds: float, db: object, after_each: Callable[[list[Output]], None] | None

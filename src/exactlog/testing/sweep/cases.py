@@ -13,7 +13,7 @@ ERROR_BY_REQUEST: Final = {
     "OffsetCommit": "REBALANCE_IN_PROGRESS",
 }
 FAULTS: Final = ("lost_response", "error", "kill_before", "kill_after", "freeze")
-SCENARIOS: Final = ("restart", "stall", "aborted_input")
+SCENARIOS: Final = ("restart", "stall", "aborted_input", "after_handler")
 """The faults that have one case each, instead of one for each request."""
 
 

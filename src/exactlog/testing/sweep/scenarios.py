@@ -1,4 +1,4 @@
-"""The faults that need more than one request: a restart after a commit, a stalled write, and aborted input.
+"""The faults that strike no single request: a restart, a stalled write, aborted input, and a kill after a handler.
 
 The supervisor calls a scenario's methods. The `when` callbacks run on the broker's thread.
 """
@@ -6,6 +6,8 @@ The supervisor calls a scenario's methods. The `when` callbacks run on the broke
 import signal
 from collections.abc import Sequence
 from contextlib import ExitStack
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
 
 from exactlog.client.ports import LATEST, Client, IsolationLevel
@@ -13,6 +15,7 @@ from exactlog.core.group.share.dead_letter_format import copy_of
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.protocol.messages.fetch import FetchRequest
 from exactlog.core.record.record_format import Record
+from exactlog.eos.processing import crash_point
 from exactlog.testing.broker import Broker
 from exactlog.testing.group_progress import GroupProgress
 from exactlog.testing.sweep.cases import CaseFailedError
@@ -34,12 +37,14 @@ class Scenario:
 
     Attributes:
         missed: the reason to report if the fault never strikes.
+        environment: the variables to add for the workers.
     """
 
     missed = ""
 
     def __init__(self, broker: Broker, timeline: Timeline) -> None:
         self.has_struck = False
+        self.environment: dict[str, str] = {}
         self._broker = broker
         self._timeline = timeline
         self._isolation_levels: set[int] = set()  # those of the fetches of the input
@@ -171,7 +176,32 @@ class AbortedInput(Scenario):
             )
 
 
-BY_FAULT: Final[dict[str, type[Scenario]]] = {"restart": Restart, "stall": Stall, "aborted_input": AbortedInput}
+class AfterHandler(Scenario):
+    """Makes a `Processor` kill itself when it has handled its first batch, before it commits any row or record."""
+
+    missed = "no Processor of the worker handled a record"
+
+    def begin(self, stack: ExitStack, topics: Sequence[str], progress: GroupProgress) -> None:
+        self._token = Path(stack.enter_context(TemporaryDirectory(prefix="exactlog-sweep-")), "token")
+        self._token.mkdir()
+        self.environment[crash_point.VARIABLE] = str(self._token)
+
+    def holds_up(self, worker: Worker, progress: GroupProgress) -> bool:
+        self.end(worker, progress)
+        return False
+
+    def end(self, worker: Worker, progress: GroupProgress) -> None:
+        if not self.has_struck and not self._token.exists():
+            worker.send_signal(signal.SIGKILL)  # the processor may have run in a child
+            self._strike(f"{worker.name} is killed after its handler has returned, and before it commits")
+
+
+BY_FAULT: Final[dict[str, type[Scenario]]] = {
+    "restart": Restart,
+    "stall": Stall,
+    "aborted_input": AbortedInput,
+    "after_handler": AfterHandler,
+}
 
 
 async def _first_record(client: Client, progress: GroupProgress) -> tuple[TopicPartition, Record] | None:

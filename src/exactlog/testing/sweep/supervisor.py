@@ -83,7 +83,8 @@ class Supervisor(ExitStack):
             worker = self._start(worker.name)
 
     def _start(self, name: str) -> Worker:
-        worker = self._trigger.target = Worker(name, self._command, self._timeline)
+        command = self._command._replace(environment={**self._command.environment, **self._scenario.environment})
+        worker = self._trigger.target = Worker(name, command, self._timeline)
         self.callback(worker.close)
         return worker
 
