@@ -15,6 +15,7 @@ from msgspec import Struct
 from exactlog.client.groups import CommittedOffset
 from exactlog.client.offset_reset import TO_END, ResetTarget, reset_offsets
 from exactlog.client.ports import EARLIEST, LATEST, Client, IsolationLevel
+from exactlog.client.redrive_expiry import check_never_redriven
 from exactlog.client.redrive_plan import RedrivePlan, offsets_at
 from exactlog.client.transactions import OPEN_STATES, PREPARE_COMMIT, TransactionalProducer
 from exactlog.core.codec.compression import Compression
@@ -142,6 +143,8 @@ class Redrive:
         committed = await self._client.list_committed_offsets(self._progress_id, is_stable=is_stable)
         for partition in self._plan.ends:
             self._progress[partition] = progress_in(committed, partition)
+        if self._start is None:
+            await check_never_redriven(self._client, self._plan, self._plan.ends.keys() - committed.keys())
 
     async def _pass_expired_letters(self) -> None:
         for partition, log_start in (await offsets_at(self._client, self._plan.ends, EARLIEST)).items():

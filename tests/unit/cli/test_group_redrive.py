@@ -4,7 +4,8 @@ from functools import partial
 
 import pytest
 
-from exactlog.core.record.batch_builder import build_batch
+from exactlog.core.group.share.dead_letter_format import processor_letter_headers
+from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.eos import Processor
 from exactlog.testing import Broker
 from tests.http.support import commit_offset
@@ -67,6 +68,14 @@ def test_redriven_order_is_billed_once_and_not_shipped_again(exactlog_broker, re
     process("billing")
     process("shipping")
     assert (values("billing"), values("shipping")) == (b"ba", b"ab")
+
+
+def test_first_redrive_of_an_old_letter_needs_no_start(exactlog_broker, redrive):
+    headers = processor_letter_headers([], group_id="billing", topic="orders", partition=0, offset=0, message="")
+    with RawClient(exactlog_broker.port) as raw:
+        raw.produce(raw.create_topic("failed"), build_batch([NewRecord(b"a", None, tuple(headers), 1_000)]))
+
+    assert counts(redrive()) == [1, 0, 0]
 
 
 def test_letter_topic_must_be_named_and_exist(run, redrive):

@@ -87,6 +87,7 @@ from exactlog.core.security.needs import Need, on_cluster, on_topic
 
 Result = TypeVar("Result")
 
+_BROKER_RESOURCE: Final = 4
 _TOPIC_RESOURCE: Final = 2
 _BACKUP_SINCE: Final = 3
 _SET: Final = 0
@@ -112,6 +113,27 @@ class WireAdmin:
                 for broker in sorted(response.brokers, key=lambda broker: broker.node_id)
             ),
         )
+
+    async def describe_broker_config(self, key: str) -> str | None:
+        """See `Admin`."""
+        what = f"describe the broker setting {key}"
+
+        async def attempt() -> str | None:
+            broker_id = min(each.node_id for each in (await self._cluster.metadata(())).brokers)
+            connection = await self._cluster.connection_to(BrokerId(broker_id))
+            resource = DescribeConfigsResource(
+                resource_type=_BROKER_RESOURCE, resource_name=str(broker_id), configuration_keys=(key,)
+            )
+            version = connection.versions.pick(ApiKey.DESCRIBE_CONFIGS)
+            response = await connection.request(
+                DescribeConfigsRequest(resources=(resource,)), DescribeConfigsResponse, version=version
+            )
+            result = single_result(response.results, what)
+            if result.error_code != ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
+                check(result.error_code, what, result.error_message)
+            return next((each.value for each in result.configs if each.name == key), None)
+
+        return await self._retry(what, attempt)
 
     async def describe_members(self) -> tuple[str, bytes]:
         """See `Admin`."""

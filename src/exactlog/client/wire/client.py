@@ -46,6 +46,7 @@ class WireClient:
         self._transactions = Coordinators(self._cluster, Coordinated.TRANSACTION)
         self._admin = admin = WireAdmin(self._cluster, settings)
         self.describe_cluster = admin.describe_cluster
+        self.describe_broker_config = admin.describe_broker_config
         self.describe_members = admin.describe_members
         self.list_topics = admin.list_topics
         self.describe_topic = admin.describe_topic
