@@ -23,6 +23,7 @@ PACKAGES_BY_PAGE = {
     "positions.md": ("errors",),
     "processor.md": ("eos",),
     "projections.md": ("journal",),
+    "run-a-service.md": ("eos",),
     "spark.md": ("pipeline",),
     "spark-jobs.md": ("pipeline", "journal"),
     "tables.md": ("log", "client"),

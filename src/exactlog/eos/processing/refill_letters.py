@@ -1,4 +1,4 @@
-"""Tells a refill which records became dead letters. They left no rows, and a redrive brings their copies."""
+"""Finds the records of a refill that became dead letters. They left no rows, and a redrive brings their copies."""
 
 from collections.abc import Mapping
 from typing import Any, Final
