@@ -1,9 +1,12 @@
 """The client lists the same history that the partition's table has."""
 
+import pytest
+
 from exactlog.client.adapters import connect
 from exactlog.client.ports import HIGH_WATERMARK
 from exactlog.client.wire.histories import WireHistories
 from exactlog.core.deltalog.table_history import table_history
+from exactlog.core.log.positions import check_continuity
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.storage.deltalog.table_reader import open_table
@@ -43,11 +46,15 @@ async def test_history_has_each_epoch_that_wrote_and_the_deleted_markers(tmp_pat
     assert table_history(open_table(tmp_path / "topic=orders-part=0").snapshot()) == found
 
 
-async def test_trim_during_the_walk_invents_no_epoch(tmp_path, monkeypatch):
+@pytest.mark.parametrize("count_before_restart", [0, 1])
+async def test_trim_during_the_walk_is_not_taken_for_a_restore(tmp_path, monkeypatch, count_before_restart):
     async with AsyncBroker(data_dir=tmp_path) as broker, connect(f"kafka://{broker.bootstrap_servers}") as client:
         await client.create_topic("orders")
+        for _ in range(count_before_restart):
+            await client.produce("orders", [NewRecord(b"x")])
         await broker.restart()
         await client.produce("orders", [NewRecord(b"x")] * 3)
+        position = (await client.describe_histories([ORDERS]))[ORDERS].begin(1)
         walk = WireHistories._attempt
 
         async def walk_after_a_trim(*arguments):
@@ -58,3 +65,4 @@ async def test_trim_during_the_walk_invents_no_epoch(tmp_path, monkeypatch):
         history = (await client.describe_histories([ORDERS]))[ORDERS]
 
     assert history.epochs == ((1, 2),)
+    assert check_continuity(position, history) is None

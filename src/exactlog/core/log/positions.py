@@ -270,7 +270,8 @@ def check_continuity(
         position.epoch is not None
         and position.epoch < history.deleted_records_epoch
         and _is_other_epoch(history.deleted_records_epoch, position, history, source)
-        and offset >= history.complete_from
+        # A trim during the requests for a history puts this end after its start offset.
+        and offset >= max(history.complete_from, history.deleted_records_end or 0)
     ):
         found = "has since had other records below that offset, which are deleted"
     else:
