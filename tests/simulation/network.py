@@ -29,6 +29,7 @@ class Network:
 
     def cut(self):
         """Close the broker's side of all connections, and refuse new ones until it listens again."""
+        self.before_delivery()  # responses that are on their way still arrive
         self._accept = None
         while self._accepted:
             self._accepted.pop().close()

@@ -135,10 +135,11 @@ class Checker:
         call = command.call
         has_rival = any(len(self._span(command, name)) > 1 for name in command.names)
         match error:
-            case "Conflict" if command.kind == "transaction":
-                return has_rival
             case "Conflict":
-                return any(not state.meets(command.expect) for state in self._span(command))
+                has_failed = any(not state.meets(command.expect) for state in self._span(command))
+                return has_rival if command.kind == "transaction" else has_failed
+            case "KafkaError":  # the erasure itself was trimmed before the broker got to it, and has to be repeated
+                return "has no record at offset" in str(call.error) and self._scenario.first_trim <= call.end
             case "JournalDeleted":
                 has_lost = self._may_have_forgotten if command.kind == "read_replicated" else self._has_lost_events
                 return bool(command.returned) and has_lost(command)
