@@ -21,7 +21,7 @@ async def open_store(world):
     """Open the seed's store. One that the command line names is shared by all seeds, so use a new topic in each."""
     async with _chosen_store(world) as store:
         world.step("the store is a", type(store).__name__)
-        yield _disturbed(world, store)
+        yield disturbed(world, store)
 
 
 def _chosen_store(world):
@@ -32,7 +32,7 @@ def _chosen_store(world):
     return kind(segment_size=_SEGMENT_SIZE)
 
 
-def _disturbed(world, target):
+def disturbed(world, target):
     """Wrap the methods of a store, or of one of its writers, in place."""
     for name, method in inspect.getmembers(type(target), inspect.isfunction):
         if name in _STREAMS:
@@ -45,32 +45,32 @@ def _disturbed(world, target):
 
 
 def _writer(world, method, *arguments):
-    return _disturbed(world, method(*arguments))
+    return disturbed(world, method(*arguments))
 
 
 async def _call(world, method, *arguments, **options):
     if is_undisturbed.get():
         return await method(*arguments, **options)
-    await _cross(world, f"before {method.__name__}")
+    await cross(world, f"before {method.__name__}")
     with undisturbed():  # the store's calls of its own methods are part of this one
         result = await method(*arguments, **options)
     world.step(method.__name__, *arguments, "->", result)
-    await _cross(world, f"after {method.__name__}")
+    await cross(world, f"after {method.__name__}")
     return result
 
 
 async def _stream(world, method, *arguments, **options):
-    await _cross(world, f"before {method.__name__}")
+    await cross(world, f"before {method.__name__}")
     world.step(method.__name__, *arguments)
     async with aclosing(method(*arguments, **options)) as items:
         async for item in items:
             yield item
             if world.chance(0.1):  # the end of a page
-                await _cross(world, f"within {method.__name__}")
-    await _cross(world, f"after {method.__name__}")
+                await cross(world, f"within {method.__name__}")
+    await cross(world, f"after {method.__name__}")
 
 
-async def _cross(world, point):
+async def cross(world, point):
     if is_undisturbed.get():
         return
     await world.pause(point)

@@ -3,7 +3,7 @@
 from itertools import count
 
 from exactlog.core.journal.event_journal_format import decode_action
-from exactlog.errors import Conflict
+from exactlog.errors import Conflict, OutcomeUnknownError
 from exactlog.journal import ANY, NO_STREAM, Envelope
 from tests.simulation.feeds.model import PartitionModel
 
@@ -40,9 +40,11 @@ class History:
         return self._world.pick(*self._processes)
 
     async def write(self):
+        # A trim can remove the evidence of a write's outcome. The workload of commands checks that claim.
+        allowed = (Conflict, OutcomeUnknownError) if self.topic.has_trims else Conflict
         for _ in range(_CALLS_PER_WRITER):
             operation = self._world.pick(*self._operations)
-            await self.topic.call(operation.__name__[1:], operation(self.any_process()), allowed=Conflict)
+            await self.topic.call(operation.__name__[1:], operation(self.any_process()), allowed=allowed)
             await self.topic.wait(0.01, 0.2)
 
     async def extend_model(self, partition, end):

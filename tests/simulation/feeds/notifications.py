@@ -17,7 +17,7 @@ from exactlog.journal.eventsourcing.factory import JournalFactory
 from exactlog.journal.stores.store_url import opened_store
 from tests.simulation.feeds.settings import journal_settings
 from tests.simulation.feeds.topic import new_topic
-from tests.simulation.stores import _disturbed
+from tests.simulation.stores import disturbed
 
 _INSERTS_PER_WRITER = 8
 
@@ -26,7 +26,7 @@ async def run_notifications(world):
     @asynccontextmanager
     async def disturbed_store(url):
         async with opened_store(url) as store:
-            yield _disturbed(world, store)
+            yield disturbed(world, store)
 
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(16))
     store_url = world.store_url or f"sqlite:///{world.folder}/store"

@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 from exactlog.client import TopicPartition
 from exactlog.journal.projections.sql_target import SqlTarget
-from tests.simulation.stores import _cross
+from tests.simulation.stores import cross
 
 
 class SqlView:
@@ -52,9 +52,9 @@ def disturbed_databases(world):
     run = SqlTarget._run
 
     async def disturbed_run(*arguments, **options):
-        await _cross(world, "before the view")
+        await cross(world, "before the view")
         result = await run(*arguments, **options)
-        await _cross(world, "after the view")
+        await cross(world, "after the view")
         return result
 
     with patch.object(SqlTarget, "_run", disturbed_run):
