@@ -130,6 +130,17 @@ def test_log_of_40_days_stays_if_a_property_covers_it(kind, run, properties, has
     assert (commit_name(3) in names, checkpoint_name(3) in names) == (has_commit, has_checkpoint)
 
 
+@delta
+def test_quiet_table_is_vacuumed_by_a_retention_in_the_spelling_of_spark(kind, run):
+    update(run(BYTES, upsert=True), 2)
+    backdate(kind.address, 3)
+    set_properties(kind, {FILE_RETENTION: "2 days"})
+
+    run(BYTES, upsert=True).target.maintain()
+
+    assert (len(kind.data_files()), kind.rows().num_rows) == (1, 1)
+
+
 @pytest.mark.parametrize(
     ("kind", "name"),
     [("delta", FILE_RETENTION), ("delta", LOG_RETENTION), ("iceberg", AGE), ("iceberg", COUNT_MIN)],

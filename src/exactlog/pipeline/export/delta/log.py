@@ -55,7 +55,6 @@ class Change(Struct, frozen=True, kw_only=True):
         new_schema: if given, the commit replaces the schema, and `removed` lists all files.
         new_fields: if given, the commit only adds these columns, or their new nested fields.
         new_protocol: if given, the commit holds this `protocol` action.
-        new_settings: the table properties that get another value.
     """
 
     added: Sequence[WrittenFile] = ()
@@ -66,7 +65,6 @@ class Change(Struct, frozen=True, kw_only=True):
     new_schema: "Schema | None" = None
     new_fields: "Sequence[Field]" = ()
     new_protocol: Mapping[str, object] | None = None
-    new_settings: Mapping[str, str] = {}
 
 
 class DeltaLog:
@@ -180,6 +178,7 @@ class DeltaLog:
             max_commit_retries=0,
             app_transactions=[Transaction(name, value) for name, value in change.transactions.items()],
         )
+        respelled = {} if change.new_fields else self.retention().respelled
         hooks = PostCommitHookProperties(create_checkpoint=False, cleanup_expired_logs=False)
         try:
             if change.new_fields:
@@ -188,11 +187,11 @@ class DeltaLog:
                 )
             elif (
                 change.new_protocol
-                or change.new_settings
+                or respelled
                 or change.changes
                 or any(is_respelled(file.logged_path) for file in change.removed)
             ):
-                self._write_commit_file(change, version, commit_id)
+                self._write_commit_file(change, version, commit_id, respelled)
             else:
                 table.create_write_transaction(
                     _actions(change),
@@ -206,6 +205,12 @@ class DeltaLog:
             # A commit can succeed although its response is lost.
             if self._id_of_commit(version, error) != commit_id:
                 return False
+        if respelled:
+            _log.warning(
+                "the export stored the unchanged retention of %s as %s, because delta-rs misreads other spellings",
+                self.location,
+                respelled,
+            )
         with self.location.errors("sync"):
             sync_files(self.location, [f"{LOG}/{commit_name(version)}"])  # delta-rs syncs nothing.
         with self.location.errors("read"):
@@ -217,7 +222,7 @@ class DeltaLog:
             _log.warning("the export could not write a checkpoint of %s: %s", self.location, first_line(error))
         return True
 
-    def _write_commit_file(self, change: Change, version: int, commit_id: str) -> None:
+    def _write_commit_file(self, change: Change, version: int, commit_id: str, new_settings: Mapping[str, str]) -> None:
         metadata = self.table.metadata()
         now_ms = time.time_ns() // 1_000_000
         actions: list[dict[str, Any]] = [
@@ -226,9 +231,9 @@ class DeltaLog:
         ]
         if change.new_protocol is not None:
             actions.append({"protocol": change.new_protocol})
-        if change.new_schema is not None or change.new_settings:
+        if change.new_schema is not None or new_settings:
             schema = change.new_schema or self.table.schema()
-            settings = {**metadata.configuration, **change.new_settings}
+            settings = {**metadata.configuration, **new_settings}
             described = {"id": metadata.id, "name": metadata.name, "description": metadata.description}
             stored = {"format": {"provider": "parquet", "options": {}}, "schemaString": schema.to_json()}
             rest = {"partitionColumns": metadata.partition_columns, "configuration": settings}

@@ -160,7 +160,6 @@ class DeltaTarget:
         self._transact(partial(self._change_of_schema, columns), columns)
         # A rejected change leaves the target usable.
         self._columns = columns
-        self._respell_retention()
         if self._is_upsert and self._upserts is None:
             self._upserts = Upserts(self._location, self._layout)
             self._vacuum_upsert_state()
@@ -209,7 +208,8 @@ class DeltaTarget:
         is_due = self._vacuumed_at is None or time.monotonic() - self._vacuumed_at >= interval_s
         if is_due:
             self._load()
-        self._respell_retention()
+        if self._log.retention().respelled:  # Any commit stores them, but a quiet table gets none.
+            self._transact(lambda _: Change(), self._wanted)
         retention = self._log.retention()
         if retention.unreadable:
             effect = "" if retention.allows_checkpoints else " and writes no checkpoints"
@@ -378,19 +378,6 @@ class DeltaTarget:
             return None
         removed = compact(self._log.files(), rewrites, is_upsert=self._is_upsert)
         return Change(added=rewrites.added, removed=removed, is_data_change=False) if removed else None
-
-    def _respell_retention(self) -> None:
-        def prepare(_: Rewrites) -> Change | None:
-            settings = self._log.retention().respelled
-            return Change(new_settings=settings) if settings else None
-
-        if respelled := self._log.retention().respelled:
-            self._transact(prepare, self._wanted)
-            _log.warning(
-                "the export stored the unchanged retention of %s as %s, because delta-rs misreads other spellings",
-                self._location,
-                respelled,
-            )
 
     def _vacuum(self) -> None:
         try:
