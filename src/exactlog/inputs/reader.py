@@ -4,7 +4,7 @@ import asyncio
 import io
 import os
 import stat
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from typing import BinaryIO, Final, Literal
 
 import msgspec
@@ -55,11 +55,6 @@ class InputReader:
         )
         self._csv = CsvReader(separator=options.separator, skip_lines=options.skip_lines, note=say)
 
-    @property
-    def separator(self) -> str | None:
-        """The CSV field separator, once it is known."""
-        return None if self._csv.layout is None else self._csv.layout.separator
-
     def size(self) -> int | None:
         """Return the size of a regular file, or None for any other input."""
         try:
@@ -73,7 +68,15 @@ class InputReader:
         is_last = False
         while not is_last:
             chunk = await _read(self._stream)
-            self.bytes_read += len(chunk)
+            is_last = not chunk
+            if items := self._split(chunk, is_last=is_last):
+                yield items
+
+    def file_chunks(self) -> Iterator[list[Item]]:
+        """Do as `chunks` for a regular file, without an event loop."""
+        is_last = False
+        while not is_last:
+            chunk = self._stream.read(CHUNK_BYTES)
             is_last = not chunk
             if items := self._split(chunk, is_last=is_last):
                 yield items
@@ -83,6 +86,7 @@ class InputReader:
         return [item async for items in self.chunks() for item in items]
 
     def _split(self, chunk: bytes, *, is_last: bool) -> list[Item]:
+        self.bytes_read += len(chunk)
         if self._options.format == "raw":
             return self._lines.feed(chunk, is_last=is_last)
         try:
@@ -94,16 +98,8 @@ class InputReader:
         if self._options.format == "lines":
             return self._lines.feed(text.encode(), is_last=is_last)
         if self._options.format != "csv":
-            return [(line, _compact(value, line)) for line, value in self._json.feed(text, is_last=is_last)]
+            return self._json.feed_compact(text, is_last=is_last)
         return [(line, msgspec.json.encode(row)) for line, row in self._csv.feed(text, is_last=is_last)]
-
-
-def _compact(value: str, line: int) -> bytes:
-    """Remove the white space between tokens. Numbers and escapes stay as written."""
-    try:
-        return msgspec.json.format(value.encode(), indent=-1)
-    except (msgspec.DecodeError, RecursionError) as error:  # such as NaN, which only Python's parser accepts
-        raise InputError(f"line {line} is not valid JSON: {error}") from None
 
 
 async def _read(stream: BinaryIO) -> bytes:

@@ -1,6 +1,6 @@
 """Converts the items of an input to records."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
@@ -155,16 +155,16 @@ def key_in_field(value: bytes, name: str, *, number: int, role: str = "key") -> 
     """
     fields = _fields_decoder.decode(value) if value.startswith(b"{") else {}
     if name not in fields:
-        raise InputError(
-            f"line {number} has no field {name!r} to use as the {role}",
-            hint=f"Its fields are: {', '.join(fields)}."
-            if fields
-            else f"--{role}-field needs JSON objects or CSV rows.",
-        )
+        raise missing_field(name, fields, number=number, role=role)
     written = bytes(fields[name])
     if written.startswith(b'"'):
         return msgspec.json.decode(written, type=str).encode()
     return None if written == b"null" else written
+
+
+def missing_field(name: str, fields: Collection[str], *, number: int, role: str) -> InputError:
+    hint = f"Its fields are: {', '.join(fields)}." if fields else f"--{role}-field needs JSON objects or CSV rows."
+    return InputError(f"line {number} has no field {name!r} to use as the {role}", hint=hint)
 
 
 def _decode_bytes(value: _Content) -> bytes | None:

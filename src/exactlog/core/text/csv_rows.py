@@ -44,13 +44,19 @@ class _Row(Struct, frozen=True):
     @property
     def extent(self) -> int:
         """The number of cells up to the last one that is not empty."""
-        return max(index for index, cell in enumerate(self.cells, 1) if cell.strip())
+        count = len(self.cells)
+        while not self.cells[count - 1].strip():
+            count -= 1
+        return count
 
 
 class CsvReader:
     """Turns chunks of text from `TextDecoder` into rows. Every cell stays text.
 
     It calls `note` about skipped titles, and about a row that is kept although it may not be data.
+
+    A faster parser can pass `offer`, which is called with complete lines and their numbers. The first may be the
+    header. It returns True if it has read them, which it may do only if each other line is one row that `is_ordinary`.
 
     Attributes:
         layout: None until the header and one row have arrived, or the input has ended.
@@ -62,7 +68,9 @@ class CsvReader:
         separator: str | None = None,
         skip_lines: int | None = None,
         note: Callable[[str], None] = lambda _: None,
+        offer: Callable[[str, range, CsvLayout], bool] = lambda *_: False,
     ) -> None:
+        self._offer = offer
         self._note = note
         self._has_seen_total = False
         self.layout: CsvLayout | None = None
@@ -91,7 +99,10 @@ class CsvReader:
                     del lines[: self._line - 1]
             if self.layout is not None:
                 first = self._line
-                rows = list(self._read(lines, self.layout, is_last=is_last))
+                if self._offer("".join(lines), range(first, first + len(lines)), self.layout):
+                    self._line += len(lines)
+                else:
+                    rows = list(self._read(lines, self.layout, is_last=is_last))
                 self._is_in_quotes &= '"' not in self._text[end:]
                 self._text = "".join(lines[self._line - first :]) + self._text[end:]
         check_length(len(self._text), line=self._line)
@@ -131,6 +142,11 @@ class CsvReader:
                 raise InputError(
                     f"line {self._line} is not valid CSV: {reason}", hint='Write a quote inside a quoted field as "".'
                 ) from None
+
+
+def is_ordinary(cells: tuple[str, ...], layout: CsvLayout) -> bool:
+    """Return whether `CsvReader` certainly returns a row of the header's width, and without a note."""
+    return not (cells == layout.columns or _is_blank(cells) or _TOTAL.fullmatch(cells[0]))
 
 
 def _lines(text: str) -> list[str]:

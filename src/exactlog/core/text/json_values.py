@@ -5,6 +5,8 @@ import re
 from enum import Enum, auto
 from typing import Final
 
+import msgspec
+
 from exactlog.core.text.decoding import InputError, check_length
 
 _SPACE: Final = re.compile(r"[ \t\n]*")
@@ -61,6 +63,31 @@ class JsonSplitter:
         if is_last and self._expect not in {_Expect.TOP_LEVEL, _Expect.END_OF_INPUT}:
             raise self._invalid("the input ends before the array's closing bracket")
         return values
+
+    def feed_compact(self, text: str, *, is_last: bool = False) -> list[tuple[int, bytes]]:
+        """Do as `feed`, and remove the white space between tokens. Numbers and escapes stay as written."""
+        lines, newline, rest = text.rpartition("\n")
+        items = self._take_object_lines(lines) if newline else []
+        values = self.feed(rest if items else text, is_last=is_last)
+        return items + [(line, _compact(value, line)) for line, value in values]
+
+    def _take_object_lines(self, text: str) -> list[tuple[int, bytes]]:
+        """Consume lines with one parse each if all are objects, and otherwise consume nothing."""
+        if self._expect is not _Expect.TOP_LEVEL or len(self._text) > _LARGE_VALUE_LENGTH:
+            return []
+        content = (self._text + text).encode()
+        lines = content.split(b"\n")
+        if content.startswith(b"{") + content.count(b"\n{") < len(lines):
+            return []
+        try:
+            items = list(enumerate([msgspec.json.format(line, indent=-1) for line in lines], self._line))
+        except (msgspec.DecodeError, RecursionError):
+            return []
+        self._text = ""
+        self._scanned_length = 0
+        self._line += len(lines)
+        self._is_first = False
+        return items
 
     def _skip_space(self) -> bool:
         space = _SPACE.match(self._text, self._position)
@@ -136,3 +163,10 @@ class JsonSplitter:
 
     def _invalid(self, reason: str) -> InputError:
         return InputError(f"line {self._line} is not valid JSON: {reason}", hint=self._hint)
+
+
+def _compact(value: str, line: int) -> bytes:
+    try:
+        return msgspec.json.format(value.encode(), indent=-1)
+    except (msgspec.DecodeError, RecursionError) as error:  # such as NaN, which only Python's parser accepts
+        raise InputError(f"line {line} is not valid JSON: {error}") from None

@@ -1,9 +1,8 @@
 """Reads one file of a load as Arrow batches of records. Text is read as `produce` reads it."""
 
-import asyncio
 import os
-from collections.abc import Callable, Generator, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
 from itertools import compress, islice
 from typing import BinaryIO, Final, Protocol, TypeVar
 
@@ -18,16 +17,17 @@ from exactlog.core.model.ids import NO_TIMESTAMP
 from exactlog.core.text.decoding import InputError
 from exactlog.inputs.avro import RecordEncoding, encoder_for
 from exactlog.inputs.reader import InputOptions, InputReader, Item
-from exactlog.inputs.records import ProducibleRecord, RecordOptions
+from exactlog.inputs.records import ProducibleRecord, RecordOptions, is_printed_record, key_in_field, missing_field
+from exactlog.pipeline.load.csv_columns import CsvChunk, CsvColumns
 from exactlog.pipeline.load.fingerprints import Fingerprints
-from exactlog.pipeline.load.parquet_batches import ParquetBatches
+from exactlog.pipeline.load.parquet_batches import BATCH_BYTES, ParquetBatches
 from exactlog.pipeline.load.sources import SourceFile, open_local
 from exactlog.pipeline.load.time_field import TimeField
 from exactlog.pipeline.typed.advice import advise_proven
 from exactlog.pipeline.typed.csv_cells import CsvTypes
 from exactlog.pipeline.typed.encode import encode_rows
 from exactlog.pipeline.typed.registry.avro_rows import avro_schema_of, with_avro_values
-from exactlog.pipeline.typed.types_header_format import HEADER_NAME, types_header
+from exactlog.pipeline.typed.types_header_format import header_column, types_header
 from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
 from exactlog.schemas.values.registration import Encoder
 
@@ -43,7 +43,6 @@ _RECORDS: Final = pa.schema(
     ]
 )
 _EARLIER_OPTIONS_MAX: Final = 64
-_cells_of: Final = msgspec.json.Decoder(dict[str, str]).decode
 _members_of: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
@@ -142,8 +141,8 @@ def _with_one_default(options: _Options) -> Iterator[_Options]:
 
 @contextmanager
 def open_file(source: SourceFile, options: FileOptions, *, say: Callable[[str], None]) -> Iterator["LoadedFile"]:
-    with open_local(source.location) as stream, closing(LoadedFile(stream, source, options, say=say)) as loaded:
-        yield loaded
+    with open_local(source.location) as stream:
+        yield LoadedFile(stream, source, options, say=say)
 
 
 class LoadedFile:
@@ -157,16 +156,11 @@ class LoadedFile:
         self._folder_columns = source.folder_columns
         self._options = options
         self._say = say
-        self._readers = ExitStack()
         self._format = options.value_format
         self._state = self._current_state()
         self._types = CsvTypes(
             options.value_format, infers_numbers=options.infers_numbers, infers_types=options.infers_types
         )
-
-    def close(self) -> None:
-        """End a read that a failed load has abandoned, because the garbage collector cannot close its event loop."""
-        self._readers.close()
 
     def fingerprints(self) -> Fingerprints:
         earlier = islice(self._options.earlier_identities(), _EARLIER_OPTIONS_MAX)
@@ -207,15 +201,11 @@ class LoadedFile:
         key_field, avro, count, encoder = self._options.key_field, self._options.avro, 0, None
         try:
             parquet = ParquetBatches(self._stream, self._name)
-            added = {name: text for name, text in self._folder_columns.items() if name not in parquet.names}
-            names = [*parquet.names, *added]
+            names = [*parquet.names, *self._added_columns(parquet.names, 0)]
             self._check_columns(names)
             progress.total = parquet.row_count
             for batch in parquet:
-                columns = [
-                    *batch.columns,
-                    *(pa.repeat(pa.scalar(text, pa.string()), len(batch)) for text in added.values()),
-                ]
+                columns = [*batch.columns, *self._added_columns(parquet.names, len(batch)).values()]
                 rows = pa.RecordBatch.from_arrays(columns, names=names)
                 records = encode_rows(rows, key_column=key_field)
                 if (time_field := self._options.time_field) is not None:
@@ -245,23 +235,22 @@ class LoadedFile:
 
     def _observe(self, text: InputOptions) -> str | None:
         """Pass the rows to the types, and return the field separator."""
-        reader = InputReader(self._stream, text)
-        for items in self._items(reader):
-            self._types.observe([(line, _cells_of(row)) for line, row in items])
+        chunks = CsvColumns(self._stream, text)
+        for lines, columns in chunks:
+            self._types.observe(lines, columns)
             if not self._types.is_typed:  # The first rows are enough for the advice.
                 break
-        return reader.separator
+        return chunks.separator
 
     def _text_rows(self, text: InputOptions, progress: Progress) -> Iterator[pa.RecordBatch]:
-        options, count = self._options, 0
+        options = self._options
         if text.format == "csv":
             self._find_types(text)
-        declaration = None if options.avro else self._types.declaration()
         converter = RecordOptions(
             topic="",
             partition=None,
             key=None,
-            headers=() if declaration is None else ((HEADER_NAME, declaration),),
+            headers=(),
             compression=Compression.NONE,
             is_json=False,
             has_json_values=text.format != "csv",
@@ -269,20 +258,68 @@ class LoadedFile:
             encoding=None if options.avro is None else RecordEncoding(options.avro.encoder()),
         )
         progress.total = self._state[0]
-        for items in self._readers.enter_context(closing(self._items(InputReader(self._stream, text, say=self._say)))):
-            values = items
-            if options.value_format.nulls or self._types.is_typed:
-                values = [(line, self._types.convert(_cells_of(row))) for line, row in items]
-            records = [converter.record_of(item, number=line) for line, item in self._completed(values)]
-            batch = _batch_of(list(filter(None, records)))  # A printed transaction marker gives no record.
-            if options.time_field is not None:
-                times = options.time_field.with_proven(self._format).of_items(
-                    list(compress(self._completed(items), records))
-                )
-                batch = batch.drop_columns(["timestamp"]).append_column("timestamp", times)
+        count = 0
+        for batch in self._csv_rows(text, converter) if text.format == "csv" else self._json_rows(text, converter):
             yield batch
-            count += len(items)
+            count += len(batch)
             progress.update(count, done=self._stream.tell())
+
+    def _csv_rows(self, text: InputOptions, converter: RecordOptions) -> Iterator[pa.RecordBatch]:
+        for lines, columns in CsvColumns(self._stream, text, say=self._say):
+            for part in self._parts(len(lines), repeated_bytes=len(msgspec.json.encode(list(columns)))):
+                chunk = CsvChunk(lines[part], {name: cells[part] for name, cells in columns.items()})
+                yield self._csv_batch(chunk, converter)
+
+    def _csv_batch(self, chunk: CsvChunk, converter: RecordOptions) -> pa.RecordBatch:
+        lines, columns = chunk
+        added = self._added_columns(columns, len(lines))
+        values = {name: self._types.convert(name, cells) for name, cells in columns.items()} | added
+        key_field = self._options.key_field
+        if key_field is not None and key_field not in values:
+            raise missing_field(key_field, values, number=lines[0], role="key")
+        literals = set(filter(self._types.is_literal, columns))
+        batch = encode_rows(pa.record_batch(values), key_column=key_field, literals=literals)
+        if converter.encoding is not None:
+            items = zip(lines, batch["value"].to_pylist(), strict=True)
+            batch = _batch_of([converter.record_of(item, number=line) for line, item in items]).select(["key", "value"])
+        elif (declaration := self._types.declaration()) is not None:
+            batch = batch.append_column("headers", header_column(declaration, len(lines)))
+        if (time_field := self._options.time_field) is None:
+            return batch
+        if time_field.name not in values:
+            raise missing_field(time_field.name, values, number=lines[0], role="timestamp")
+        cells = (columns | added)[time_field.name]
+        return batch.append_column("timestamp", time_field.with_proven(self._format).of_cells(cells, lines))
+
+    def _json_rows(self, text: InputOptions, converter: RecordOptions) -> Iterator[pa.RecordBatch]:
+        self._stream.seek(0)
+        for items in InputReader(self._stream, text).file_chunks():
+            for part in self._parts(len(items)):
+                yield self._json_batch(self._completed(items[part]), converter)
+
+    def _json_batch(self, items: list[Item], converter: RecordOptions) -> pa.RecordBatch:
+        values = [value for _, value in items]
+        if converter.encoding is not None or any(map(is_printed_record, values)):
+            records = [converter.record_of(value, number=line) for line, value in items]
+            items = list(compress(items, records))  # A printed transaction marker gives no record.
+            columns = dict(zip(_RECORDS.names, _batch_of(records).columns, strict=True))
+        else:
+            columns = {"value": pa.array(values, pa.binary())}
+            if (name := self._options.key_field) is not None:
+                columns["key"] = pa.array([key_in_field(each, name, number=line) for line, each in items], pa.binary())
+        if self._options.time_field is not None:
+            columns["timestamp"] = self._options.time_field.of_items(items)
+        return pa.record_batch(columns)
+
+    def _parts(self, count: int, *, repeated_bytes: int = 0) -> Iterator[slice]:
+        """Split the rows of a chunk, which can grow a hundredfold by the text that each record repeats."""
+        step = max(1, BATCH_BYTES // (repeated_bytes + len(repr(self._folder_columns))))
+        return (slice(start, start + step) for start in range(0, count, step))
+
+    def _added_columns(self, names: Collection[str], count: int) -> dict[str, pa.StringArray]:
+        """Return the columns that the file's directories add to those with these names."""
+        added = {name: text for name, text in self._folder_columns.items() if name not in names}
+        return {name: pa.repeat(pa.scalar(text, pa.string()), count) for name, text in added.items()}
 
     def _completed(self, items: list[Item]) -> list[Item]:
         return [(line, self._with_folder_columns(row)) for line, row in items] if self._folder_columns else items
@@ -293,19 +330,9 @@ class LoadedFile:
         members = _members_of(row)
         return msgspec.json.encode(members | {k: v for k, v in self._folder_columns.items() if k not in members})
 
-    def _items(self, reader: InputReader) -> Generator[list[Item], None, None]:
-        self._stream.seek(0)
-        chunks = reader.chunks()
 
-        async def next_chunk() -> list[Item] | None:
-            return await anext(chunks, None)
-
-        with asyncio.Runner() as runner:
-            while (items := runner.run(next_chunk())) is not None:
-                yield items
-
-
-def _batch_of(found: list[ProducibleRecord]) -> pa.RecordBatch:
+def _batch_of(converted: list[ProducibleRecord | None]) -> pa.RecordBatch:
+    found = list(filter(None, converted))
     records = [each.record for each in found]
     columns = {
         "key": [record.key for record in records],

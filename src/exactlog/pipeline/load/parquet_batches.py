@@ -7,6 +7,7 @@ microseconds drop digits. So such a file is read in both units, and their differ
 import json
 from collections.abc import Iterator
 from datetime import date
+from functools import partial
 from typing import BinaryIO, Final
 
 import pyarrow as pa
@@ -16,7 +17,14 @@ import pyarrow.parquet as pq
 from exactlog.core.text.decoding import InputError
 from exactlog.pipeline.typed.json_objects import leaves
 
+BATCH_BYTES: Final = 32 * 1024 * 1024
+"""The size at which a load ends a batch. It counts the names too, because each record repeats them."""
+
 _ROWS: Final = 4_096
+_STEP_ROWS: Final = 128
+"""Rows are read in small steps, because the metadata does not show the size of repeated or uneven values."""
+_BUFFER_BYTES: Final = 128 * 1024
+"""Without a buffer for each column, Arrow reads a whole row group into memory."""
 _GREGORIAN_START: Final = date(1582, 10, 15)
 _SPARK_SCHEMA: Final = b"org.apache.spark.sql.parquet.row.metadata"
 
@@ -27,25 +35,43 @@ class ParquetBatches:
     def __init__(self, stream: BinaryIO, name: str) -> None:
         self._name = name
         file = pa.PythonFile(stream, mode="r")  # Its lock keeps the seeks of the two readers apart.
-        self._in_micros = pq.ParquetFile(file, coerce_int96_timestamp_unit="us")
-        self._in_nanos = pq.ParquetFile(file, metadata=self._in_micros.metadata)
+        reader = partial(pq.ParquetFile, file, buffer_size=_BUFFER_BYTES, pre_buffer=False)
+        self._in_micros = reader(coerce_int96_timestamp_unit="us")
+        self._in_nanos = reader(metadata=self._in_micros.metadata)
         self.names: list[str] = self._in_micros.schema_arrow.names
         self.row_count: int = self._in_micros.metadata.num_rows
+        self._has_int96 = self._in_nanos.schema_arrow != self._in_micros.schema_arrow
         self._notes = self._in_micros.metadata.metadata or {}
         self._is_from_spark = _SPARK_SCHEMA in self._notes
 
     def __iter__(self) -> Iterator[pa.RecordBatch]:
         """Yield the rows. Raises `InputError` at a date in the Julian calendar, or at a type that only Spark reads."""
         self._reject_spark_types()
-        has_int96 = self._in_nanos.schema_arrow != self._in_micros.schema_arrow
-        in_nanos = self._in_nanos.iter_batches(_ROWS)
-        for micros in self._in_micros.iter_batches(_ROWS):
-            nanos = next(in_nanos) if has_int96 else micros
+        for steps in self._grouped_steps():
+            micros = _joined([each[0] for each in steps])
+            nanos = _joined([each[1] for each in steps]) if self._has_int96 else micros
             columns = []
             for name in self.names:
                 self._reject_julian_dates(name, micros[name], nanos[name])
                 columns.append(self._exact(micros[name], nanos[name]))
             yield pa.RecordBatch.from_arrays(columns, names=self.names)
+
+    def _grouped_steps(self) -> Iterator[list[tuple[pa.RecordBatch, ...]]]:
+        """Yield the steps of each batch. A step has its rows in microseconds, and with INT96 also in nanoseconds."""
+        files = [self._in_micros, self._in_nanos] if self._has_int96 else [self._in_micros]
+        names_bytes = sum(len(column.path) for column in self._in_micros.schema)
+        steps = []
+        rows = size = 0
+        for step in zip(*map(_steps, files), strict=True):
+            steps.append(step)
+            rows += len(step[0])
+            size += step[0].get_total_buffer_size() + len(step[0]) * names_bytes
+            if rows >= _ROWS or size >= BATCH_BYTES:
+                yield steps
+                steps = []
+                rows = size = 0
+        if steps:
+            yield steps
 
     def _reject_spark_types(self) -> None:
         """Reject the types whose stored form is not their value: the bytes of a variant, the count of an interval."""
@@ -106,6 +132,23 @@ class ParquetBatches:
                     f"column {name} of {self._name} has a date before {_GREGORIAN_START} in Spark's legacy calendar",
                     hint="Read the file with Spark 4 and write it again, which converts such dates.",
                 )
+
+
+def _steps(file: pq.ParquetFile) -> Iterator[pa.RecordBatch]:
+    """Yield a few rows at a time, without the dictionaries that would hide their size."""
+    encoded = [
+        (index, field.name) for index, field in enumerate(file.schema_arrow) if pa.types.is_dictionary(field.type)
+    ]
+    for stored in file.iter_batches(_STEP_ROWS, use_threads=False):
+        rows = stored
+        for index, name in encoded:
+            rows = rows.set_column(index, name, stored.column(index).dictionary_decode())
+        yield rows
+
+
+def _joined(steps: list[pa.RecordBatch]) -> pa.RecordBatch:
+    table = pa.Table.from_batches(steps)
+    return pa.RecordBatch.from_arrays([column.combine_chunks() for column in table.columns], schema=table.schema)
 
 
 def _scalar_types(node: object) -> Iterator[str]:

@@ -27,9 +27,13 @@ class TimeField(Struct, frozen=True):
         return TimeField(self.name, replace(stated, date_format=dates, timestamp_format=times))
 
     def of_items(self, items: Sequence[Item]) -> pa.Array:
-        """Return the times of JSON objects or CSV rows."""
+        """Return the times of JSON objects."""
         cells = [key_in_field(item, self.name, number=line, role="timestamp") for line, item in items]
-        return self._times(pa.array(cells, pa.string()), "line", [line for line, _ in items])
+        return self.of_cells(pa.array(cells, pa.string()), [line for line, _ in items])
+
+    def of_cells(self, cells: pa.StringArray, lines: Sequence[int]) -> pa.Array:
+        """Return the times of a column of text, whose rows start at these lines."""
+        return self._times(cells, "line", lines)
 
     def of_rows(self, rows: pa.RecordBatch, *, first_number: int) -> pa.Array:
         """Return the times of a Parquet file's rows."""

@@ -95,6 +95,5 @@ def _advise_notation(texts: list[str], value_format: ValueFormat, shown: Collect
     return f"if that is a date, pass {' or '.join(patterns)}" if patterns and stated is None else None
 
 
-def _all_match(pattern: re.Pattern[str], texts: Iterable[str]) -> bool:
-    matches = [pattern.fullmatch(text) for text in texts]
-    return bool(matches) and all(matches)
+def _all_match(pattern: re.Pattern[str], texts: Collection[str]) -> bool:
+    return bool(texts) and all(map(pattern.fullmatch, texts))

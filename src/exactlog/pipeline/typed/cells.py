@@ -69,13 +69,13 @@ class CellRules:
         self._is_zone_unconfirmed = value_format.time_zone is None
         self._epoch_unit = EPOCH_UNITS.get(value_format.timestamp_format or "")
         patterns = (None if self._epoch_unit else value_format.timestamp_format, value_format.date_format)
-        self._patterns = [strptime_format(pattern) for pattern in patterns if pattern is not None]
+        self.patterns = [strptime_format(pattern) for pattern in patterns if pattern is not None]
 
     def converter(self, data_type: pa.DataType, name: str) -> Converter:
         """Return the function that converts a value for `pa.array`. Raises `ValueSchemaError` for other types."""
         convert, nulls = self._of_type(data_type, name), self._nulls
         keeps_blank = data_type in {pa.string(), pa.binary()}
-        if self.is_exact and not (self.format.has_comma or self._patterns or self._epoch_unit):
+        if self.is_exact and not (self.format.has_comma or self.patterns or self._epoch_unit):
             keeps_blank = True  # Inference reads a blank as NULL only in a stated notation.
 
         def unless_null(value: Json) -> object:
@@ -104,7 +104,7 @@ class CellRules:
 
     def by_pattern(self, text: str) -> datetime | None:
         """Parse a date or time by the stated patterns. Return None if none matches."""
-        for pattern in self._patterns:
+        for pattern in self.patterns:
             with suppress(ValueError):
                 found = datetime.strptime(text, pattern)  # noqa: DTZ007  the caller applies the zone
                 # Without separators, 2024111 could be in January or November.
@@ -189,7 +189,7 @@ class CellRules:
     def _timestamp(self, value: Json, *, has_zone: bool) -> datetime:
         if self._epoch_unit and isinstance(value, str) and _INTEGER.fullmatch(value):
             found = EPOCH + timedelta(microseconds=int(value) * self._epoch_unit // 1000)
-        elif isinstance(value, Number) and not self._patterns:
+        elif isinstance(value, Number) and not self.patterns:
             if self.is_exact or self.format.unwrap is not None:  # Nothing states the unit.
                 raise ValueError(value)
             found = EPOCH + timedelta(seconds=int(value))  # Spark reads an integer as seconds.

@@ -2,26 +2,42 @@
 
 A column gets a type only if all its cells fit it. Otherwise it stays text, so no cell is ever lost. It also stays text
 if the rest of the file suggests another reading, as `12,50` in one column does for `1.234` in another.
+
+Arrow handles the usual spellings. Python sees one cell of each form, and each distinct cell with a rare spelling.
 """
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from decimal import Decimal
-from functools import lru_cache
+from functools import lru_cache, reduce
 from typing import Final
 
-import msgspec
+import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from exactlog.pipeline.typed.advice import advise_columns, comma_flags, filled_cells, shortened
 from exactlog.pipeline.typed.cells import MISFITS, CellRules
 from exactlog.pipeline.typed.infer import number_in_text, time_shape
-from exactlog.pipeline.typed.notations import Notation, form_of, has_ambiguous_points, shown_by, with_proven
-from exactlog.pipeline.typed.shapes import merge
+from exactlog.pipeline.typed.notations import (
+    Notation,
+    form_of,
+    has_ambiguous_points,
+    last_of_each_form,
+    shown_by,
+    with_proven,
+)
+from exactlog.pipeline.typed.shapes import Shape, merge
+from exactlog.pipeline.typed.text_columns import nullified, text_set, translated
+from exactlog.pipeline.typed.time_columns import may_be_time, plain_times
 from exactlog.pipeline.typed.types_header_format import declare
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 
 _JSON_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]{1,2})?")  # so 007 is text
+_NOT_IN_NUMBERS: Final = re.compile(r"[A-DF-Za-df-z:/]")
+_SWAPPED_MARKS: Final = bytes.maketrans(b",.", b".,")
+_PLAIN_NUMBER: Final = r"^-?(0|[1-9][0-9]*)(\.[0-9]+)?$"
+_BOOLEAN: Final = "boolean"
 _NUMBER: Final = "double"
 _TEXT: Final = "string"
 _TIME_TYPES: Final = {"date": pa.date32(), "timestamp": pa.timestamp("us", "UTC"), "timestamp_ntz": pa.timestamp("us")}
@@ -43,6 +59,9 @@ class CsvTypes:
         )
         self._times = {kind: self._rules.converter(data_type, kind) for kind, data_type in _TIME_TYPES.items()}
         self._iso_text = lru_cache(maxsize=4_096)(self._as_iso)
+        self._nulls = text_set(value_format.nulls)
+        self._nulls_and_empty = text_set([*value_format.nulls, ""])
+        self._not_json_numbers: set[str] = set()  # The columns with a filled cell that is not already a JSON number.
         self._kinds: dict[str, str] = {}
         self._misfits: dict[str, tuple[int, str]] = {}  # The line and cell that turned a column into text.
         self._samples: dict[str, set[str]] = {}
@@ -55,25 +74,30 @@ class CsvTypes:
         """Return whether a column may get a type, which needs a first pass over the file."""
         return self._has_numbers or self._has_times
 
-    def observe(self, rows: Sequence[tuple[int, dict[str, str]]]) -> None:
-        """Narrow the types by rows, which come with their line numbers."""
-        for name in rows[0][1]:
+    def observe(self, lines: Sequence[int], columns: Mapping[str, pa.StringArray]) -> None:
+        """Narrow the types by the cells of some rows, which start at these lines."""
+        backwards = pa.array(np.arange(len(lines))[::-1])
+        for name, cells in columns.items():
             sample = self._samples.setdefault(name, set())
             forms = self._forms.setdefault(name, {})
             if self._kinds.get(name) == _TEXT and len(forms) >= _FORMS_MAX:
                 continue
-            lines = {row[name]: line for line, row in reversed(rows)}
-            forms.update({form_of(cell.strip()): cell for cell in lines if cell not in self._format.nulls})
-            sample.update(list(lines)[len(sample) - _SAMPLED_CELLS :] if len(sample) < _SAMPLED_CELLS else ())
-            for cell, line in sorted(lines.items(), key=lambda item: item[1]):
-                known = self._kinds.get(name)
-                if known == _TEXT:
-                    break
-                if cell.strip() and cell not in self._format.nulls:
-                    self._kinds[name] = kind = str(merge(known, self._kind_of(cell)))
-                    if kind == _TEXT:
-                        self._misfits[name] = (line, cell)
-                        sample.add(cell)
+            distinct = cells.take(backwards).unique()  # The order decides which cells the advice quotes.
+            if len(sample) < _SAMPLED_CELLS:
+                sample.update(distinct[len(sample) - _SAMPLED_CELLS :].to_numpy(zero_copy_only=False))
+            if self._format.nulls:
+                distinct = distinct.filter(pc.invert(pc.is_in(distinct, options=self._nulls)))
+            examples = last_of_each_form(distinct)
+            forms.update({form_of(cell.strip()): cell for cell in examples})
+            if not all(map(_JSON_NUMBER.fullmatch, filter(None, examples))):
+                self._not_json_numbers.add(name)
+            if self._kinds.get(name) == _TEXT:
+                continue
+            kind = self._merged_kind(self._kinds.get(name), distinct, examples)
+            if kind == _TEXT:
+                self._note_misfit(name, lines, cells)
+            if kind is not None:
+                self._kinds[name] = str(kind)
 
     def proven_format(self, separator: str | None) -> ValueFormat:
         """Return the stated format, completed by what the observed rows prove."""
@@ -92,9 +116,23 @@ class CsvTypes:
                 self._kinds[name] = _TEXT
                 self._ambiguous[name] = texts
 
-    def convert(self, row: dict[str, str]) -> bytes:
-        """Return a row as a JSON object."""
-        return msgspec.json.encode({name: self._cell(name, cell) for name, cell in row.items()})
+    def convert(self, name: str, cells: pa.StringArray) -> pa.StringArray:
+        """Return the value of each cell as JSON spells it, or NULL. Strings get neither quotes nor escapes."""
+        kind = self._column_kind(name)
+        cells = nullified(cells, pc.is_in(cells, options=self._nulls if kind == _TEXT else self._nulls_and_empty))
+        is_json = kind == _NUMBER and not self._format.decimal_comma and name not in self._not_json_numbers
+        if kind == _TEXT or is_json:
+            return cells
+        encoded = cells.dictionary_encode()
+        values = self._plain_values(encoded.dictionary, kind)
+        if values.null_count:
+            rest = [self._value(cell, kind) for cell in encoded.dictionary.filter(values.is_null()).to_pylist()]
+            values = pc.replace_with_mask(values, values.is_null(), pa.array(rest, pa.string()))
+        return values.take(encoded.indices)
+
+    def is_literal(self, name: str) -> bool:
+        """Return whether a column's values are written without quotes."""
+        return self._column_kind(name) in {_NUMBER, _BOOLEAN}
 
     def declaration(self) -> bytes | None:
         """Return the value of the header `exactlog.types` for the file's rows."""
@@ -124,8 +162,33 @@ class CsvTypes:
         kinds = [self._kind_of(cell) for cell in cells if cell.strip() and cell not in self._format.nulls]
         return 2 * kinds.count(_TEXT) <= len(kinds)
 
+    def _merged_kind(self, known: Shape, distinct: pa.StringArray, examples: list[str]) -> Shape:
+        """Return the kind that covers more cells. Only for a time does it depend on more than the cell's form."""
+        kind = reduce(self._widened, examples, known)
+        if kind == _TEXT or not self._has_times or not any(may_be_time(cell, self._rules) for cell in examples):
+            return kind
+        times = plain_times(distinct, self._rules, has_zone=self._format.time_zone is not None)
+        if not times.null_count:
+            return kind
+        rest = [*distinct.filter(times.is_null()).to_pylist(), *last_of_each_form(distinct.filter(times.is_valid()))]
+        return reduce(self._widened, rest, kind)
+
+    def _widened(self, known: Shape, cell: str) -> Shape:
+        if known == _TEXT or not cell.strip() or cell in self._format.nulls:
+            return known
+        return merge(known, self._kind_of(cell))
+
+    def _note_misfit(self, name: str, lines: Sequence[int], cells: pa.StringArray) -> None:
+        kind: Shape = self._kinds.get(name)
+        for line, cell in zip(lines, cells.to_numpy(zero_copy_only=False), strict=True):
+            kind = self._widened(kind, cell)
+            if kind == _TEXT:
+                self._misfits[name] = (line, cell)
+                self._samples[name].add(cell)
+                return
+
     def _kind_of(self, cell: str) -> str:
-        if self._has_times and (kind := time_shape(cell, self._rules)):
+        if self._has_times and may_be_time(cell, self._rules) and (kind := time_shape(cell, self._rules)):
             try:
                 self._iso_text(cell, kind)
             except MISFITS:  # such as a time that a clock change repeats
@@ -133,22 +196,35 @@ class CsvTypes:
             return kind
         if self._has_numbers and self._number(cell) is not None:
             return _NUMBER
-        return "boolean" if self._has_booleans and cell.strip().lower() in {"true", "false"} else _TEXT
+        return _BOOLEAN if self._has_booleans and cell.strip().lower() in {"true", "false"} else _TEXT
 
-    def _cell(self, name: str, cell: str) -> object:
-        kind = self._kinds.get(name, _NUMBER if self._has_numbers else _TEXT)  # Without a kind, all cells are empty.
-        if cell in self._format.nulls or (kind != _TEXT and not cell.strip()):
-            return None
-        if kind == _TEXT:
-            return cell
+    def _column_kind(self, name: str) -> str:
+        return self._kinds.get(name, _NUMBER if self._has_numbers else _TEXT)  # Without a kind, all cells are empty.
+
+    def _plain_values(self, cells: pa.StringArray, kind: str) -> pa.StringArray:
+        """Return what `_value` does for the cells that Arrow can convert, and NULL for the others."""
+        if kind == _BOOLEAN:
+            return pa.nulls(len(cells), pa.string())
         if kind == _NUMBER:
-            return msgspec.Raw(self._number(cell) or "")
-        return cell.strip().lower() == "true" if kind == "boolean" else self._iso_text(cell, kind)
+            texts = translated(cells, _SWAPPED_MARKS) if self._format.decimal_comma else cells
+            return nullified(texts, pc.invert(pc.match_substring_regex(texts, _PLAIN_NUMBER)))
+        times = plain_times(cells, self._rules, has_zone=kind == "timestamp")
+        if kind == "date":
+            return times.cast(pa.date32()).cast(pa.string())
+        texts = pc.replace_substring(translated(times.cast(pa.string()), bytes.maketrans(b" ", b"T")), ".000000", "")
+        return pc.binary_join_element_wise(texts, "Z", "") if kind == "timestamp" else texts
+
+    def _value(self, cell: str, kind: str) -> str | None:
+        if not cell.strip():
+            return None
+        if kind == _NUMBER:
+            return self._number(cell)
+        return cell.strip().lower() if kind == _BOOLEAN else self._iso_text(cell, kind)
 
     def _number(self, cell: str) -> str | None:
         if not self._format.decimal_comma and _JSON_NUMBER.fullmatch(cell):
             return cell
-        text = number_in_text(cell, self._rules)
+        text = None if _NOT_IN_NUMBERS.search(cell) else number_in_text(cell, self._rules)
         return None if text is None else text if _JSON_NUMBER.fullmatch(text) else str(Decimal(text))
 
     def _as_iso(self, cell: str, kind: str) -> str:

@@ -6,7 +6,7 @@ Spark's `to_json`. A VARIANT is the JSON that it holds.
 
 import json
 from base64 import b64encode
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 import msgspec
@@ -15,9 +15,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from exactlog.core.model.errors import ExactlogError
+from exactlog.pipeline.typed.text_columns import content_of
 
 _NON_FINITE: Final = {"nan": '"NaN"', "inf": '"Infinity"', "-inf": '"-Infinity"'}
-_CONTROL_CHARACTERS: Final = range(0x20)
+_ESCAPED: Final = b'\\"' + bytes(range(0x20))
+"""The backslash comes first, because the other escapes add one."""
 
 
 class UnencodableTypeError(ExactlogError):
@@ -26,11 +28,17 @@ class UnencodableTypeError(ExactlogError):
     code = "invalid-columns"
 
 
-def encode_rows(batch: pa.RecordBatch, *, key_column: str | None) -> pa.RecordBatch:
-    """Return `key` and `value` for typed rows. The key column is also a field of the value."""
+def encode_rows(batch: pa.RecordBatch, *, key_column: str | None, literals: Collection[str] = ()) -> pa.RecordBatch:
+    """Return `key` and `value` for typed rows. The key column is also a field of the value.
+
+    Args:
+        literals: the columns of text that is already JSON.
+    """
     fields = zip(batch.schema.names, batch.columns, strict=True)
     key = pa.nulls(batch.num_rows, pa.binary()) if key_column is None else _key(batch.column(key_column), key_column)
-    return pa.RecordBatch.from_pydict({"key": key, "value": _objects(fields, batch.num_rows).cast(pa.binary())})
+    return pa.RecordBatch.from_pydict(
+        {"key": key, "value": _objects(fields, batch.num_rows, literals).cast(pa.binary())}
+    )
 
 
 def check_encodable(schema: pa.Schema) -> None:
@@ -80,14 +88,15 @@ def _key(column: pa.Array, name: str) -> pa.Array:
     return column.cast(pa.binary())
 
 
-def _objects(fields: Iterable[tuple[str, pa.Array]], count: int) -> pa.Array:
+def _objects(fields: Iterable[tuple[str, pa.Array]], count: int, literals: Collection[str] = ()) -> pa.Array:
     parts: list[str | pa.Array] = []
     names = set()
     for name, column in fields:
         if name in names:
             raise UnencodableTypeError(f"a struct has two fields named {name}", hint="Rename one of them.")
         names.add(name)
-        parts += [f"{',' if parts else ''}{json.dumps(name, ensure_ascii=False)}:", _encode(column, name)]
+        text = column.fill_null("null") if name in literals else _encode(column, name)
+        parts += [f"{',' if parts else ''}{json.dumps(name, ensure_ascii=False)}:", text]
     return _join("{", *parts, "}") if parts else pa.repeat("{}", count)
 
 
@@ -125,14 +134,25 @@ def _encode_scalars(column: pa.Array, name: str) -> pa.Array:
         return column.cast(pa.string())
     if types.is_timestamp(data_type) or types.is_date(data_type) or types.is_time(data_type):
         if types.is_timestamp(data_type) and data_type.tz is not None:
-            column = column.cast(pa.timestamp(data_type.unit, "UTC"))
-        return _join('"', pc.replace_substring(column.cast(pa.string()), " ", "T"), '"')
+            text = _utc_times(column)
+        else:
+            text = column.cast(pa.string())
+        return _join('"', pc.replace_substring(text, " ", "T"), '"')
     if _is_bytes(data_type) or isinstance(data_type, pa.BaseExtensionType):  # Arrow cannot print these.
         show = (lambda value: b64encode(value).decode()) if _is_bytes(data_type) else str
         return pa.array([None if value is None else f'"{show(value)}"' for value in column.to_pylist()], pa.string())
     raise UnencodableTypeError(
         f"column {name} has the type {data_type}, which cannot be written as JSON", hint="Cast it to a string."
     )
+
+
+def _utc_times(column: pa.Array) -> pa.Array:
+    """Print times without their zone, which is many times faster, unless a year does not have four digits."""
+    unit = column.type.unit
+    text = column.cast(pa.timestamp(unit)).cast(pa.string())
+    if pc.match_substring_regex(text, "^[0-9]{4}-").false_count:
+        return column.cast(pa.timestamp(unit, "UTC")).cast(pa.string())
+    return _join(text, "Z")
 
 
 def _floats(column: pa.Array) -> pa.Array:
@@ -143,9 +163,9 @@ def _floats(column: pa.Array) -> pa.Array:
 
 
 def _quote(text: pa.Array) -> pa.Array:
-    if pc.any(pc.match_substring_regex(text, r'["\\\x00-\x1f]')).as_py():
-        for character in ("\\", '"', *map(chr, _CONTROL_CHARACTERS)):
-            text = pc.replace_substring(text, character, json.dumps(character)[1:-1])
+    content = content_of(text)
+    for character in (chr(byte) for byte in _ESCAPED if byte in content):
+        text = pc.replace_substring(text, character, json.dumps(character)[1:-1])
     return _join('"', text, '"')
 
 

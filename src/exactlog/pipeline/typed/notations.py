@@ -5,9 +5,13 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from enum import Enum, auto
 from typing import Final
 
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
 from msgspec.structs import replace
 
 from exactlog.pipeline.typed.cells import COMMA_NUMBER, GROUPED_NUMBER, POINT_NUMBER
+from exactlog.pipeline.typed.text_columns import translated
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 
 DAY: Final = re.compile(
@@ -16,6 +20,9 @@ DAY: Final = re.compile(
 _HAS_MARK: Final = re.compile(r"[-.,/]").search
 _MONTHS: Final = 12
 _SAME_DIGITS: Final = bytes.maketrans(b"012345678", b"999999999")
+_FIRST_DIGIT_IS_ZERO: Final = r"^\D*0"
+_MAY_BE_MONTH: Final = (r"^\D*(0?\d|1[0-2])\D", r"^\D*\d+\D(0?\d|1[0-2])\D")
+"""For the first and the second number of a date."""
 
 
 class Notation(Enum):
@@ -93,6 +100,20 @@ def form_of(text: str) -> object:
     if DAY.fullmatch(text):
         return text.encode().translate(_SAME_DIGITS), frozenset(_of_cell(text))
     return text.encode().translate(_SAME_DIGITS), text.startswith(("0", "-0"))
+
+
+def last_of_each_form(cells: pa.StringArray) -> list[str]:
+    """Return few cells, in order, among which is the last of each form.
+
+    Every cell differs from one of them only in digits that matter neither to `form_of` nor to the syntax of a number.
+    """
+    masked = translated(cells, _SAME_DIGITS).dictionary_encode()
+    has_days = any(DAY.fullmatch(text.strip()) for text in masked.dictionary.to_numpy(zero_copy_only=False))
+    groups = masked.indices.to_numpy()
+    for regex in (_FIRST_DIGIT_IS_ZERO, *(_MAY_BE_MONTH if has_days else ())):
+        groups = 2 * groups + pc.match_substring_regex(cells, regex).to_numpy(zero_copy_only=False)
+    _, from_end = np.unique(groups[::-1], return_index=True)
+    return list(cells.take(np.sort(len(cells) - 1 - from_end)).to_numpy(zero_copy_only=False))
 
 
 def _of_cell(text: str) -> set[Notation]:

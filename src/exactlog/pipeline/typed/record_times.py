@@ -14,6 +14,8 @@ import pyarrow.compute as pc
 from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.typed.advice import shortened
 from exactlog.pipeline.typed.cells import EPOCH, MISFITS, POINT_NUMBER, CellRules
+from exactlog.pipeline.typed.text_columns import nullified, text_set
+from exactlog.pipeline.typed.time_columns import plain_times
 from exactlog.pipeline.typed.value_conventions import EPOCH_UNITS, ValueFormat
 
 _log = logging.getLogger("exactlog.pipeline")
@@ -58,7 +60,8 @@ def _times(column: pa.Array, value_format: ValueFormat) -> pa.TimestampArray:
         column = column.cast(pa.timestamp("ms"))
     if pa.types.is_timestamp(column.type) and (column.type.tz or value_format.time_zone in {None, "UTC"}):
         return column.cast(_TIMES, safe=False)  # This drops nanoseconds.
-    convert = CellRules(value_format).converter(_TIMES, "timestamp")
+    rules = CellRules(value_format)
+    convert = rules.converter(_TIMES, "timestamp")
     unit_ns = EPOCH_UNITS.get(value_format.timestamp_format or "")
     repeated: list[str] = []
 
@@ -74,14 +77,18 @@ def _times(column: pa.Array, value_format: ValueFormat) -> pa.TimestampArray:
         return readings[0]
 
     cells = column.cast(pa.string()).dictionary_encode()
-    times = pa.array(map(time_of, cells.dictionary.to_pylist()), _TIMES).take(cells.indices)
+    is_marker = pc.is_in(cells.dictionary, options=text_set(value_format.nulls))
+    times = plain_times(nullified(cells.dictionary, is_marker), rules, has_zone=True).cast(_TIMES)
+    if times.null_count:
+        rest = pa.array(map(time_of, cells.dictionary.filter(times.is_null()).to_pylist()), _TIMES)
+        times = pc.replace_with_mask(times, times.is_null(), rest)
     if repeated:
         _log.warning(
             "times such as %r occur twice in %s, because summer time ends; their records get the earlier time",
             repeated[0],
             value_format.time_zone,
         )
-    return times
+    return times.take(cells.indices)
 
 
 def _at_clock_change(text: str, value_format: ValueFormat) -> tuple[datetime, datetime] | None:

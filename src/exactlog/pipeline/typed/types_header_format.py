@@ -44,7 +44,7 @@ def types_header(rows: pa.RecordBatch) -> pa.Array:
 
 def header_column(declaration: bytes | None, count: int) -> pa.Array:
     """Build the column `headers` for records that share a declaration."""
-    return pa.repeat(pa.scalar(declaration and [(HEADER_NAME, declaration)], _HEADERS), count)
+    return pa.array([declaration and [(HEADER_NAME, declaration)]], _HEADERS).take(pa.repeat(0, count))
 
 
 def declarations_in(headers: pa.Array) -> pa.Array:

@@ -1,0 +1,101 @@
+"""Reads a CSV file as Arrow columns of text.
+
+Arrow splits a chunk in which each line is one ordinary row. `CsvReader` finds the layout and reads all other chunks, so
+every error and note comes from there.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import BinaryIO, Final, NamedTuple
+
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyarrow import csv
+
+from exactlog.core.text.csv_rows import CsvLayout, CsvReader, is_ordinary
+from exactlog.core.text.decoding import TextDecoder
+from exactlog.inputs.reader import CHUNK_BYTES, InputOptions
+
+_PLAIN_LENGTH_MAX: Final = 4 * 1024 * 1024
+_BLANK_OR_TOTAL: Final = r"^[\x00-\x20\x{85}\x{a0}\x{1680}\x{2000}-\x{205f}\x{3000}]*$|(?i:total)"
+"""Finds at least the first cell of each such row."""
+
+
+class CsvChunk(NamedTuple):
+    """Some rows: the line at which each starts, and their cells by column name."""
+
+    lines: Sequence[int]
+    columns: dict[str, pa.StringArray]
+
+
+class CsvColumns:
+    """One pass over a file. Iterating raises `InputError`."""
+
+    def __init__(self, stream: BinaryIO, options: InputOptions, *, say: Callable[[str], None] = lambda _: None) -> None:
+        self._stream = stream
+        self._decoder = TextDecoder(options.encoding)
+        self._reader = CsvReader(separator=options.separator, skip_lines=options.skip_lines, note=say, offer=self._take)
+        self._taken: list[CsvChunk] = []
+
+    @property
+    def separator(self) -> str | None:
+        """The field separator, once it is known."""
+        return None if self._reader.layout is None else self._reader.layout.separator
+
+    def __iter__(self) -> Iterator[CsvChunk]:
+        self._stream.seek(0)
+        is_last = False
+        while not is_last:
+            content = self._stream.read(CHUNK_BYTES)
+            is_last = not content
+            if rows := self._reader.feed(self._decoder.feed(content, is_last=is_last), is_last=is_last):
+                columns = {name: pa.array([row[name] for _, row in rows], pa.string()) for name in rows[0][1]}
+                yield CsvChunk([line for line, _ in rows], columns)
+            elif self._taken:
+                yield self._taken.pop()
+
+    def _take(self, text: str, lines: range, layout: CsvLayout) -> bool:
+        table = _split(text, layout) if _is_plain(text, layout) else None
+        if table is None or len(table) != len(lines):  # Arrow has skipped an empty line.
+            return False
+        if lines.start == layout.header_line:
+            table = table.slice(1)
+            lines = lines[1:]
+        if not lines or _has_odd_row(table, layout):
+            return False
+        columns = (column.combine_chunks() for column in table.columns)
+        self._taken.append(CsvChunk(lines, dict(zip(layout.columns, columns, strict=True))))
+        return True
+
+
+def _is_plain(text: str, layout: CsvLayout) -> bool:
+    """Return whether Arrow and Python split these lines alike. They differ in stray quotes, NUL and a leading BOM."""
+    if layout.has_spaces or not "\0" < layout.separator < "\x7f" or len(text) > _PLAIN_LENGTH_MAX:
+        return False
+    if "\0" in text or text.startswith("\ufeff") or not text.endswith("\n"):
+        return False
+    ends = rf"\n\x{ord(layout.separator):02x}"
+    whole_cells = rf'^(?:(?:(?:"[^"\n]*")+|[^"{ends}]*)[{ends}])*$'
+    return '"' not in text or bool(pc.match_substring_regex(text, whole_cells).as_py())
+
+
+def _split(text: str, layout: CsvLayout) -> pa.Table | None:
+    content = text.encode()
+    names = [str(index) for index in range(len(layout.columns))]
+    try:
+        return csv.read_csv(
+            pa.BufferReader(content),
+            csv.ReadOptions(column_names=names, use_threads=False, block_size=len(content) + 1),
+            csv.ParseOptions(delimiter=layout.separator),
+            csv.ConvertOptions(column_types=dict.fromkeys(names, pa.string()), check_utf8=False),
+        )
+    except pa.ArrowInvalid:  # A row has another number of cells.
+        return None
+
+
+def _has_odd_row(table: pa.Table, layout: CsvLayout) -> bool:
+    first = table.column(0).combine_chunks()
+    is_suspect = pc.or_(pc.match_substring_regex(first, _BLANK_OR_TOTAL), pc.equal(first, layout.columns[0]))
+    if not is_suspect.true_count:
+        return False
+    columns = (column.to_numpy() for column in table.filter(is_suspect).columns)
+    return not all(is_ordinary(cells, layout) for cells in zip(*columns, strict=True))
