@@ -19,7 +19,7 @@ _IN_USE_S: Final = 3600
 _LOG_FILE: Final = re.compile(r"(?P<version>\d{20})\.(?P<kind>json|checkpoint\.parquet)")
 
 
-def delete_superseded(table: Location, *, now_s: float, kept_s: float) -> None:
+def delete_superseded(table: Location, *, now_s: float, kept_s: float = 0) -> None:
     """Delete checkpoints, but no version. Other writers' checkpoints in several parts or with a UUID are ignored."""
     newest = last_checkpoint(table)  # A later one may be incomplete.
     commits = set()
