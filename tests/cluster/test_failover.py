@@ -1,6 +1,7 @@
 """Members in one process: failover, catching up, and what Kafka clients see."""
 
 import shutil
+import time
 from contextlib import closing
 
 import pytest
@@ -118,15 +119,28 @@ def test_isolated_member_reports_no_leader_and_closes_so_that_clients_try_anothe
 
 
 @pytest.mark.quick
-def test_member_without_a_leader_lists_the_brokers_and_closes_only_after_a_repetition(cluster):
+def test_member_without_a_leader_lists_the_brokers_before_it_closes(cluster):
     follower = a_follower(cluster)
     cluster.isolate(follower)
     wait_until(lambda: follower not in cluster.in_sync)
     with RawClient(host_and_port(cluster, follower)[1]) as client:
-        for _ in range(2):
-            response = client.ask(MetadataRequest(topics=()), 9)
-            assert (sorted(each.node_id for each in response.brokers), response.controller_id) == ([1, 2, 3], -1)
+        response = client.ask(MetadataRequest(topics=()), 9)
+        assert (sorted(each.node_id for each in response.brokers), response.controller_id) == ([1, 2, 3], -1)
         assert client.is_closed()
+
+
+def test_admin_client_that_starts_without_a_leader_finds_the_next_controller(cluster):
+    old = cluster.leader
+    for node_id in (1, 2, 3):
+        cluster.isolate(node_id)
+    cluster.kill(old)
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0})
+    created = admin.create_topics([NewTopic("refunds", 1)])["refunds"]
+    time.sleep(6)  # for several responses without a controller
+
+    cluster.heal()
+
+    assert created.exception(WAIT_S) is None
 
 
 def test_find_coordinator_after_a_waiting_request_gets_a_retriable_error_before_the_close():

@@ -107,10 +107,6 @@ class RequestContext(Struct, eq=False):
         return self.broker.view(self.listener)
 
     @property
-    def connection_id(self) -> int:
-        return self._connection.id
-
-    @property
     def api_key(self) -> int:
         return self._header.api_key
 

@@ -8,9 +8,9 @@ A connection whose request found no leader is closed, because this member may be
 other member while the connection is open. FindCoordinator gets its error first, also if it is queued after that
 request, because aiokafka treats a close during FindCoordinator as fatal.
 
-A connection's first Metadata request for brokers only does not wait for a leader. Clients start with it, and librdkafka
-does not repeat it after a close. It then loses the Metadata request of its join, and has no partitions for five
-minutes. Later ones wait like any request, so that a client that looks for the controller leaves a cut-off member.
+Clients start with a Metadata request for brokers only, which must get its response before they time out. Otherwise
+librdkafka later loses the Metadata request of its join, and has no partitions for five minutes. The close must still
+follow, because only a new connection makes its admin client look for the controller again.
 """
 
 import asyncio
@@ -51,6 +51,7 @@ from exactlog.core.protocol.messages.share_acknowledge import ShareAcknowledgeRe
 from exactlog.core.protocol.messages.share_fetch import ShareFetchRequest
 
 _FOLLOWER_FETCH_SINCE: Final = 11
+_BROKERS_WAIT_S_MAX: Final = 1.5  # half of the request timeout that the manual advises
 _CLOSE_DELAY_S: Final = 0.02  # long enough to read a queued request, and shorter than a client's retry backoff
 
 _LOCAL: Final = frozenset({ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE})
@@ -101,7 +102,6 @@ class FollowerFront:
         self._membership = membership
         self._forwarder = forwarder
         self._closing_count = 0  # connections that are about to be closed
-        self._bootstrapped: set[int] = set()  # connections that got the list of brokers while there was no leader
 
     def handlers(self) -> dict[int, Handler]:
         """Return the handlers that replace the ordinary ones. An API that is not listed here is forwarded."""
@@ -158,6 +158,8 @@ class FollowerFront:
         client = Forward(history, context.client_host, principal, context.listener, account or "")
         now = asyncio.get_running_loop().time
         deadline = now() + 2 * context.broker.config.cluster_timeout_ms / 1000
+        if _wants_only_brokers(request, context):
+            deadline = min(deadline, now() + _BROKERS_WAIT_S_MAX)
         while not self._forwarder.is_closed:
             leader = self._membership.leader
             if leader is not None:
@@ -167,10 +169,6 @@ class FollowerFront:
                     return decode(APIS[key].response, version, response, body)
                 if was_sent and key not in _REPEATABLE:
                     break  # its outcome is unknown, and only a closed connection says so
-            if _wants_only_brokers(request, context) and context.connection_id not in self._bootstrapped:
-                self._bootstrapped.add(context.connection_id)
-                context.when_abandoned(partial(self._bootstrapped.discard, context.connection_id))
-                return self._response_without_leader(request, context)
             if now() >= deadline:  # after the attempt, because a takeover can block the loop beyond the deadline
                 break
             await sleep(POLL_S)
