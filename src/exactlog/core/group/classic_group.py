@@ -55,6 +55,8 @@ class ClassicGroup:
         syncs: the waiting SyncGroup requests, by member id.
         newcomers: members that have not received a generation yet.
         unsynced: members of this generation that have not sent SyncGroup yet.
+        claimed_at_ms: for static members, when a heartbeat without a member id last named their instance id.
+        contested: those of them that have sent a heartbeat of their own since then.
         initial_wait_left_ms: how much longer the first rebalance of an empty group may be delayed, otherwise None.
         has_more_members: whether a member has joined since the last such delay.
         size_bytes: the total size of the members' metadata.
@@ -75,6 +77,8 @@ class ClassicGroup:
         self.syncs: dict[str, Waiter] = {}
         self.newcomers: set[str] = set()
         self.unsynced: set[str] = set()
+        self.claimed_at_ms: dict[str, int] = {}
+        self.contested: set[str] = set()
         self.initial_wait_left_ms: int | None = None
         self.has_more_members = False
         self.size_bytes = 0
@@ -103,6 +107,8 @@ class ClassicGroup:
         self.pending.discard(member_id)
         self.unsynced.discard(member_id)
         self.newcomers.discard(member_id)
+        self.claimed_at_ms.pop(member_id, None)
+        self.contested.discard(member_id)
         member = self.members.pop(member_id, None)
         if member is None:
             return
@@ -250,6 +256,8 @@ class ClassicGroup:
         known, self.members = self.members, {}
         self.static_members = {}
         self.newcomers = set()
+        self.claimed_at_ms = {}
+        self.contested = set()
         self._support = Counter()
         self.size_bytes = 0
         self.leader_id = metadata.leader

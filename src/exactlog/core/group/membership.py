@@ -38,6 +38,8 @@ def sync(group: ClassicGroup, request: SyncRequest, waiter: Waiter, draft: Draft
 
 def heartbeat(group: ClassicGroup, request: HeartbeatRequest, draft: Draft) -> ErrorCode:
     """Extend a member's session. REBALANCE_IN_PROGRESS makes the member rejoin."""
+    if _is_from_predecessor(group, request, draft.now_ms):
+        return ErrorCode.FENCED_INSTANCE_ID
     error = group.check_member(request.member_id, request.group_instance_id)
     if error is not ErrorCode.NONE:
         return error
@@ -46,6 +48,27 @@ def heartbeat(group: ClassicGroup, request: HeartbeatRequest, draft: Draft) -> E
     restart_session(group, group.members[request.member_id], draft)
     is_preparing = group.state is GroupState.PREPARING_REBALANCE
     return ErrorCode.REBALANCE_IN_PROGRESS if is_preparing else ErrorCode.NONE
+
+
+def _is_from_predecessor(group: ClassicGroup, request: HeartbeatRequest, now_ms: int) -> bool:
+    """Note a heartbeat, and return whether its sender has lost its member id and also has a running successor.
+
+    Such a sender would displace the successor with its next join. One heartbeat without an id may come from the holder
+    itself. But a client forgets its id only after a whole session without a response. So two of them within a session,
+    with one of the holder in between, prove that there are two clients.
+    """
+    holder = group.static_members.get(request.group_instance_id or "")
+    if holder is None:
+        return False
+    if request.member_id:
+        if request.member_id in group.claimed_at_ms:
+            group.contested.add(request.member_id)
+        return False
+    if holder in group.contested and now_ms - group.claimed_at_ms[holder] < group.members[holder].session_timeout_ms:
+        return True
+    group.contested.discard(holder)
+    group.claimed_at_ms[holder] = now_ms
+    return False
 
 
 def leave(group: ClassicGroup, request: LeaveRequest, draft: Draft) -> tuple[ErrorCode, ...]:

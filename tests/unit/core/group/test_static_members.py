@@ -91,6 +91,25 @@ def test_member_that_forgot_its_id_is_unknown_instead_of_fenced():
         assert committed.outcome.errors == (ErrorCode.UNKNOWN_MEMBER_ID,)
 
 
+def test_member_that_forgot_its_id_is_fenced_once_a_successor_is_seen_to_run():
+    group, _ = static_group("a")
+    successor = group.join(instance_id="a").outcome.member_id
+
+    errors = [group.heartbeat(member_id, 1, instance_id="a").name for member_id in ("", "", successor, "", successor)]
+
+    assert errors == ["UNKNOWN_MEMBER_ID", "UNKNOWN_MEMBER_ID", "NONE", "FENCED_INSTANCE_ID", "NONE"]
+
+
+def test_heartbeat_of_a_former_predecessor_does_not_fence_the_holder_after_a_later_outage():
+    group, (holder,) = static_group("a")
+    group.heartbeat("", 1, instance_id="a")
+    group.advance(SESSION_MS // 2)
+    assert group.heartbeat(holder, 1, instance_id="a") is ErrorCode.NONE
+    group.advance(SESSION_MS // 2)
+
+    assert [group.heartbeat("", 1, instance_id="a") for _ in range(2)] == [ErrorCode.UNKNOWN_MEMBER_ID] * 2
+
+
 def test_returning_member_triggers_a_rebalance_only_with_other_topics():
     def subscribing(*topics):
         return (("range", encode_subscription(topics)),)
