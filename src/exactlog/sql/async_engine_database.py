@@ -6,7 +6,7 @@ for ordinary engines runs unchanged, in a greenlet on the event loop instead of 
 
 import asyncio
 import inspect
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
@@ -15,7 +15,6 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from exactlog.core.journal.errors import Retriable
-from exactlog.sql import postgres_rules, sqlite_database
 from exactlog.sql.database import Database
 from exactlog.sql.engine_database import EngineDatabase, PostgresEngine, SqliteEngine, for_driver
 from exactlog.sql.errors import DriverMissingError, RejectedError
@@ -90,8 +89,8 @@ class _AsyncDatabase(EngineDatabase):
             watched.statements = self._statements
             yield watched
 
-    def take_lost_write(self) -> str:
-        lost = super().take_lost_write()
+    def take_lost_write(self, *, has_failed: bool) -> str:
+        lost = super().take_lost_write(has_failed=has_failed)
         for statement in self._statements:
             if inspect.getcoroutinestate(statement) == inspect.CORO_CREATED:
                 statement.close()
@@ -107,7 +106,7 @@ class _Aiosqlite(_AsyncDatabase, SqliteEngine):
                 "an AsyncEngine for SQLite needs aiosqlite 0.22 or later", hint="pip install -U aiosqlite"
             )
         await_only(self._driver.rollback())
-        for pragma in sqlite_database.PRAGMAS:
+        for pragma in self._pragmas():
             await_only(self._driver.execute_fetchall(f"PRAGMA {pragma}"))
         await_only(self._driver.set_authorizer(self._authorize))
 
@@ -145,6 +144,8 @@ class _Asyncpg(_AsyncDatabase, PostgresEngine):
             statement = statement.replace("?", f"${number}", 1)
         return statement
 
-    def _begin(self, lock: str, *, is_exclusive: bool) -> None:
-        for statement in postgres_rules.opening_statements(lock, is_exclusive=is_exclusive).split("; "):
-            self.execute(statement)  # asyncpg prepares each one, so it cannot send them together
+    def _is_idle(self) -> bool:
+        return not self._driver.is_closed() and not self._driver.is_in_transaction()
+
+    def _send(self, statements: Sequence[str]) -> None:
+        await_only(self._driver.execute("; ".join(statements)))  # SQLAlchemy would prepare it, which allows only one

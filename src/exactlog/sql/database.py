@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Protocol
 
+from exactlog.sql.guard import Guard
 from exactlog.sql.runner import HandlerRunner
 
 
@@ -14,11 +15,13 @@ class Database(Protocol):
         label: the database's name in messages, without a password.
         dialect: "sqlite" or "postgresql".
         error: the base class of the driver's errors.
+        guard: watches the connection's statements and errors.
     """
 
     label: str
     dialect: str
     error: type[Exception]
+    guard: Guard
 
     def execute(self, statement: str, parameters: Sequence[str] = ()) -> Any:  # noqa: ANN401  the driver's cursor
         """Run a statement whose parameters are written as `?`, and return a cursor of tuples."""
@@ -35,10 +38,10 @@ class Database(Protocol):
     def identity(self, table: str) -> str:
         """Return a text that differs between this database and a copy of it. The table must exist."""
 
-    def transaction(self, lock: str, *, is_exclusive: bool) -> AbstractContextManager[None]:
-        """Run a transaction that holds a named lock, either alone or shared with other such transactions.
+    def transaction(self, lock: str | None) -> AbstractContextManager[None]:
+        """Run a transaction that holds a named lock alone. Call it within `translating_errors`, which cleans up.
 
-        `isolation.py` describes both kinds. After an error, the caller must call `close`.
+        With None, a transaction in PostgreSQL takes no lock. In SQLite, every transaction locks the whole file.
         """
 
     def lent(self) -> AbstractContextManager[Any]:

@@ -1,12 +1,9 @@
 """A connection from an application's SQLAlchemy engine, to SQLite or PostgreSQL."""
 
-import re
 import sqlite3
-import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,17 +12,22 @@ from sqlalchemy.engine import ExceptionContext
 
 from exactlog.core.journal.errors import JournalInputError, Retriable
 from exactlog.sql import postgres_rules, sqlite_database
+from exactlog.sql.bypasses import OWN_OPTION, warn_if_bypassing, watching_for_bypasses
 from exactlog.sql.database import Database
 from exactlog.sql.errors import RejectedError
-from exactlog.sql.isolation import SnapshotGuard
+from exactlog.sql.guard import Guard
+from exactlog.sql.isolation import take_turn
 from exactlog.sql.runner import HandlerRunner, HandlerThread
-from exactlog.sql.unsaved_changes import UNSAVED, take_unsaved_changes, warning_about_unsaved_changes
+from exactlog.sql.unsaved_changes import UNSAVED, forget_sessions, take_unsaved_changes, warning_about_unsaved_changes
 
 _HINT: Final = "pass an engine for a SQLite file, or for PostgreSQL with psycopg, psycopg2 or asyncpg"
-_WRITE: Final = re.compile(r"\s*(INSERT|UPDATE|DELETE|MERGE|REPLACE)\b", re.IGNORECASE)
-
-_lent: Final[ContextVar[Sequence[tuple[Connection, bool]]]] = ContextVar("exactlog_lent_connection", default=())
-"""The running handler's connection, and `is_strict`. It is emptied afterwards, because a task may have inherited it."""
+_ROLLED_BACK: Final = (
+    "the handler or its failed Session has rolled back the batch's transaction; to continue after "
+    "an error, put the statements in `with session.begin_nested():`"
+)
+_IDLE: Final = 0
+_IN_TRANSACTION: Final = 2
+"""libpq's PQTRANS_IDLE and PQTRANS_INTRANS."""
 
 
 def engine_database(engine: object) -> Database:
@@ -46,42 +48,16 @@ def for_driver(engine: Engine, classes: Mapping[str, Callable[[Engine], Database
         raise JournalInputError(
             "a worker needs a connection of its own, which an in-memory database or a StaticPool lacks", hint=_HINT
         )
-    if not event.contains(engine, "before_cursor_execute", _warn_if_bypassing):
-        event.listen(engine, "before_cursor_execute", _warn_if_bypassing)
+    if not event.contains(engine, "before_cursor_execute", warn_if_bypassing):
+        event.listen(engine, "before_cursor_execute", warn_if_bypassing)
         event.listen(engine, "handle_error", _report_error)
     return classes[engine.driver](engine)
 
 
-def _warn_if_bypassing(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
-    """Warn or fail if a handler writes through another connection of the same engine."""
-    for lent, is_strict in _lent.get():
-        if connection is not lent and connection.engine is lent.engine and _WRITE.match(statement):
-            message = (
-                "a handler writes through a connection of its own, so the write is applied again if the "
-                "batch is repeated; use Session(db), or pass bind=db to your sessionmaker's call"
-            )
-            if is_strict:
-                raise RuntimeError(message)
-            warnings.warn(message, RuntimeWarning, stacklevel=1)
-
-
-def _guard_of(connection: Connection) -> SnapshotGuard:
-    """Return a connection's guard, which is attached on first use."""
-    attached: SnapshotGuard | None = connection.get_execution_options().get("exactlog_guard")
-    if attached is not None:
-        return attached
-    guard = SnapshotGuard()
-    connection.execution_options(exactlog_guard=guard)
-    event.listen(
-        connection, "before_cursor_execute", lambda _db, _cursor, statement, *_: guard.note_statement(statement)
-    )
-    return guard
-
-
 def _report_error(context: ExceptionContext) -> None:
-    """Pass an error to its connection's guard. SQLAlchemy has this event only for a whole engine."""
-    if context.connection is not None and (guard := context.connection.get_execution_options().get("exactlog_guard")):
-        guard.note_error(_sqlstate(context.original_exception))
+    """Pass an error to its connection's database. SQLAlchemy has this event only for a whole engine."""
+    if context.connection is not None and (database := context.connection.get_execution_options().get(OWN_OPTION)):
+        database.note_error(context.original_exception, is_disconnect=context.is_disconnect)
 
 
 class EngineDatabase(ABC):
@@ -92,11 +68,11 @@ class EngineDatabase(ABC):
     """Whether a handler's write through another connection fails. Otherwise it only causes a warning."""
     _placeholder: str
     _has_table: str
-    _isolation_level: str
 
     def __init__(self, engine: Engine) -> None:
         self.label = f"the database {engine.url.set(query={}).render_as_string(hide_password=True)}"
         self.dialect = engine.name
+        self.guard = Guard(self.label)
         self._engine = engine
         self._connection: Connection | None = None
         self._driver: Any = None
@@ -104,18 +80,16 @@ class EngineDatabase(ABC):
 
     def execute(self, statement: str, parameters: Sequence[str] = ()) -> Result[Any]:
         statement = self._with_placeholders(statement)
-        if self._connection is None:
+        if self._connection is None and self.guard.lock_wait_ms_max is None:
             with self._connect() as borrowed:
                 return borrowed.exec_driver_sql(statement, tuple(parameters)).freeze()()
-        if self._connection.in_transaction():
-            return self._connection.exec_driver_sql(statement, tuple(parameters))
-        if self._is_lent and not self._connection.invalidated:
-            raise RuntimeError(
-                "the handler or its failed Session has rolled back the batch's transaction; to continue after "
-                "an error, put the statements in `with session.begin_nested():`"
-            )
-        with self._connection.begin():
-            return self._connection.exec_driver_sql(statement, tuple(parameters)).freeze()()
+        connection = self._own_connection()
+        if connection.in_transaction():
+            return connection.exec_driver_sql(statement, tuple(parameters))
+        if self._is_lent and not connection.invalidated:
+            raise RuntimeError(_ROLLED_BACK)
+        with connection.begin():
+            return connection.exec_driver_sql(statement, tuple(parameters)).freeze()()
 
     def execute_all(self, statements: Sequence[str]) -> None:
         for statement in ["; ".join(statements)] if self._engine.driver.startswith("psycopg") else statements:
@@ -128,12 +102,12 @@ class EngineDatabase(ABC):
         return bool(self.execute(self._has_table, [name]).fetchall())
 
     @contextmanager
-    def transaction(self, lock: str, *, is_exclusive: bool) -> Iterator[None]:
+    def transaction(self, lock: str | None) -> Iterator[None]:
         is_committing = False
         try:
             # Inside this block, SQLAlchemy rejects every statement after a handler's rollback.
             with self._own_connection().begin():
-                self._begin(lock, is_exclusive=is_exclusive)
+                self._begin(lock)
                 yield
                 is_committing = True
         except exc.DBAPIError as error:
@@ -144,19 +118,36 @@ class EngineDatabase(ABC):
     @contextmanager
     def lent(self) -> Iterator[Any]:
         connection = self._own_connection()
-        lent = [(connection, self.is_strict)]
-        _lent.set(lent)
         self._is_lent = True
         try:
-            with warning_about_unsaved_changes(connection):
+            with (
+                watching_for_bypasses(connection, self.guard, is_strict=self.is_strict),
+                warning_about_unsaved_changes(connection, self.guard),
+            ):
                 yield connection
+        except RejectedError as error:
+            if isinstance(error.cause, exc.InvalidRequestError) and "on closed transaction" in str(error.cause):
+                explained = exc.InvalidRequestError(_ROLLED_BACK)
+                explained.__cause__ = error.cause
+                raise RejectedError(explained) from error
+            raise
         finally:
-            lent.clear()
             self._is_lent = False
 
-    def take_lost_write(self) -> str:
+    def take_lost_write(self, *, has_failed: bool) -> str:
         """Describe a write that a handler has left undone since the last call, or return an empty text."""
-        return UNSAVED if take_unsaved_changes(self._connection) else ""
+        if has_failed:
+            forget_sessions(self._connection)
+        return UNSAVED if take_unsaved_changes(self._connection, self.guard) else ""
+
+    def note_error(self, error: BaseException, *, is_disconnect: bool) -> None:
+        """Record an error of the driver, before a handler can catch it."""
+        state = _sqlstate(error)
+        self.guard.note_error(error, state)
+        # SQLAlchemy also disconnects after a handler's own cancellation or timeout, which is not an outage.
+        is_lost = is_disconnect and isinstance(error, Exception) and self.is_outage(error)
+        if is_lost and state not in postgres_rules.LIMITS:
+            self.guard.failure = Retriable(f"{self.label}: {error}", hint="check that the database is available")
 
     def sqlstate(self, error: BaseException) -> str:
         return _sqlstate(error)
@@ -165,38 +156,57 @@ class EngineDatabase(ABC):
         connection = self._connection
         self._connection = None
         self._driver = None
-        if connection is not None:
-            connection.close()
+        try:
+            if connection is not None:
+                connection.close()
+        finally:
+            self.guard.reset()
 
     @abstractmethod
     def is_outage(self, error: Exception) -> bool: ...
+
+    @abstractmethod
+    def _is_idle(self) -> bool:
+        """Return whether the database has no open transaction, whatever SQLAlchemy believes."""
+
+    @abstractmethod
+    def _leave_autocommit(self, connection: Connection) -> None:
+        """Make a connection use transactions, also if its engine is set to AUTOCOMMIT."""
 
     @abstractmethod
     def _configure(self) -> None:
         """Prepare the driver's connection for a writer."""
 
     @abstractmethod
-    def _begin(self, lock: str, *, is_exclusive: bool) -> None:
+    def _begin(self, lock: str | None) -> None:
         """Take the locks of a new transaction."""
 
     def _with_placeholders(self, statement: str) -> str:
         return statement.replace("?", self._placeholder)
 
     def _connect(self) -> Connection:
+        options: dict[str, Any] = {OWN_OPTION: self}
         try:
-            return self._engine.connect()
+            return self._engine.connect().execution_options(**options)
         except exc.TimeoutError as error:
             raise Retriable(f"{self.label}: {error}", hint="enlarge the engine's pool") from error
 
     def _own_connection(self) -> Connection:
         if self._connection is None:
             self._connection = self._connect()
-            self._connection.execution_options(isolation_level=self._isolation_level)  # it may have been AUTOCOMMIT
+            self._leave_autocommit(self._connection)
             self._driver = self._connection.connection.driver_connection
             self._connection.detach()
             event.listen(self._connection, "commit", self._check_commit)
+            event.listen(self._connection, "before_cursor_execute", self._check_statement)
             self._configure()
         return self._connection
+
+    def _check_statement(self, _db: Connection, _cursor: object, statement: str, *_: object) -> None:
+        if self._is_lent and self._is_idle():  # some drivers would now commit each write on its own
+            self.guard.has_ended = True
+        self.guard.check(statement)
+        self.guard.note_statement()
 
     def _check_commit(self, _: Connection) -> None:
         if self._is_lent:
@@ -208,7 +218,6 @@ class SqliteEngine(EngineDatabase):
 
     _placeholder = "?"
     _has_table = sqlite_database.HAS_TABLE
-    _isolation_level = "SERIALIZABLE"
 
     def identity(self, table: str) -> str:  # noqa: ARG002
         file = self.execute("SELECT file FROM pragma_database_list WHERE name = 'main'").scalar_one()
@@ -223,16 +232,30 @@ class SqliteEngine(EngineDatabase):
     def is_denied(self, error: Exception) -> bool:
         return sqlite_database.result_code(_driver_error(error)) in sqlite_database.DENIED
 
+    def _is_idle(self) -> bool:
+        return not self._driver.in_transaction
+
+    def _leave_autocommit(self, connection: Connection) -> None:
+        connection.execution_options(isolation_level="SERIALIZABLE")
+
+    def _pragmas(self) -> Sequence[str]:
+        wait_ms = self.guard.lock_wait_ms_max
+        return sqlite_database.PRAGMAS if wait_ms is None else (f"busy_timeout = {wait_ms}", *sqlite_database.PRAGMAS)
+
     def _configure(self) -> None:
         if legacy := getattr(sqlite3, "LEGACY_TRANSACTION_CONTROL", None):  # from Python 3.12 on
             self._driver.autocommit = legacy
         self._driver.rollback()
-        for pragma in sqlite_database.PRAGMAS:
+        for pragma in self._pragmas():
             self._driver.execute(f"PRAGMA {pragma}").fetchall()
         self._driver.set_authorizer(self._authorize)
 
-    def _begin(self, lock: str, *, is_exclusive: bool) -> None:  # noqa: ARG002  SQLite locks the whole file
-        if not self._driver.in_transaction:  # the application's own listener may have begun it
+    def _begin(self, lock: str | None) -> None:  # noqa: ARG002  SQLite locks the whole file
+        if self._driver.in_transaction:
+            # The application's listener has sent a BEGIN, which takes no lock. This pragma takes the write lock, needs
+            # no table and changes no row.
+            self.execute("PRAGMA incremental_vacuum(1)").close()
+        else:
             self.execute("BEGIN IMMEDIATE")
 
     def _authorize(self, action: int, operation: str | None, *_: str | None) -> int:
@@ -247,23 +270,9 @@ class PostgresEngine(EngineDatabase):
 
     _placeholder = "%s"
     _has_table = postgres_rules.HAS_TABLE
-    _isolation_level = "READ COMMITTED"
 
     def identity(self, table: str) -> str:
         return str([tuple(self.execute(postgres_rules.IDENTITY, [table]).one())])
-
-    @contextmanager
-    def transaction(self, lock: str, *, is_exclusive: bool) -> Iterator[None]:
-        connection = self._own_connection()
-        guard = _guard_of(connection)
-        # SET TRANSACTION would fail if the application's own listener has begun the transaction with a query.
-        level: Any = postgres_rules.isolation_level(is_exclusive=is_exclusive)
-        adapter: Any = connection.connection.dbapi_connection
-        connection.dialect.set_isolation_level(adapter, level)
-        with super().transaction(lock, is_exclusive=is_exclusive):
-            guard.begin(is_exclusive=is_exclusive)
-            yield
-            guard.check()
 
     @contextmanager
     def lent(self) -> Iterator[Any]:
@@ -273,8 +282,7 @@ class PostgresEngine(EngineDatabase):
         self.execute(postgres_rules.ALLOW_COMMIT)
 
     def is_in_transaction(self) -> bool:
-        in_transaction = 2  # libpq's PQTRANS_INTRANS
-        return bool(self._driver.info.transaction_status == in_transaction)
+        return bool(self._driver.info.transaction_status == _IN_TRANSACTION)
 
     def is_outage(self, error: Exception) -> bool:
         if state := self.sqlstate(error):
@@ -286,6 +294,22 @@ class PostgresEngine(EngineDatabase):
     def is_denied(self, error: Exception) -> bool:
         return self.sqlstate(error) == postgres_rules.DENIED
 
+    def _connect(self) -> Connection:
+        try:
+            return super()._connect()
+        except Exception as error:  # SQLAlchemy does not wrap all of asyncpg's errors
+            if (rejection := postgres_rules.rejected_login(self.label, _driver_error(error) or error)) is None:
+                raise
+            raise rejection from error
+
+    def _is_idle(self) -> bool:
+        return bool(self._driver.info.transaction_status == _IDLE)
+
+    def _leave_autocommit(self, connection: Connection) -> None:
+        adapter: Any = connection.connection.dbapi_connection
+        if adapter.autocommit:
+            connection.execution_options(isolation_level="READ COMMITTED")
+
     def _configure(self) -> None:
         if self._engine.driver == "psycopg":  # psycopg2 prepares no statements
             from exactlog.sql.postgres_driver import is_pooled  # noqa: PLC0415  optional dependency
@@ -294,8 +318,15 @@ class PostgresEngine(EngineDatabase):
                 self._driver.prepare_threshold = None
             self._driver.rollback()
 
-    def _begin(self, lock: str, *, is_exclusive: bool) -> None:
-        self.execute(postgres_rules.opening_statements(lock, is_exclusive=is_exclusive))
+    def _begin(self, lock: str | None) -> None:
+        connection = self._own_connection()
+        # A restart discards the settings of the application's "begin" listeners, such as a tenant for row security.
+        listeners = connection.dispatch.begin
+        take_turn(self, lock, send=self._send, on_restart=(lambda: listeners(connection)) if listeners else None)
+
+    def _send(self, statements: Sequence[str]) -> None:
+        """Run statements in one request."""
+        self.execute_all(statements)
 
 
 def _driver_error(error: BaseException) -> BaseException | None:

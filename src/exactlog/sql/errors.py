@@ -42,3 +42,26 @@ class RejectedError(Exception):
 
 class ContentionError(Retriable):
     """A batch conflicted with another transaction. Nothing was committed, and the batch may be repeated."""
+
+
+class SerializationError(ContentionError):
+    """PostgreSQL has aborted a transaction for a serialization failure or a deadlock. It may be repeated now."""
+
+    def __init__(self, label: str, cause: BaseException) -> None:
+        super().__init__(f"{label}: {cause}", hint="check which other transactions write the handler's rows")
+
+
+class LockTimeoutError(ContentionError):
+    """exactlog's own timeout has ended a wait for a lock. The caller reports that, and waits again.
+
+    Attributes:
+        is_for_turn: whether it was the lock by which workers take turns in PostgreSQL.
+    """
+
+    def __init__(self, label: str, cause: BaseException, *, is_for_turn: bool = False) -> None:
+        self.is_for_turn = is_for_turn
+        holder = "another worker" if is_for_turn else "another transaction"
+        super().__init__(
+            f"a lock in {label}, which {holder} holds: {cause}",
+            hint="look for a slow handler, a migration, or a transaction that was left open",
+        )

@@ -2,14 +2,27 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Final
 
 from exactlog.client.ports import AuthenticationError
 from exactlog.client.transactions import TransactionFailedError
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.model.errors import ExactlogError, OutcomeUnknownError
 from exactlog.sql.database import Database
-from exactlog.sql.errors import ContentionError, RejectedError, StoreAccessError, StoreRejectedError
-from exactlog.sql.postgres_rules import CONTENTION, LIMITS
+from exactlog.sql.errors import (
+    ContentionError,
+    LockTimeoutError,
+    RejectedError,
+    SerializationError,
+    StoreAccessError,
+    StoreRejectedError,
+)
+from exactlog.sql.guard import ENDED
+from exactlog.sql.postgres_rules import CONFLICTS, LIMITS, LOCK_NOT_AVAILABLE, SNAPSHOT_LEVELS
+from exactlog.sql.sqlite_database import is_busy
+
+REPEATS_MAX: Final = 30
+"""After this many `SerializationError`s in a row, a worker stops repeating immediately, and reports an outage."""
 
 
 def is_outage(error: BaseException) -> bool:
@@ -21,13 +34,21 @@ def is_outage(error: BaseException) -> bool:
 
 @contextmanager
 def translating_errors(database: Database, *, owner: str, table: str) -> Iterator[None]:
-    """Close the connection after any error, and translate the driver's errors. `owner` and `table` are for messages."""
+    """Close the connection after an error, and translate the driver's errors. `owner` and `table` are for messages."""
     try:
         yield
     except BaseException as error:
         is_temporary = isinstance(error, Exception) and database.is_outage(error)
-        database.close()  # a handler may have left it in any state
-        if database.sqlstate(error) in CONTENTION:
+        failure = database.guard.failure
+        if isinstance(failure, SerializationError) and database.guard.isolation_level in SNAPSHOT_LEVELS:
+            database.guard.reset()  # conflicts are routine there, and a new session's slow start would cause the next
+        else:
+            database.close()  # a handler may have left it in any state
+        if failure is not None and failure is not error and isinstance(error, Exception):
+            raise failure from error
+        if is_busy(error) and database.guard.lock_wait_ms_max is not None:
+            raise LockTimeoutError(database.label, getattr(error, "orig", error)) from error
+        if database.sqlstate(error) in {*CONFLICTS, LOCK_NOT_AVAILABLE}:
             raise ContentionError(f"{database.label}: {error}", hint="check what locks the handler's tables") from error
         if is_temporary:
             raise Retriable(f"{database.label}: {error}", hint="check that the database is available") from error
@@ -45,6 +66,7 @@ def blaming_handler(database: Database) -> Iterator[None]:
     try:
         yield
     except Exception as error:
+        check_not_interrupted(database, error)
         if database.sqlstate(error) in LIMITS:
             raise RejectedError(error, is_limit=True) from error
         if is_outage(error) or database.is_outage(error) or database.is_denied(error):
@@ -52,8 +74,23 @@ def blaming_handler(database: Database) -> Iterator[None]:
         raise RejectedError(error) from error
 
 
+def check_not_interrupted(database: Database, error: BaseException) -> None:
+    """Raise `Retriable` if a lock or a conflict has caused a handler's error."""
+    if is_busy(error) and database.dialect == "sqlite":  # the batch's own connection has the lock and never waits
+        raise Retriable(
+            f"{database.label}: {error}", hint="a handler must write through the connection that it is passed"
+        ) from error
+    # An engine's hooks miss a statement on the driver's own cursor, such as COPY.
+    for cause in (error, error.__context__):
+        if cause is not None and database.sqlstate(cause) in {*CONFLICTS, LOCK_NOT_AVAILABLE}:
+            database.guard.note_error(cause, database.sqlstate(cause))
+    if database.guard.failure is not None:
+        raise database.guard.failure
+
+
 def check_in_transaction(database: Database) -> None:
     """Raise an error if a handler has ended the transaction."""
+    database.guard.check()
     if not database.is_in_transaction():
         database.execute("SELECT 1")  # raises the driver's error if the connection was lost
-        raise RuntimeError("the handler has ended the batch's transaction; it must not commit or roll back")
+        raise RuntimeError(ENDED)

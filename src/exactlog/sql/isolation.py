@@ -1,73 +1,96 @@
-"""Decides whether the batches of several workers run concurrently or take turns.
+"""Opens a PostgreSQL transaction that holds a named lock alone, and sees every earlier holder's writes.
 
-In PostgreSQL, a *concurrent* batch shares the workers' lock and uses REPEATABLE READ. It fails if it writes a row that
-another batch has changed since its snapshot, so no update is lost. SERIALIZABLE would also prevent write skew, but it
-locks whole index pages and small tables, so batches with independent rows would fail too.
+The transaction keeps the isolation level of the engine or the server. At READ COMMITTED, taking the lock is enough.
+At a stricter level, the statement that waits for the lock has already fixed the snapshot, which then lacks the
+previous holder's writes. So the transaction starts again once it has the lock. It does not release the lock for that,
+because a busy worker could then take every turn: a session lock with the same key bridges the gap.
 
-An *exclusive* batch holds the lock alone. It uses READ COMMITTED, because a snapshot would be taken before the wait for
-the lock, and would lack the previous holder's writes. In SQLite, every batch is exclusive.
+That is safe behind a pooler. With `COMMIT AND CHAIN`, the session is never outside a transaction, so it stays ours.
+All other locks and settings last for one transaction, because a pooler may give the next one another session.
 """
+# ruff: noqa: S608  only numbers are formatted into the statements
 
-import re
-import time
+import zlib
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from math import inf
 from typing import Final
 
+from exactlog.sql import postgres_rules
 from exactlog.sql.database import Database
-from exactlog.sql.errors import ContentionError
-from exactlog.sql.postgres_rules import CONTENTION, DUPLICATES
 
-_TAKE_TURNS_S: Final = 60.0
-_EXPLICIT_LOCK: Final = re.compile(
-    r"\b(FOR\s+(NO\s+KEY\s+)?(UPDATE|SHARE)\b|pg_(try_)?advisory_)|(^|;)\s*LOCK\b", re.IGNORECASE
-)
+_LOCK_SPACE: Final = 0x65786C70
+"""Workers of different releases exclude each other only while they compute the same key."""
 
+_SET_LIMITS: Final = """
+    SELECT
+        current_setting('transaction_isolation'),
+        own_ms,
+        set_config('lock_timeout', coalesce(least(own_ms, nullif(lock_ms, 0)), 0)::text, true),
+        set_config('idle_in_transaction_session_timeout', '{idle_ms}', true)
+    FROM
+        CAST(extract(epoch FROM current_setting('lock_timeout')::interval) * 1000 AS int) AS lock_ms,
+        CAST(extract(epoch FROM current_setting('statement_timeout')::interval) * 500 AS int) AS half_ms,
+        least({wait_ms}, CASE lock_ms WHEN 0 THEN nullif(half_ms, 0) END) AS own_ms"""
+"""Limits the waits for locks, and keeps a shorter `lock_timeout` of the application.
 
-class Turns:
-    """Chooses the kind of one worker's next batch."""
-
-    def __init__(self, database: Database) -> None:
-        self._is_always_exclusive = database.dialect == "sqlite"
-        self._exclusive_until = 0.0
-
-    @property
-    def is_exclusive(self) -> bool:
-        """Whether the next batch must be exclusive."""
-        return self._is_always_exclusive or time.monotonic() < self._exclusive_until
-
-    def note_failure(self) -> None:
-        """Take turns for a while, after a concurrent batch has raised `ContentionError` or `RejectedError`.
-
-        The caller repeats the batch before it blames the input, because another worker can cause any error of a
-        handler, such as a duplicate key.
-        """
-        self._exclusive_until = time.monotonic() + _TAKE_TURNS_S
+Without one, a wait also ends at half of any `statement_timeout`, so that a locked table is not blamed on the input.
+"""
 
 
-class SnapshotGuard:
-    """Fails a concurrent batch whose handler expects to see rows that are newer than the batch's snapshot.
+def take_turn(
+    database: Database,
+    lock: str | None,
+    *,
+    send: Callable[[Sequence[str]], None],
+    on_restart: Callable[[], object] | None = None,
+) -> None:
+    """Run the first statements of an open transaction.
 
-    A handler expects that after it has taken a lock, or has caught a conflict in a savepoint. For example, an UPDATE
-    after a duplicate INSERT would match no row, and PostgreSQL would report no error.
+    Args:
+        database: the connection.
+        lock: the lock's name, or None to set only the time limits.
+        send: runs statements in one request, so that a client that stalls cannot stop between them.
+        on_restart: repeats the application's own preparation of a transaction.
     """
+    guard = database.guard
+    guard.own_timeout_s = 0  # no handler has run yet that could have asked for a lock error
+    guard.is_taking_turn = lock is not None
+    limits = _SET_LIMITS.format(idle_ms=postgres_rules.IDLE_MS_MAX, wait_ms=guard.lock_wait_ms_max or "NULL")
+    if lock is None:
+        database.execute(limits).fetchall()
+        return
+    key = f"{_LOCK_SPACE}, {zlib.crc32(lock.encode()) >> 1}"
+    if guard.lock_wait_ms_max is None:  # a rebuild waits for its turn without our limits
+        database.execute_all(_locking(key))
+    # OFFSET keeps the subquery separate, so the limits are set before the wait begins.
+    opening = f"SELECT *, pg_advisory_xact_lock({key}) FROM ({limits} OFFSET 0) AS limits"
+    [(guard.isolation_level, own_ms, lock_timeout, *_)] = database.execute(opening).fetchall()
+    guard.is_taking_turn = False
+    if guard.isolation_level in postgres_rules.SNAPSHOT_LEVELS:
+        # From here on, each further request gives other writers more time to cause a conflict.
+        set_timeout = f"SET LOCAL lock_timeout = '{lock_timeout}'"
+        _restart(key, set_timeout, send)
+        if on_restart is not None:
+            on_restart()
+            send([set_timeout])
+    guard.own_timeout_s = inf if own_ms is None else own_ms / 1000
 
-    def __init__(self) -> None:
-        self._is_concurrent = False
-        self._reason = ""
 
-    def begin(self, *, is_exclusive: bool) -> None:
-        """Start watching a transaction, after it has taken the workers' lock."""
-        self._is_concurrent = not is_exclusive
-        self._reason = ""
+def _locking(key: str) -> list[str]:
+    return [
+        f"SET LOCAL idle_in_transaction_session_timeout = {postgres_rules.IDLE_MS_MAX}",
+        f"SELECT pg_advisory_xact_lock({key})",
+    ]
 
-    def note_statement(self, statement: str) -> None:
-        if self._is_concurrent and _EXPLICIT_LOCK.search(statement):
-            self._reason = "has taken a lock"
 
-    def note_error(self, sqlstate: str | None) -> None:
-        if self._is_concurrent and sqlstate in CONTENTION | DUPLICATES:
-            self._reason = "has caught a conflict"
-
-    def check(self) -> None:
-        """Raise `ContentionError` if the transaction must not commit."""
-        if self._reason:
-            raise ContentionError(f"the handler {self._reason}, so its batch must run alone")
+def _restart(key: str, set_timeout: str, send: Callable[[Sequence[str]], None]) -> None:
+    """Replace the transaction that holds a lock with a new one that holds it. None of the statements waits."""
+    unlock = f"SELECT pg_advisory_unlock({key})"
+    try:
+        send([f"SELECT pg_advisory_lock({key})", "COMMIT AND CHAIN", set_timeout, *_locking(key), unlock])
+    except Exception:
+        # A cancelled request must not return a locked session to a pooler. A lost connection has released the lock.
+        with suppress(Exception):
+            send(["ROLLBACK AND CHAIN", unlock])
+        raise

@@ -1,8 +1,10 @@
 """Resolves a user's `database` argument, which is a URL or a SQLAlchemy engine."""
 
 import inspect
+import logging
 import sys
 from collections.abc import Callable
+from functools import cache
 from typing import TYPE_CHECKING, Final, TypeGuard
 
 from exactlog.core.journal.errors import JournalInputError
@@ -14,6 +16,8 @@ from exactlog.sql.sqlite_database import SqliteDatabase
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
+
+_log = logging.getLogger(__name__)
 
 URL_HINT: Final = "for example sqlite:///view.db or postgresql://USER@HOST:PORT/DATABASE"
 
@@ -72,4 +76,17 @@ def sqlite_path(url: str, rest: str) -> str:
             )
     if not path or path == "/":
         raise StoreUrlError(f"the store URL {url!r} has no file name", hint="sqlite:///journals.db")
+    if "?" in path:
+        _warn_once_about_options(path)
     return path
+
+
+@cache
+def _warn_once_about_options(path: str) -> None:
+    """Only warn, because a file with the whole name may already hold data."""
+    name = path.partition("?")[0]
+    _log.warning(
+        "a SQLite URL has no options, so the text from `?` on is part of the file's name, and %s itself is not used; "
+        "remove that text, and rename the file if it has data",
+        name,
+    )

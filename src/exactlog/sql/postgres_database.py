@@ -6,7 +6,8 @@ from typing import Any, Final, Self, cast
 
 from exactlog.sql import postgres_rules as rules
 from exactlog.sql.errors import RejectedError, StoreUrlError
-from exactlog.sql.isolation import SnapshotGuard
+from exactlog.sql.guard import Guard
+from exactlog.sql.isolation import take_turn
 from exactlog.sql.postgres_driver import check_parameters, connection_error, is_pooled, psycopg
 from exactlog.sql.postgres_location import PostgresLocation, postgres_location
 from exactlog.sql.runner import HandlerRunner, HandlerThread
@@ -15,29 +16,32 @@ _DEFAULTS: Final = {"connect_timeout": 10, "keepalives_idle": 10, "tcp_user_time
 
 
 class _Connection(psycopg.Connection[Any]):
-    guard: SnapshotGuard
+    guard: Guard
+    is_lent = False
+
+    def wait(self, *args: Any, **options: Any) -> Any:  # noqa: ANN401  the driver's arguments
+        """Report to the guard. psycopg sends every request through this method, also for COPY and other cursors."""
+        self.guard.note_statement()
+        try:
+            return super().wait(*args, **options)
+        except psycopg.Error as error:
+            self.guard.note_error(error, error.sqlstate)
+            raise
+        finally:
+            if self.is_lent and self.pgconn.transaction_status == psycopg.pq.TransactionStatus.IDLE:
+                self.guard.has_ended = True
 
 
 class _Cursor(psycopg.Cursor[Any]):
-    """Reports statements and their errors to the connection's guard."""
+    """Rejects statements once the transaction cannot commit."""
 
     def execute(self, query: Any, *args: Any, **options: Any) -> Self:  # noqa: ANN401  the driver's arguments
-        with self._guarded(query):
-            return super().execute(query, *args, **options)
+        cast("_Connection", self.connection).guard.check(query)
+        return super().execute(query, *args, **options)
 
     def executemany(self, query: Any, *args: Any, **options: Any) -> None:  # noqa: ANN401  the driver's arguments
-        with self._guarded(query):
-            super().executemany(query, *args, **options)
-
-    @contextmanager
-    def _guarded(self, query: object) -> Iterator[None]:
-        guard = cast("_Connection", self.connection).guard
-        guard.note_statement(query.as_string(self) if isinstance(query, psycopg.sql.Composable) else str(query))
-        try:
-            yield
-        except psycopg.Error as error:
-            guard.note_error(error.sqlstate)
-            raise
+        cast("_Connection", self.connection).guard.check(query)
+        super().executemany(query, *args, **options)
 
 
 class PostgresDatabase:
@@ -59,6 +63,7 @@ class PostgresDatabase:
             )
         check_parameters(location)
         self.label = str(location)
+        self.guard = Guard(self.label)
         self._connection: _Connection | None = None
 
     def execute(self, statement: str, parameters: Sequence[object] = ()) -> psycopg.Cursor[tuple[Any, ...]]:
@@ -83,36 +88,40 @@ class PostgresDatabase:
         return str(self.execute(rules.IDENTITY, [table]).fetchall())
 
     @contextmanager
-    def transaction(self, lock: str, *, is_exclusive: bool) -> Iterator[None]:
+    def transaction(self, lock: str | None) -> Iterator[None]:
         """See `Database`."""
         is_committing = False
         connection = self._connected()
-        level = rules.isolation_level(is_exclusive=is_exclusive)
-        connection.isolation_level = psycopg.IsolationLevel[level.replace(" ", "_")]
+        connection.autocommit = False  # otherwise a write after the transaction has ended would commit on its own
         try:
             with connection.transaction():
-                self.execute(rules.opening_statements(lock, is_exclusive=is_exclusive))
-                connection.guard.begin(is_exclusive=is_exclusive)
+                take_turn(self, lock, send=self.execute_all)
                 yield
-                connection.guard.check()
                 is_committing = True
         except psycopg.Error as error:
             if is_committing and not self.is_outage(error):  # a deferred constraint or trigger
                 raise RejectedError(error) from error
             raise
+        finally:
+            if connection.pgconn.transaction_status == psycopg.pq.TransactionStatus.IDLE:
+                connection.autocommit = True
 
     @contextmanager
     def lent(self) -> Iterator[psycopg.Connection[Any]]:
         """See `Database`."""
         self.execute(rules.FORBID_COMMIT)
+        connection = self._connected()
+        connection.is_lent = True
         try:
-            yield self._connected()
+            yield connection
         except RejectedError as error:
             if isinstance(error.cause, psycopg.errors.InvalidTextRepresentation) and rules.NO_COMMIT in str(
                 error.cause
             ):
                 raise RejectedError(psycopg.ProgrammingError(rules.NO_COMMIT)) from None
             raise
+        finally:
+            connection.is_lent = False
         self.execute(rules.ALLOW_COMMIT)
 
     def is_in_transaction(self) -> bool:
@@ -136,6 +145,7 @@ class PostgresDatabase:
     def close(self) -> None:
         """See `Database`."""
         connection, self._connection = self._connection, None
+        self.guard.reset()
         if connection is not None:
             connection.close()
 
@@ -146,7 +156,7 @@ class PostgresDatabase:
                 self._connection = _Connection.connect(autocommit=True, cursor_factory=_Cursor, **options)
             except psycopg.Error as error:
                 raise connection_error(error, self._location) from None
-            self._connection.guard = SnapshotGuard()
+            self._connection.guard = self.guard
             if is_pooled(self._connection):
                 self._connection.prepare_threshold = None
         return self._connection

@@ -1,17 +1,14 @@
 """Imports psycopg, and translates its connection errors into exactlog errors."""
 
 import re
-from typing import Any, Final
+from typing import Any
 
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.model.errors import ExactlogError
 from exactlog.extras import install_hint
-from exactlog.sql.errors import (
-    DriverMissingError,
-    StoreAccessError,
-    StoreUrlError,
-)
+from exactlog.sql.errors import DriverMissingError, StoreUrlError
 from exactlog.sql.postgres_location import PostgresLocation
+from exactlog.sql.postgres_rules import cannot_connect, rejected_login
 
 try:
     import psycopg
@@ -24,16 +21,6 @@ except ImportError as error:
     ) from error
 
 __all__ = ["check_parameters", "connection_error", "is_pooled", "psycopg"]
-
-_LOGIN: Final = "check the user, and the password in the URL, in PGPASSWORD or in ~/.pgpass"
-_REJECTIONS: Final = (
-    (r'database ".*" does not exist', "check the name, or create the database with `createdb`"),
-    (r"authentication failed|no password supplied|role \".*\" (does not exist|is not permitted to log in)", _LOGIN),
-    (r"pg_hba\.conf", "allow this host, user and database in the server's pg_hba.conf, or check sslmode"),
-    (r"permission denied for database", "grant the user CONNECT on the database"),
-    (r"certificate|does not support SSL", "check the options sslmode and sslrootcert, and the server's TLS settings"),
-)
-"""libpq reports a failed connection without an error code, so the cause is recognized by its English message."""
 
 
 def check_parameters(location: PostgresLocation) -> None:
@@ -56,11 +43,9 @@ def is_pooled(connection: psycopg.Connection[Any]) -> bool:
 
 def connection_error(error: psycopg.Error, location: PostgresLocation) -> ExactlogError:
     """Return the error to raise for a connection that could not be opened."""
-    reason = " ".join(str(error).split()).removeprefix("connection failed: ")
-    message = f"cannot connect to {location}: {reason}"
-    for pattern, hint in _REJECTIONS:
-        if re.search(pattern, reason):
-            return StoreAccessError(message, hint=hint)
-    if isinstance(error, psycopg.ProgrammingError) or re.search(r"invalid (\w+|integer) value", reason):
+    message = cannot_connect(str(location), error)
+    if (rejection := rejected_login(str(location), error)) is not None:
+        return rejection
+    if isinstance(error, psycopg.ProgrammingError) or re.search(r"invalid (\w+|integer) value", str(error)):
         return StoreUrlError(message, hint="correct the option in the URL or in the PG* variable")
     return Retriable(message, hint="check the host and port, and that a primary PostgreSQL server is running there")

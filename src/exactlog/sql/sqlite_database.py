@@ -3,13 +3,14 @@
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final
+from typing import Any, Final, Self, cast
 
 from exactlog.sql.errors import RejectedError
+from exactlog.sql.guard import ENDED, Guard
 from exactlog.sql.runner import HandlerRunner, HandlerThread
 from exactlog.user_paths import user_path
 
-_BUSY_TIMEOUT_S: Final = 5.0
+_BUSY_TIMEOUT_MS: Final = 5_000
 PRAGMAS: Final = ("journal_mode = WAL", "synchronous = FULL", "secure_delete = ON")
 HAS_TABLE: Final = "SELECT 1 FROM sqlite_master WHERE name = ?"
 DENIED: Final = {sqlite3.SQLITE_READONLY, sqlite3.SQLITE_PERM}
@@ -27,10 +28,44 @@ def result_code(error: object) -> int:
     return getattr(error, "sqlite_errorcode", 0) & 0xFF
 
 
+def is_busy(error: BaseException) -> bool:
+    """Return whether an error of the driver or of SQLAlchemy means that another connection has locked the file."""
+    return result_code(getattr(error, "orig", error)) == sqlite3.SQLITE_BUSY
+
+
+class _Cursor(sqlite3.Cursor):
+    def execute(self, *args: Any) -> Self:  # noqa: ANN401  the driver's arguments
+        cast("_Connection", self.connection).check_not_ended()
+        return super().execute(*args)
+
+    def executemany(self, *args: Any) -> Self:  # noqa: ANN401  the driver's arguments
+        cast("_Connection", self.connection).check_not_ended()
+        return super().executemany(*args)
+
+
 class _Connection(sqlite3.Connection):
+    is_lent = False
+
+    def check_not_ended(self) -> None:
+        """Reject a handler's statement after an error has rolled back, because it would commit on its own.
+
+        The authorizer cannot do that, because SQLite does not ask it about a cached statement.
+        """
+        if self.is_lent and not self.in_transaction:
+            raise RuntimeError(ENDED)
+
+    def cursor(self, factory: Any = _Cursor) -> Any:  # noqa: ANN401  the driver's arguments
+        return super().cursor(factory)
+
+    def execute(self, *args: Any) -> sqlite3.Cursor:  # noqa: ANN401  the driver's arguments
+        return super().cursor(_Cursor).execute(*args)
+
+    def executemany(self, *args: Any) -> sqlite3.Cursor:  # noqa: ANN401  the driver's arguments
+        return super().cursor(_Cursor).executemany(*args)
+
     def executescript(self, script: str, /) -> sqlite3.Cursor:
         """Run a script inside the open transaction. The standard method would commit that transaction first."""
-        cursor, statement = self.cursor(), ""
+        cursor, statement = super().cursor(_Cursor), ""
         for part in script.split(";"):
             statement += part + ";"
             if sqlite3.complete_statement(statement):
@@ -47,23 +82,24 @@ class SqliteDatabase:
 
     def __init__(self, path: str) -> None:
         self.label = f"the SQLite database {path}"
+        self.guard = Guard(self.label)
         self._path = user_path(path)
-        self._connection: sqlite3.Connection | None = None
+        self._connection: _Connection | None = None
         self._is_configured = False
-        self._is_lent = False
         self._has_denied = False
 
     def execute(self, statement: str, parameters: Sequence[str] = ()) -> sqlite3.Cursor:
         """See `Database`."""
-        cursor = self._connected().cursor()
+        cursor: _Cursor = self._connected().cursor()
         cursor.row_factory = None  # a handler may have set one on the connection
         return cursor.execute(statement, parameters)
 
     def execute_all(self, statements: Sequence[str]) -> None:
         """See `Database`."""
         connection = self._connected()
+        connection.check_not_ended()
         for statement in statements:
-            connection.execute(statement)
+            sqlite3.Connection.execute(connection, statement)  # this runs for each record, so it checks only once
 
     def runner(self, name: str) -> HandlerRunner:
         """See `Database`."""
@@ -78,7 +114,7 @@ class SqliteDatabase:
         return str(self._path.stat().st_ino)
 
     @contextmanager
-    def transaction(self, lock: str, *, is_exclusive: bool) -> Iterator[None]:  # noqa: ARG002
+    def transaction(self, lock: str | None) -> Iterator[None]:  # noqa: ARG002
         """See `Database`."""
         if not self._is_configured:  # only a writer changes the file's journal mode
             for pragma in (*PRAGMAS, "foreign_keys = ON"):
@@ -94,16 +130,18 @@ class SqliteDatabase:
     @contextmanager
     def lent(self) -> Iterator[sqlite3.Connection]:
         """See `Database`."""
-        self._is_lent, self._has_denied = True, False
+        connection = self._connected()
+        connection.is_lent = True
+        self._has_denied = False
         try:
-            yield self._connected()
+            yield connection
         except RejectedError as error:
             if self._has_denied:
                 reason = "the handler must not commit, roll back or use `with db:`, because exactlog commits"
                 raise RejectedError(sqlite3.ProgrammingError(reason)) from error
             raise
         finally:
-            self._is_lent = False
+            connection.is_lent = False
 
     def is_in_transaction(self) -> bool:
         """See `Database`."""
@@ -127,18 +165,20 @@ class SqliteDatabase:
         if connection is not None:
             connection.close()
 
-    def _connected(self) -> sqlite3.Connection:
+    def _connected(self) -> _Connection:
         if self._connection is None:
+            timeout_s = (self.guard.lock_wait_ms_max or _BUSY_TIMEOUT_MS) / 1000
             # An async handler uses the connection in the event loop's thread, while the handler thread waits for it.
             self._connection = sqlite3.connect(
-                self._path, timeout=_BUSY_TIMEOUT_S, isolation_level=None, check_same_thread=False, factory=_Connection
+                self._path, timeout=timeout_s, isolation_level=None, check_same_thread=False, factory=_Connection
             )
             self._connection.set_authorizer(self._authorize)
         return self._connection
 
     def _authorize(self, action: int, *_: str | None) -> int:
         """Deny COMMIT and ROLLBACK in user code. SQLite asks when it compiles a statement, and ours are not cached."""
-        if action == sqlite3.SQLITE_TRANSACTION and self._is_lent:
+        connection = self._connected()
+        if connection.is_lent and (action == sqlite3.SQLITE_TRANSACTION or not connection.in_transaction):
             self._has_denied = True
             return sqlite3.SQLITE_DENY
         return sqlite3.SQLITE_OK

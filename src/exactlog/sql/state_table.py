@@ -38,6 +38,10 @@ class StateTable:
             name for (name,) in self._database.execute(f"SELECT name FROM {self._table} WHERE key = ?", [key])
         )
 
+    def all_keys(self) -> list[tuple[str, str]]:
+        """Return the name and the key of every entry in the table."""
+        return list(self._database.execute(f"SELECT name, key FROM {self._table}").fetchall())
+
     def entries(self) -> dict[str, str]:
         statement = f"SELECT key, value FROM {self._table} WHERE name = ?"
         return dict(self._database.execute(statement, [self._name]).fetchall())
@@ -47,17 +51,20 @@ class StateTable:
         rows = self._database.execute(statement, [self._name, key]).fetchall()
         return rows[0][0] if rows else None
 
-    def lock(self, key: str, expected: str | None) -> bool:
-        """Lock an entry if it has the expected value, and return whether it had. The caller must then `put` it."""
-        if expected is None:
-            return self._change(f"INSERT INTO {self._table} VALUES (?, ?, '') ON CONFLICT (name, key) DO NOTHING", key)
-        return self._change(
-            f"UPDATE {self._table} SET value = '' WHERE name = ? AND key = ? AND value = ?", key, expected
-        )
+    def get_in_batch(self, key: str) -> str | None:
+        """Return an entry, inside a transaction that writes.
 
-    def touch(self, key: str) -> None:
-        """Rewrite an entry unchanged, so that a concurrent batch with an older snapshot cannot lock it."""
-        self._change(f"UPDATE {self._table} SET value = value WHERE name = ? AND key = ?", key)
+        At SERIALIZABLE, PostgreSQL counts a SELECT from a small table as a read of all its rows, so the batches of
+        unrelated groups would abort each other. It records no read for an upsert.
+        """
+        if self._database.guard.isolation_level != "serializable":
+            return self.get(key)
+        upsert = "ON CONFLICT (name, key) DO UPDATE SET value = entry.value RETURNING value"
+        statement = f"INSERT INTO {self._table} AS entry VALUES (?, ?, '') {upsert}"
+        [(value,)] = self._database.execute(statement, [self._name, key]).fetchall()
+        if not value:
+            self.remove(key)
+        return value or None
 
     def put(self, key: str, value: str) -> None:
         upsert = "ON CONFLICT (name, key) DO UPDATE SET value = excluded.value"

@@ -1,6 +1,8 @@
-"""Finds a handler's SQLAlchemy `Session` whose changes never reach the batch's transaction.
+"""Finds a handler's SQLAlchemy `Session` that has changes and was neither committed nor rolled back.
 
-A projection only warns, because its handler may close a session to discard changes on purpose.
+Changes that were not flushed never reach the batch's transaction. A projection only warns about them, because its
+handler may close a session to discard them on purpose. Flushed changes commit with the batch, although a closed session
+discards them anywhere else. Both kinds of worker only log that, because a handler may rely on it.
 """
 
 import warnings
@@ -9,32 +11,49 @@ from contextlib import contextmanager
 from typing import Final
 
 from sqlalchemy import Connection, event
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.orm.attributes import instance_state
+
+from exactlog.sql.guard import Guard
 
 UNSAVED: Final = (
     "a handler did not commit its Session, so the database lacks its changes; "
     "use `with Session(db) as session, session.begin():`"
 )
+_ONLY_FLUSHED: Final = (
+    "a handler's Session flushed changes and was neither committed nor rolled back, so they can commit with the "
+    "batch; call session.commit() to keep them, or roll back a session.begin_nested() to discard them"
+)
 
 _sessions: Final[dict[object, dict[Session, bool]]] = {}
 """The sessions of each connection that a handler is using, and whether each has dropped a change."""
+_flushes: Final[dict[object, set[SessionTransaction | None]]] = {}
+"""For each such connection, the sessions' transactions and savepoints that have flushed and await a decision."""
 
 
 @contextmanager
-def warning_about_unsaved_changes(connection: Connection) -> Iterator[None]:
-    _sessions[connection] = {}
+def warning_about_unsaved_changes(connection: Connection, guard: Guard) -> Iterator[None]:
+    forget_sessions(connection)
     try:
         yield
-        if take_unsaved_changes(connection):
+        if take_unsaved_changes(connection, guard):
             warnings.warn(UNSAVED, RuntimeWarning, stacklevel=1)
     finally:
         del _sessions[connection]
+        del _flushes[connection]
 
 
-def take_unsaved_changes(connection: object) -> bool:
-    """Return whether a session has lost changes since the last call. The connection must be lent."""
-    sessions, _sessions[connection] = _sessions[connection], {}
+def forget_sessions(connection: object) -> None:
+    _sessions[connection] = {}
+    _flushes[connection] = set()
+
+
+def take_unsaved_changes(connection: object, guard: Guard) -> bool:
+    """Return whether a session has lost changes since the last call, and log an undecided flush. It must be lent."""
+    sessions = _sessions[connection]
+    if _flushes[connection]:
+        guard.warn_once(_ONLY_FLUSHED)
+    forget_sessions(connection)
     return any(has_dropped or _has_pending_changes(session) for session, has_dropped in sessions.items())
 
 
@@ -61,3 +80,25 @@ def _on_boundary(session: Session, *_: object) -> None:
 def _on_removal(session: Session, row: object) -> None:
     if session.bind in _sessions and row is not None and instance_state(row).modified:
         _record(session, has_dropped=True)
+
+
+@event.listens_for(Session, "after_flush")
+def _on_flush(session: Session, _: object) -> None:
+    if (flushes := _flushes.get(session.bind)) is not None:
+        flushes.add(session.get_nested_transaction() or session.get_transaction())
+
+
+@event.listens_for(Session, "after_commit")
+def _on_commit(session: Session) -> None:
+    if not session.in_nested_transaction():  # the commit of a savepoint leaves the decision to its session
+        _on_decision(session, session.get_transaction())
+
+
+@event.listens_for(Session, "after_soft_rollback")
+def _on_decision(session: Session, decided: SessionTransaction | None) -> None:
+    if flushes := _flushes.get(session.bind):
+        flushes.difference_update([each for each in flushes if _is_within(each, decided)])
+
+
+def _is_within(inner: SessionTransaction | None, outer: SessionTransaction | None) -> bool:
+    return inner is not None and (inner is outer or _is_within(inner.parent, outer))

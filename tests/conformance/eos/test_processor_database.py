@@ -22,7 +22,7 @@ from exactlog.eos.processing.processor_format import (
     encode_progress,
 )
 from exactlog.errors import ConfigError, DecodeError, LogChangedError
-from exactlog.sql import sqlite_database
+from exactlog.sql import guard
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import ORDERS, configure, copy, final_invoices, invoices, processor
 from tests.contract.positions.logs import ChangingLog
@@ -263,7 +263,7 @@ def test_handler_that_outlasts_the_idle_limit_is_not_an_outage(broker, books, re
 
 @pytest.mark.parametrize("is_at_start", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_locked_database_is_waited_out(broker, books, start, monkeypatch, is_at_start):
-    monkeypatch.setattr(sqlite_database, "_BUSY_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(guard, "LOCK_WAIT_MS_MAX", 10)
     with closing(sqlite3.connect(books.path, timeout=TIMEOUT_S)) as other:
         if is_at_start:
             other.execute("BEGIN IMMEDIATE")

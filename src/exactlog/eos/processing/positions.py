@@ -86,6 +86,7 @@ class Positions:
                 for each, start in starts.items()
             }
             self._check_database(self._sql)
+            self._sql.warn_if_renamed({topic for topic, _ in starts.keys() - groups.keys() - stored.keys()})
             self._sql.save(progress)
             positions = {each: progress[each].position for each in starts}
         for partition, position in positions.items():

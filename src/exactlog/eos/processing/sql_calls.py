@@ -1,6 +1,7 @@
 """Calls the handler inside a SQL transaction, which commits the rows, the positions and the output together."""
 
 import asyncio
+import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 from operator import call
@@ -9,17 +10,20 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from exactlog.eos.processing.admin import Admin
 from exactlog.eos.processing.batch import Output, partition_of
 from exactlog.eos.processing.calls import Calls, Outcome
-from exactlog.eos.processing.clients import OutputRejectedError
+from exactlog.eos.processing.clients import DatabaseOutageError, OutputRejectedError
 from exactlog.eos.processing.failures import LETTER_HINT, record_failed
 from exactlog.eos.processing.output_checks import OutputChecks
 from exactlog.eos.processing.settings import Job, Wait
 from exactlog.eos.processing.sql_progress import SqlProgress
-from exactlog.sql.errors import RejectedError
+from exactlog.sql.errors import RejectedError, SerializationError
+from exactlog.sql.failures import REPEATS_MAX, check_not_interrupted
 from exactlog.sql.locations import database_at, is_async_engine
 from exactlog.sql.postgres_rules import IDLE_MS_MAX, LIMITS
 
 if TYPE_CHECKING:
     from exactlog.sql.engine_database import EngineDatabase
+
+_logger = logging.getLogger("exactlog.eos")
 
 _IDLE_TIMEOUT: Final = "25P03"
 _SAVEPOINT: Final = "SAVEPOINT exactlog_record"
@@ -31,11 +35,13 @@ class SqlCalls:
 
     def __init__(self, job: Job, admin: Admin, wait: Wait) -> None:
         self._database = database_at(job.database)
-        self._take_lost_write: Callable[[], str] = str
+        self._database.guard.assign_to_worker(f"Group {job.group}", _logger)
+        self._job = job
+        self._records_max = job.batch_records_max
+        self._engine: EngineDatabase | None = None
         if not isinstance(job.database, str):
-            engine = cast("EngineDatabase", self._database)
-            engine.is_strict = True
-            self._take_lost_write = engine.take_lost_write
+            self._engine = cast("EngineDatabase", self._database)
+            self._engine.is_strict = True
         enter: Callable[[Callable[[], Any]], Any] = call
         blocking: Callable[[Callable[[], Any]], Any] = call
         finish = wait
@@ -46,7 +52,7 @@ class SqlCalls:
             enter = lambda work: wait(greenlet_spawn(work))  # noqa: E731
             blocking = lambda work: await_only(asyncio.to_thread(work))  # noqa: E731
             finish = lambda work: await_only(asyncio.create_task(work))  # noqa: E731  each call gets its own context
-        self.progress = SqlProgress(self._database, job.group, enter)
+        self.progress = SqlProgress(self._database, job, enter)
         self._calls = Calls(job, finish)
         self.late_sends = self._calls.late_sends
         self._checks = OutputChecks(job, admin, blocking)
@@ -56,7 +62,7 @@ class SqlCalls:
         """Handle records as `Calls.handle` does, and commit them in the database. Raises `DatabaseOutageError`."""
         self._checks.forget_old_rules()
         try:
-            return self.progress.run(partial(self._commit, records, seconds))
+            return self._outlast_conflicts(records, seconds)
         except RejectedError as rejected:
             cause = rejected.cause
         # The whole transaction was rolled back, so the good records must be handled again.
@@ -74,6 +80,25 @@ class SqlCalls:
             raise record_failed(record, error, LETTER_HINT) from error
         self.progress.save(self.progress.after([(record, letter)]))
 
+    def _outlast_conflicts(self, records: Sequence[Any], seconds: float) -> Outcome:
+        """Commit the first records. Halve them after a conflict, because a shorter transaction meets fewer writers."""
+        repeats = 0
+        while True:
+            self._attempted = Outcome([])
+            try:
+                outcome = self.progress.run(partial(self._commit, records[: self._records_max], seconds))
+            except DatabaseOutageError as outage:
+                if not isinstance(outage.__cause__, SerializationError):
+                    raise
+                self._records_max = max(1, (len(self._attempted.handled) + 1) // 2)
+                repeats += 1
+                if repeats > REPEATS_MAX or self._job.is_stopping:
+                    raise
+                _logger.info("Group %s repeats a batch at half its size: %s", self._job.group, outage)
+            else:
+                self._records_max = min(2 * self._records_max, self._job.batch_records_max)
+                return outcome
+
     def _commit(self, records: Sequence[Any], seconds: float) -> Outcome:
         with self.progress.transaction(set(map(partition_of, records))) as changes:
             with self._database.lent() as connection:
@@ -89,7 +114,8 @@ class SqlCalls:
 
     def _keep(self, outputs: list[Output]) -> None:
         """Complete a record. This fails if the handler has ended the transaction, or left it aborted."""
-        if lost := self._take_lost_write():
+        self._database.guard.check()
+        if self._engine is not None and (lost := self._engine.take_lost_write(has_failed=False)):
             raise RuntimeError(lost)
         self._checks.check(outputs)
         self._database.execute_all(_NEXT_SAVEPOINT)
@@ -97,7 +123,9 @@ class SqlCalls:
     def _roll_back(self, error: Exception, *, is_first: bool) -> None:
         """Remove a failed record's rows. Raise `RejectedError` to roll back the whole transaction instead."""
         database = self._database
-        self._take_lost_write()  # a failed record's writes are discarded anyway
+        if self._engine is not None:
+            self._engine.take_lost_write(has_failed=True)  # a failed record's writes are discarded anyway
+        check_not_interrupted(database, error)
         if database.sqlstate(error) == _IDLE_TIMEOUT:
             slow = RuntimeError(
                 f"the handler held its SQL transaction for over {IDLE_MS_MAX // 1000} s without a statement; "

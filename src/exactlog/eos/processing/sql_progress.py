@@ -6,35 +6,42 @@ another worker has advanced, that a commit with an unknown outcome succeeded, or
 worker then starts again from the stored state, before any handler runs.
 """
 
+import logging
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from time import monotonic
+from time import monotonic, sleep
 from typing import Any, Final, TypeVar, cast
 
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.log.positions import ReadPosition
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.batch import Handled, StoredRecord, last_records, position_after
-from exactlog.eos.processing.clients import DatabaseOutageError, PositionsChangedError, restart
+from exactlog.eos.processing.clients import POLL_S, DatabaseOutageError, PositionsChangedError, restart
 from exactlog.eos.processing.processor_format import Progress, decode_progress, encode_progress
+from exactlog.eos.processing.settings import Job
 from exactlog.sql.database import Database
+from exactlog.sql.errors import LockTimeoutError, SerializationError
 from exactlog.sql.failures import translating_errors
 from exactlog.sql.state_table import TABLE, StateTable
 
+_logger = logging.getLogger("exactlog.eos")
+
 Result = TypeVar("Result")
 
+_PREFIX: Final = "processor:"  # a projection's name has no colon
 _CLEAN_INTERVAL_S: Final = 1.0
 
 
 class SqlProgress:
     """The progress of the partitions that a worker reads. `enter` calls a function that uses the connection."""
 
-    def __init__(self, database: Database, group: str, enter: Callable[[Callable[[], Any]], Any]) -> None:
+    def __init__(self, database: Database, job: Job, enter: Callable[[Callable[[], Any]], Any]) -> None:
         self.label = database.label
         self.outage_count = 0
         self._database = database
-        self._group = group
-        self._name = f"processor:{group}"  # a projection's name has no colon
+        self._job = job
+        self._group = job.group
+        self._name = _PREFIX + job.group
         self._table = StateTable(database, table=TABLE, name=self._name)
         self._enter = enter
         self._rows: dict[PartitionKey, str | None] = {}
@@ -42,26 +49,46 @@ class SqlProgress:
         self._outdated: set[PartitionKey] = set()  # their rows predate the group's last commit
         self._clean_at = 0.0
         self._is_cleaning_urgent = False
+        self._has_warned = False
+        self._timeout: LockTimeoutError | None = None  # of the last call
 
     def run(self, work: Callable[[], Result]) -> Result:
-        """Call a function that uses the connection, which is closed after any error. Raises `DatabaseOutageError`."""
+        """Call a function that uses the connection, which is closed after an error. Raises `DatabaseOutageError`."""
 
         def translated() -> Result:
             with translating_errors(self._database, owner=f"group {self._group}", table=TABLE):
                 return work()
 
         try:
-            return cast("Result", self._enter(translated))
+            return self._wait_for_turn(translated)
         except Retriable as error:
-            self.outage_count += 1
+            if not isinstance(error, SerializationError):
+                self.outage_count += 1
             raise DatabaseOutageError(str(error)) from error
+        finally:
+            self._job.waits.end("turn")
+
+    def _wait_for_turn(self, work: Callable[[], Result]) -> Result:
+        """Report a long wait for the group's lock, and queue again. After a pause, a slow worker would retake it."""
+        while self._timeout is None or not self._job.is_stopping:
+            self._timeout = None
+            try:
+                return cast("Result", self._enter(work))
+            except LockTimeoutError as timeout:
+                self._timeout = timeout
+                if not timeout.is_for_turn:
+                    raise
+                self._job.waits.begin("turn", str(timeout))
+                sleep(POLL_S)
+        raise self._timeout  # a worker that stops does not wait a second time
 
     @contextmanager
     def transaction(self, partitions: Collection[PartitionKey]) -> Iterator[dict[PartitionKey, Progress]]:
         """Within `run`, open a transaction. It stores the progress that the caller puts into the yielded dictionary."""
         changes: dict[PartitionKey, Progress] = {}
-        with self._database.transaction(self._name, is_exclusive=True):
-            if not self._table.exists() or any(self._table.get(_key(each)) != self._rows[each] for each in partitions):
+        with self._database.transaction(self._name):
+            table = self._table
+            if not table.exists() or any(table.get_in_batch(_key(each)) != self._rows[each] for each in partitions):
                 raise restart(f"its positions in {self.label} have changed", PositionsChangedError)
             yield changes
             rows = {each: encode_progress(progress) for each, progress in changes.items()}
@@ -75,10 +102,10 @@ class SqlProgress:
 
     def load(self, partitions: Collection[PartitionKey]) -> dict[PartitionKey, Progress]:
         def read() -> dict[PartitionKey, str | None]:
-            with self._database.transaction("", is_exclusive=True):  # the lock that projections take for this
+            with self._database.transaction(""):  # the lock that projections take for this
                 if not self._table.exists():
                     self._table.create()
-            with self._database.transaction(self._name, is_exclusive=True):
+            with self._database.transaction(self._name):
                 return {each: self._table.get(_key(each)) for each in partitions}
 
         rows = self.run(read)
@@ -89,11 +116,33 @@ class SqlProgress:
         """Return the group's progress in every partition. Unlike `load`, this does not prepare for writing it."""
 
         def read() -> dict[str, str]:
-            with self._database.transaction(self._name, is_exclusive=True):
+            with self._database.transaction(self._name):
                 return self._table.entries() if self._table.exists() else {}
 
         rows = [(key.partition("/"), row) for key, row in self.run(read).items()]
         return {(topic, int(index)): decode_progress(row) for (topic, _, index), row in rows if index}
+
+    def warn_if_renamed(self, topics: Collection[str]) -> None:
+        """Warn if only other groups have positions in a topic that this group starts to read from its beginning."""
+
+        def read() -> list[tuple[str, str]]:
+            with self._database.transaction(None):
+                return self._table.all_keys()
+
+        if not topics or self._has_warned:
+            return
+        keys = [(name, key) for name, key in self.run(read) if name.startswith(_PREFIX)]
+        for topic in sorted(topics):
+            groups = {name.removeprefix(_PREFIX) for name, key in keys if key.startswith(f"{topic}/")}
+            if groups and self._group not in groups:
+                self._has_warned = True
+                _logger.warning(
+                    "Group %s is new and starts at the oldest record of %s, but %s has positions of group %s in that "
+                    "topic. If the group was renamed, its handler writes every row again, so stop it and use the old "
+                    "name.",
+                    *(self._group, topic, self.label, ", ".join(sorted(groups))),
+                )
+                return
 
     def save(self, progress: Mapping[PartitionKey, Progress]) -> None:
         def write() -> None:

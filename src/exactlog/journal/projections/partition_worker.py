@@ -26,7 +26,8 @@ from exactlog.journal.projections.log_changes import (
 from exactlog.journal.projections.partition_feed import PartitionFeed
 from exactlog.journal.projections.target import Call, Claim, Conflicts, Target
 from exactlog.journal.scans.event_feed import Step
-from exactlog.sql.errors import ContentionError, RejectedError
+from exactlog.sql.errors import ContentionError, LockTimeoutError, RejectedError, SerializationError
+from exactlog.sql.failures import REPEATS_MAX
 
 _log = logging.getLogger(__name__)
 
@@ -99,6 +100,7 @@ class PartitionWorker:
         self._progress: Progress | None = None  # the stored progress at which the feed stands
         self._first_progress: Progress | None = None  # from the header, while the partition has none
         self._steps_max = _BATCH_STEPS_MAX
+        self._repeats = 0
         self._retry_at = 0.0
         self._conflicts = Conflicts()
 
@@ -226,10 +228,14 @@ class PartitionWorker:
         try:
             await self._commit(batch.apply)
         except ContentionError as error:
-            if not batch.done:
+            if batch.done or batch.current is not None:  # otherwise it has only waited for its turn
+                self._steps_max = max(1, (batch.done + 1) // 2)
+            self._repeats += 1
+            may_succeed_now = batch.done or isinstance(error, SerializationError)
+            if isinstance(error, LockTimeoutError) or not may_succeed_now or self._repeats > REPEATS_MAX:
+                self._repeats = 0
                 raise
             _log.info("projection %s repeats a batch at half its size: %s", self._definition.name, error)
-            self._steps_max = (batch.done + 1) // 2
         except RejectedError as rejected:
             if self._conflicts.is_contention(rejected.cause):
                 _log.info("projection %s repeats a batch after a conflict: %s", self._definition.name, rejected.cause)
@@ -244,6 +250,7 @@ class PartitionWorker:
                 raise rejected.cause from None
         else:
             feed.remove(batch.done)
+            self._repeats = 0
             self._conflicts = Conflicts()
             self._steps_max = min(_BATCH_STEPS_MAX, self._steps_max * 2)
 

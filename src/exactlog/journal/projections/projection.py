@@ -137,6 +137,7 @@ class Projection:
         self._registry = registry
         self._database = database
         self._reset = reset
+        self._workers: list[Worker] = []
         self._is_stopped = False
 
     async def run(self, *, follow: bool = True, accept_loss: bool = False) -> None:
@@ -267,13 +268,20 @@ class Projection:
             statuses = await status_of(client, self._definition.topic, entries, target.entries)
             if not entries and isinstance(target, SqlTarget) and await target.has_lost_positions():
                 return [replace(status, problem="the stored positions were deleted") for status in statuses]
-            return statuses
+            return [self._with_lock_wait(status) for status in statuses]
+
+    def _with_lock_wait(self, status: PartitionStatus) -> PartitionStatus:
+        """Add the wait of this object's own worker, which cannot store it in a locked database."""
+        for worker in self._workers:
+            if status.lag and status.problem is None:
+                status = replace(status, problem=worker.lock_wait(status.partition))
+        return status
 
     async def _work(self, *, is_followed: bool, accepts_loss: bool) -> None:
         parts = self._parts
         async with self._target() as target, parts.topics.ids.connect() as client:
-            if self._database is not None:
-                await target.names()  # a wrong URL or password fails now, instead of looking like an outage
+            if isinstance(target, SqlTarget):
+                await target.connect_worker()
             worker = Worker(
                 parts,
                 client,
@@ -283,12 +291,15 @@ class Projection:
                 is_followed=is_followed,
                 accepts_loss=accepts_loss,
             )
+            self._workers.append(worker)
             try:
                 await worker.run()
             except (CursorMismatch, StoreRejectedError):
                 if worker.has_started and isinstance(target, SqlTarget):  # a migration may have run meanwhile
                     await target.check_positions()
                 raise
+            finally:
+                self._workers.remove(worker)
 
     @asynccontextmanager
     async def _target(self) -> AsyncIterator[Target]:

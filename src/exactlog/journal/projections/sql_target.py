@@ -1,13 +1,13 @@
 """Keeps a projection's positions in the SQL database that holds its view.
 
-Each transaction starts with a compare-and-set on the partition's position row, which also locks that row. A worker
-whose position is outdated therefore fails before its handler runs, whatever the consumer group believes. After an
-unknown outcome, the row shows whether the transaction was committed.
+Each transaction holds the projection's lock alone, so several workers give the result of one. Under that lock, a worker
+compares the partition's row with the value that it last saw. If its position is outdated, it fails before its handler
+runs, whatever the consumer group believes. After an unknown outcome, the row shows whether the transaction committed.
 """
 
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from hashlib import sha256
 from typing import TypeVar
@@ -34,9 +34,8 @@ from exactlog.journal.projections.target import Call, Handler, Reset, checked_he
 from exactlog.journal.scans.event_feed import SubscribedEvent
 from exactlog.journal.stores.errors import StoreAccessError
 from exactlog.sql.database import Database
-from exactlog.sql.errors import ContentionError, RejectedError
-from exactlog.sql.failures import blaming_handler, check_in_transaction, translating_errors
-from exactlog.sql.isolation import Turns
+from exactlog.sql.errors import LockTimeoutError, SerializationError
+from exactlog.sql.failures import REPEATS_MAX, blaming_handler, check_in_transaction, translating_errors
 from exactlog.sql.state_table import MARKER_PREFIX, TABLE, StateTable
 
 _log = logging.getLogger(__name__)
@@ -54,7 +53,13 @@ class SqlTarget:
         self._marker = MARKER_PREFIX + sha256(name.encode()).hexdigest()[:16]
         self._runner = database.runner(f"projection-{name}")
         self._state = StateTable(database, table=TABLE, name=name)
-        self._turns = Turns(database)
+        self._last_timeout: LockTimeoutError | None = None
+
+    async def connect_worker(self) -> None:
+        """Limit the waits for locks, and connect, so that a wrong URL fails now instead of looking like an outage."""
+        self._database.guard.assign_to_worker(f"projection {self._name}", _log)
+        with suppress(LockTimeoutError):  # the worker reports it if it lasts
+            await self._run(self._state.exists)
 
     async def open(self, new: Header, update: Callable[[Header], Header]) -> None:
         """See `Target`."""
@@ -114,7 +119,7 @@ class SqlTarget:
 
     async def entries(self) -> dict[str, str]:
         """See `Target`."""
-        return await self._run(lambda: self._state.entries() if self._state.exists() else {})
+        return await self._run(lambda: self._read(self._state.entries) if self._state.exists() else {})
 
     async def names(self) -> list[str]:
         """See `Target`."""
@@ -126,31 +131,47 @@ class SqlTarget:
 
     async def value(self, key: str) -> str | None:
         """Return one stored entry."""
-        return await self._run(partial(self._state.get, key))
+        return await self._run(lambda: self._read(partial(self._state.get, key)))
 
     async def commit(
         self, partition: int, expected: str | None, apply: Callable[[Call], Progress], set_aside: FailedEvent | None
     ) -> str:
         """Commit as `Claim.commit` does if a partition's entry is the expected one, and return its new entry."""
-        commit = partial(self._commit, partition, expected, apply, set_aside)
-        if not self._turns.is_exclusive:
-            try:
-                return await self._run(partial(commit, is_exclusive=False))
-            except (ContentionError, RejectedError):
-                self._turns.note_failure()
-        return await self._run(partial(commit, is_exclusive=True))
+        return await self._attempt(partial(self._commit, partition, expected, apply, set_aside))
 
     async def _run(self, work: Callable[[], Result]) -> Result:
+        for _ in range(REPEATS_MAX):
+            with suppress(SerializationError):
+                return await self._attempt(work)
+        return await self._attempt(work)
+
+    async def _attempt(self, work: Callable[[], Result]) -> Result:
+        earlier_timeout = self._last_timeout
+
         def translated() -> Result:
-            with translating_errors(self._database, owner=f"projection {self._name}", table=TABLE):
-                return work()
+            # Each partition may have queued a call. They share one timeout, or a stop would wait for each in turn.
+            if self._last_timeout is not None and self._last_timeout is not earlier_timeout:
+                raise self._last_timeout
+            try:
+                with translating_errors(self._database, owner=f"projection {self._name}", table=TABLE):
+                    return work()
+            except LockTimeoutError as error:
+                self._last_timeout = error
+                raise
 
         return await self._runner.run(translated)
 
     # --- in the runner ------------------------------------------------------------------------------------------------
 
+    def _read(self, work: Callable[[], Result]) -> Result:
+        """Read without the lock. A worker needs a transaction for that in PostgreSQL, which carries its time limits."""
+        database = self._database
+        needs_limits = database.dialect == "postgresql" and database.guard.lock_wait_ms_max is not None
+        with database.transaction(None) if needs_limits else nullcontext():
+            return work()
+
     def _header(self) -> str | None:
-        return self._state.get(HEADER_KEY) if self._state.exists() else None
+        return self._read(partial(self._state.get, HEADER_KEY)) if self._state.exists() else None
 
     def _has_marker(self) -> bool:
         return self._database.has_table(self._marker)
@@ -162,7 +183,7 @@ class SqlTarget:
     def _drop_stale_markers(self) -> None:
         """Drop those of the other projections too, because this one is about to fill its tables."""
         if self._header() is None:
-            with self._database.transaction("", is_exclusive=True):
+            with self._database.transaction(""):
                 for marker in stale_markers(self._database):
                     self._database.execute(f"DROP VIEW IF EXISTS {marker}")
 
@@ -194,15 +215,14 @@ class SqlTarget:
     def _delete(self) -> None:
         if self._header() is None and not self._has_marker():
             return
-        with self._database.transaction(self._name, is_exclusive=True):
+        with self._database.transaction(self._name):
             if self._state.exists():
                 self._state.clear()
             self._database.execute(f"DROP VIEW IF EXISTS {self._marker}")
 
     def _resolve(self, failed: FailedEvent, apply: Callable[[Call], None]) -> None:
-        with self._database.transaction(self._name, is_exclusive=True):
+        with self._database.transaction(self._name):
             if self._state.remove(set_aside_key(failed)):
-                self._state.touch(position_key(failed.partition))  # a waiting `forget` must see this event's rows
                 self._with_handlers(apply)
 
     @contextmanager
@@ -210,9 +230,9 @@ class SqlTarget:
         """Yield the stored header in a transaction that excludes all workers."""
         database = self._database
         if not self._state.exists():
-            with database.transaction("", is_exclusive=True):
+            with database.transaction(""):
                 self._state.create()
-        with database.transaction(self._name, is_exclusive=True):
+        with database.transaction(self._name):
             yield self._state.get(HEADER_KEY)
 
     def _start(self, header: Header) -> None:
@@ -231,13 +251,11 @@ class SqlTarget:
         expected: str | None,
         apply: Callable[[Call], Progress],
         set_aside: FailedEvent | None,
-        *,
-        is_exclusive: bool,
     ) -> str:
         database = self._database
         key = position_key(partition)
-        with database.transaction(self._name, is_exclusive=is_exclusive):
-            if not self._state.lock(key, expected):
+        with database.transaction(self._name):
+            if self._state.get_in_batch(key) != expected:
                 raise Fenced(f"another worker has moved the position of projection {self._name}")
             entries = encode_progress(partition, self._with_handlers(apply), set_aside)
             for entry in entries.items():

@@ -38,6 +38,7 @@ from exactlog.journal.projections.partition_feed import PartitionFeed
 from exactlog.journal.projections.partition_worker import PartitionWorker
 from exactlog.journal.projections.target import Target
 from exactlog.journal.projections.topic_target import TopicTarget
+from exactlog.sql.errors import ContentionError, LockTimeoutError
 from exactlog.sql.failures import is_outage
 
 _log = logging.getLogger(__name__)
@@ -95,6 +96,7 @@ class Worker:
         self._was_out_of_range = False
         self._has_noted_handler = False
         self._turns = 0
+        self._contention: ContentionError | None = None
         self._lags: dict[TopicPartition, Gauge] = {}
         self._failing = registry.gauge(
             "exactlog_projection_failing", "1 during an outage and after a failure.", {"projection": definition.name}
@@ -104,6 +106,11 @@ class Worker:
     def has_started(self) -> bool:
         """Whether the stored state has been opened."""
         return bool(self._group)
+
+    def lock_wait(self, partition: int) -> str | None:
+        """Describe a wait for another transaction that delays a partition, or return None."""
+        is_own = not self._workers or TopicPartition(self._definition.topic, partition) in self._workers
+        return f"waiting for {self._contention}" if self._contention is not None and is_own else None
 
     async def run(self) -> None:
         """Apply events until the goals are reached or the task is cancelled."""
@@ -134,6 +141,10 @@ class Worker:
                 await self._pause(_BACKOFF_S.first)
                 continue
             except ExactlogError as error:
+                self._contention = error if isinstance(error, ContentionError) else None
+                if isinstance(error, LockTimeoutError):  # the wait continues, and a long pause would miss its turn
+                    failing_since = None
+                    pauses_s = _BACKOFF_S.pauses()
                 failing_since = failing_since or time.monotonic()
                 is_overdue = time.monotonic() - failing_since >= self._parts.settings.no_progress_ms / 1000
                 is_misconfigured = isinstance(error, AuthenticationError) and not has_worked
@@ -144,6 +155,7 @@ class Worker:
                 await self._pause(next(pauses_s))
                 continue
             self._failing.set(0)
+            self._contention = None
             self._turns += 1
             pauses_s = _BACKOFF_S.pauses()
             failing_since = None

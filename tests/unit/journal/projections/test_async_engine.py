@@ -1,10 +1,7 @@
 """A projection on an `AsyncEngine` has the guarantees of one on an ordinary engine, with each driver."""
 
-from contextlib import suppress
-
 import pytest
 from sqlalchemy import make_url, text
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from exactlog.errors import JournalInputError, ProjectionFailed
@@ -109,19 +106,3 @@ async def test_url_of_the_engine_names_the_same_database(define, journal, view, 
     await define(add).run(follow=False)
     url = f"{driver}:{view.url.partition(':')[2]}"
     assert await define(add, database=url).status() == await define(add).status()
-
-
-@pytest.mark.parametrize("driver", POSTGRES)
-async def test_batch_that_catches_a_duplicate_key_is_repeated_alone(define, journal, view):
-    async def handle(event, db):
-        levels.append(await db.scalar(text("SHOW transaction_isolation")))
-        await add(event, db)
-        with suppress(IntegrityError):
-            async with db.begin_nested():
-                await db.execute(text("INSERT INTO seen SELECT * FROM seen"))
-
-    levels = []
-    await journal.append(["a"])
-    await define(handle).run(follow=False)
-    assert levels == ["repeatable read", "read committed"]
-    assert await view.events() == ["a"]

@@ -1,18 +1,14 @@
-"""Projections and the store with a pooler, timeouts, shared rows and planner statistics."""
+"""Projections and the store with a pooler, timeouts and planner statistics."""
 
 import asyncio
-import threading
 from contextlib import ExitStack
 
 import psycopg
 import pytest
 from sqlalchemy import NullPool, create_engine
 
-from exactlog.core.journal.projection_format import VERSION, Header, Progress
-from exactlog.core.log.positions import ReadPosition
 from exactlog.errors import ProjectionFailed, Retriable
 from exactlog.journal import Journals
-from exactlog.journal.projections.projection import target_of
 from exactlog.journal.stores.store_url import journal_store
 from tests.peers.gate import skip_without_peer
 from tests.peers.pgbouncer import pgbouncer
@@ -103,32 +99,16 @@ async def test_erasure_leaves_no_payload_in_the_statistics_or_warns(log_url, top
     assert is_sampled() == ("pg_stats may keep" in caplog.text) == (kind == "old with a view")
 
 
-async def test_batches_that_lock_rows_in_opposite_orders_take_turns(journals, topic, view):
-    async def commit(partition, rows):
-        def handle(_, db):
-            attempts.append(partition)
-            for row in rows:
-                db.execute("UPDATE totals SET count = count + 1 WHERE id = %s", [row])
-                if row == rows[0] and attempts.count(partition) == 1:
-                    both_have_a_row.wait(60)
+async def test_rebuild_has_no_lock_timeout(journals, topic, view):
+    def reset(db):
+        timeouts.extend(db.execute("SHOW lock_timeout").fetchone())
 
-        def apply(call):
-            call(handle, None)
-            return Progress(ReadPosition(1))
+    timeouts = []
+    projection = view.projection(journals, topic, reset=reset)
+    await projection.run(follow=False)
+    await projection.rebuild()
 
-        try:
-            await (await targets[partition].claim(partition)).commit(apply)
-        finally:
-            await targets[partition].aclose()
-
-    attempts = []
-    both_have_a_row = threading.Barrier(2)
-    view.query("CREATE TABLE totals AS SELECT generate_series(1, 2) AS id, 0 AS count")
-    targets = [target_of(journals.parts, view.name, view.url) for _ in range(2)]
-    await targets[0].rebuild(Header(VERSION, topic))
-    await asyncio.gather(commit(0, [1, 2]), commit(1, [2, 1]))
-
-    assert view.query("SELECT count FROM totals") == [(2,), (2,)]
+    assert timeouts == ["5s", "0"]
 
 
 async def test_limit_that_only_a_batch_exceeds_fails_no_event(journals, journal, topic, view):
