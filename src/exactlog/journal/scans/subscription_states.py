@@ -162,7 +162,7 @@ class SubscriptionStates:
         if pointer is None or pointer.offset + 1 < intact_from:
             return None
         self._intact_from = intact_from
-        outcome = await self._from_store(record, append)
+        outcome: _Outcome | None = await self._from_store(record, append)
         await self._read_ahead(record.offset)
         if not self._is_certain(record, append, outcome):
             outcome = _from_evidence(await self._retained(record), record, append, outcome)
