@@ -60,8 +60,9 @@ class LockTimeoutError(ContentionError):
 
     def __init__(self, label: str, cause: BaseException, *, is_for_turn: bool = False) -> None:
         self.is_for_turn = is_for_turn
+        reason = str(cause).partition("\n")[0]  # the rest quotes the statement, which a health check must not show
         holder = "another worker" if is_for_turn else "another transaction"
         super().__init__(
-            f"a lock in {label}, which {holder} holds: {cause}",
+            f"a lock in {label}, which {holder} holds: {reason}",
             hint="look for a slow handler, a migration, or a transaction that was left open",
         )
