@@ -1,7 +1,7 @@
 """Projections and the store with a pooler, timeouts and planner statistics."""
 
 import asyncio
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import psycopg
 import pytest
@@ -10,6 +10,8 @@ from sqlalchemy import NullPool, create_engine
 from exactlog.errors import ProjectionFailed, Retriable
 from exactlog.journal import Journals
 from exactlog.journal.stores.store_url import journal_store
+from exactlog.sql.isolation import take_turn
+from exactlog.sql.locations import database_at
 from tests.peers.gate import skip_without_peer
 from tests.peers.pgbouncer import pgbouncer
 from tests.support.waiting import async_wait_until
@@ -97,6 +99,19 @@ async def test_erasure_leaves_no_payload_in_the_statistics_or_warns(log_url, top
         await journals[topic, "a"].erase(allow_remnants=True)
 
     assert is_sampled() == ("pg_stats may keep" in caplog.text) == (kind == "old with a view")
+
+
+def test_failed_restart_of_a_strict_transaction_leaves_no_lock_in_the_session(view):
+    def send_with_error(statements):
+        connection.execute_all(
+            [each.replace("COMMIT AND CHAIN", "COMMIT AND CHAIN; SELECT 1 / 0") for each in statements]
+        )
+
+    with closing(database_at(view.url)) as connection:
+        connection.execute("BEGIN ISOLATION LEVEL SERIALIZABLE")
+        with pytest.raises(psycopg.errors.DivisionByZero):
+            take_turn(connection, view.name, send=send_with_error)
+        assert view.query("SELECT 1 FROM pg_locks WHERE locktype = 'advisory'") == []
 
 
 async def test_rebuild_has_no_lock_timeout(journals, topic, view):
