@@ -67,6 +67,39 @@ def test_predecessor_that_rejoins_without_its_member_id_yields_to_the_successor(
     assert not second.done()
 
 
+def test_processor_that_started_during_an_outage_wins_against_one_that_reconnects_later(broker):
+    predecessor = processors.processor(broker, name="a")  # its run stands for the new clients after a failed commit
+    successor = processors.processor(broker, name="a")
+    broker.kill()
+    with ThreadPoolExecutor() as threads:
+        try:
+            running = threads.submit(successor.run)
+            wait_until(lambda: successor.status().waiting_for)
+            broker.restart()
+            assert final_invoices(broker) == ORDERS
+
+            assert isinstance(threads.submit(predecessor.run).exception(TIMEOUT_S), FencedError)
+
+            broker.produce("orders", "5")
+            assert final_invoices(broker) == [*ORDERS, b"5"]
+            assert not running.done()
+        finally:
+            predecessor.stop()
+            successor.stop()
+
+
+def test_client_error_inside_a_rebalance_callback_restarts_the_clients(broker, monkeypatch):
+    def fail_once(clients, _partitions):
+        monkeypatch.undo()
+        clients._producer.abort_transaction(1)  # none is open
+
+    monkeypatch.setattr("exactlog.eos.processing.clients.Clients.assign", fail_once)
+
+    processors.processor(broker, name="a").run(follow=False)
+
+    assert final_invoices(broker) == ORDERS
+
+
 @pytest.fixture
 def own_server(broker_name):
     if broker_name == "apache-kafka":

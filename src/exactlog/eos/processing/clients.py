@@ -73,6 +73,7 @@ class Clients:
         self._settings = settings = job.settings
         self.is_classic = str(settings.consumer.get("group.protocol", "classic")).lower() == "classic"
         self._timeout_s = settings.producer["transaction.timeout.ms"] / 1000
+        self.has_met_outage = False  # in `initialize`
         self._is_static = "group.instance.id" in settings.consumer
         self._member_id: str | None = None  # at the last assignment
         self._input_topic = job.topics[0]
@@ -99,6 +100,7 @@ class Clients:
                 if not error.args[0].retriable():
                     raise
                 self.serve_callbacks()
+                self.has_met_outage = self._reports.connection_error is not None
                 reason = self._reports.connection_error or error.args[0]
             else:
                 self._job.waits.end("broker")
@@ -113,8 +115,10 @@ class Clients:
                 )
         return False
 
-    def reported_error(self, error: Exception) -> KafkaError | None:
+    def reported_error(self, error: Exception | KafkaError) -> KafkaError | None:
         """Return the clients' error behind an exception, or None if it does not come from them."""
+        if isinstance(error, KafkaError):  # confluent-kafka unwraps its own exception when it passes through a callback
+            error = KafkaException(error)
         reported: KafkaError | None = reported_error(error, self._producer)
         return reported
 
@@ -274,13 +278,14 @@ class Clients:
         membership = self.consumer.consumer_group_metadata()
         try:
             self._producer.send_offsets_to_transaction(offsets, membership, self._timeout_s)
+            self._producer.abort_transaction(self._timeout_s)
         except KafkaException as failure:
             error = failure.args[0]
             if error.fatal() and error.name() in _FENCED:
                 raise self._replaced(error) from None
             if error.name() not in _NOT_A_MEMBER:  # the group checks the member after the producer was accepted
                 raise
-        self._producer.abort_transaction(self._timeout_s)
+            self._producer.abort_transaction(self._timeout_s)
 
     def _replaced(self, error: KafkaError) -> FencedError:
         return FencedError(

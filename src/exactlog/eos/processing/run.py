@@ -1,11 +1,14 @@
 """One run of a processor. It replaces the clients and their loop after every error with an unknown outcome."""
 
 import logging
-from contextlib import ExitStack, closing
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from time import monotonic
 from typing import Final
 
 from confluent_kafka import KafkaError
 
+from exactlog.eos.errors import FencedError
 from exactlog.eos.processing.admin import Admin
 from exactlog.eos.processing.backlog import Backlog
 from exactlog.eos.processing.calls import Calls
@@ -19,6 +22,8 @@ from exactlog.eos.processing.settings import Job, Wait
 _logger = logging.getLogger("exactlog.eos")
 
 CONNECT_TIMEOUT_S: Final = 30.0
+_RECLAIM_S: Final = 30.0
+"""A predecessor that waited for the same outage reconnects within this time, and thereby fences the successor."""
 
 
 def run(job: Job, wait: Wait, *, follow: bool) -> None:
@@ -42,14 +47,16 @@ def run(job: Job, wait: Wait, *, follow: bool) -> None:
 def _run_loops(state: RunState, admin: Admin, refill: Refill | None, *, follow: bool) -> None:
     job = state.job
     has_connected = False  # then the settings work, so a later failure to connect is an outage
+    claim = _NameClaim()
     while not job.is_stopping:
-        with closing(Clients(job)) as clients:
+        with claim.defended(), closing(Clients(job)) as clients:
             try:
                 if not clients.initialize(timeout_s=None if has_connected else CONNECT_TIMEOUT_S):
                     return
                 if not has_connected and job.dead_letter_topic is not None:
                     with closing(admin):
                         admin.prepare_dead_letter_topic(job.dead_letter_topic)
+                claim.note_connected(clients)
                 has_connected = True
                 if not follow and state.backlog is None:
                     state.backlog = Backlog(clients.consumer, job.topics)
@@ -58,7 +65,7 @@ def _run_loops(state: RunState, admin: Admin, refill: Refill | None, *, follow: 
                 if refill is not None:
                     refill.run(cluster_id)
                 Loop(state, clients).run()
-            except Exception as error:
+            except (Exception, KafkaError) as error:  # type: ignore[misc]  # its stub lacks the base class
                 if (reported := clients.reported_error(error)) is None:
                     raise
                 _check_can_restart(job, clients, reported)
@@ -66,6 +73,27 @@ def _run_loops(state: RunState, admin: Admin, refill: Refill | None, *, follow: 
                 return
         state.positions.discard()
         state.back_off()
+
+
+class _NameClaim:
+    """Lets a processor that started during an outage win against its predecessor, whichever reconnects last."""
+
+    def __init__(self) -> None:
+        self._ends_at: float | None = None
+
+    def note_connected(self, clients: Clients) -> None:
+        if self._ends_at is None:
+            self._ends_at = monotonic() + (_RECLAIM_S if clients.has_met_outage else 0)
+
+    @contextmanager
+    def defended(self) -> Iterator[None]:
+        """Suppress a `FencedError` while the claim lasts, so that the run continues with new clients."""
+        try:
+            yield
+        except FencedError as error:
+            if self._ends_at is None or monotonic() >= self._ends_at:
+                raise
+            _logger.warning("The processor takes its name back, because it started during an outage: %s", error)
 
 
 def _check_can_restart(job: Job, clients: Clients, error: KafkaError) -> None:
