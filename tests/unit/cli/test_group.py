@@ -241,8 +241,14 @@ def test_delete_of_several_groups_continues_after_a_rejection(run, member, exact
 
     ran = run("group", "delete", first, exactlog_group, "nobody", second, first, "--yes")
 
-    assert (ran.code, "nobody" in ran.err) == (4, True)
-    assert json.loads(ran.out) == [{"group": first, "deleted": True}, {"group": second, "deleted": True}]
+    results = [(row["group"], row["deleted"], "error" in row) for row in json.loads(ran.out)]
+    assert results == [
+        (first, True, False),
+        (exactlog_group, False, True),
+        ("nobody", False, True),
+        (second, True, False),
+    ]
+    assert ran.code == 4
     assert not {first, second} & {row["group"] for row in run("group", "list").value}
 
 

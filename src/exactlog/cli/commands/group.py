@@ -151,7 +151,7 @@ def delete(settings: Settings, /, *, group_ids: tuple[str, ...], yes: bool) -> N
         raise InvalidUsageError(
             f"deleting {subject} also deletes its committed offsets", hint=" ".join([*notes, "Add --yes to confirm."])
         )
-    deleted: list[Row] = []
+    results: list[Row] = []
     rejections: list[ExactlogError] = []
 
     async def delete_each(client: Client) -> None:
@@ -161,20 +161,20 @@ def delete(settings: Settings, /, *, group_ids: tuple[str, ...], yes: bool) -> N
                 await client.delete_group(group_id)
             except (KafkaError, NotFoundError) as error:
                 rejections.append(error)
+                results.append({"group": group_id, "deleted": False, "error": str(error)})
             else:
-                deleted.append({"group": group_id, "deleted": True})
+                results.append({"group": group_id, "deleted": True})
 
     try:
         run_with_client(settings, delete_each)
     finally:
         if len(group_ids) > 1:
-            write_rows(deleted, columns=("group", "deleted"), output=settings.output_of_list())
-            for rejection in rejections:
-                settings.say(f"not deleted: {rejection}")
-        elif deleted:
-            write_object(deleted[0], output=settings.output_of_list())
+            columns = ("group", "deleted", "error") if rejections else ("group", "deleted")
+            write_rows(results, columns=columns, output=settings.output_of_list())
     if rejections:
         raise rejections[0]
+    if len(group_ids) == 1:
+        write_object(results[0], output=settings.output_of_list())
 
 
 @group.command()
