@@ -1,9 +1,11 @@
 """HTTP reads share the fetch budget with Kafka clients. A full budget shortens pages, and loses no record."""
 
+import asyncio
 import sys
 
 import pytest
 
+from exactlog.http.operations.reads import Waits
 from exactlog.testing import Broker
 from tests.http.support import Http
 from tests.support import reader_crowds as crowds
@@ -57,3 +59,14 @@ def test_stalled_read_shortens_fetches_until_its_client_disconnects():
 
         wait_until(lambda: broker.metrics()["exactlog_fetch_in_flight_bytes"] == 0)
         assert len(base_offsets(raw.fetch(topic, 0, partition=1).records)) == 5
+
+
+async def test_lagging_streams_continue_in_different_iterations_of_the_loop():
+    waits = Waits()
+    streams = [asyncio.create_task(waits.take_turn()) for _ in range(5)]
+    counts = set()
+    while len(streams) not in counts:
+        await asyncio.sleep(0)
+        counts.add(sum(stream.done() for stream in streams))
+
+    assert counts == {0, 1, 2, 3, 4, 5}

@@ -1,7 +1,6 @@
 """Reads that wait for new records: long polls and server-sent events."""
 
 import asyncio
-from asyncio.tasks import sleep
 from functools import partial
 from typing import Final
 
@@ -85,7 +84,7 @@ async def stream(exchange: Exchange, log: PartitionLog, start: ReadPosition, iso
             if readable_end(log, isolation) <= page.next_offset and log.failure is None:
                 await waits.changed(log, _HEARTBEAT_S)
             else:
-                await sleep(0)
+                await waits.take_turn()
             offset = page.next_offset
             if offset < max(log.log_start_offset, log.table.removed_tombstones_end):
                 offset = resume_offset(log, replace(start, offset=offset, epoch=None))

@@ -51,6 +51,7 @@ class Waits:
         self.count = 0
         self.is_stopping = False
         self._events: set[asyncio.Event] = set()
+        self._turn = asyncio.Lock()
 
     @contextmanager
     def slot(self) -> Iterator[None]:
@@ -77,6 +78,14 @@ class Waits:
             log.committed.unwatch(event.set)
             self._events.discard(event)
             timer.cancel()
+
+    async def take_turn(self) -> None:
+        """Let one lagging stream continue at a time, so that the event loop's iterations stay short.
+
+        Other clients need many iterations: uvloop accepts one connection in each.
+        """
+        async with self._turn:
+            await sleep(0)
 
     def stop(self) -> None:
         """End all waits, now and in future."""
