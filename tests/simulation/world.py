@@ -80,6 +80,7 @@ class World:
         self.loss_rate = self.pick(0, 0, 0.002, 0.01)
         self.cancel_rate = self.pick(0, 0, 0.1)
         self.stall_rate = self.pick(0.002, 0.01, 0.03)
+        self.slow_point_share = 0.12
         self.steps = []
         self.failures = {}
         self.counts = Counter()
@@ -119,7 +120,7 @@ class World:
     def delay(self, point):
         """Return the seconds that a call spends at a point."""
         if point not in self._stall_rates:
-            self._stall_rates[point] = 0.2 if self.chance(0.12) else self.stall_rate
+            self._stall_rates[point] = 0.2 if self.chance(self.slow_point_share) else self.stall_rate
         if self._is_calm or not self.chance(self._stall_rates[point]):
             return self.random.random() * 0.002
         return self.random.random() * self.pick(0.03, 0.1, 0.3, 1)

@@ -23,20 +23,20 @@ from tests.simulation.stores import open_store
 from tests.simulation.world import HANG_S, undisturbed
 
 WRITES = ("update", "append", "transaction", "block")
-SHARE_OF_SEEDS = {
-    "update": 0.6,
-    "append": 0.6,
-    "transaction": 0.25,
-    "block": 0.3,
-    "snapshot": 0.2,
-    "read": 0.4,
-    "read_backwards": 0.15,
-    "read_replicated": 0.15,
-    "pointer": 0.15,
-    "delete": 0.4,
-    "purge": 0.6,
-    "erase": 0.15,
-    "expire": 0.15,
+WEIGHTS = {
+    "update": 3,
+    "append": 3,
+    "transaction": 1.5,
+    "block": 2.5,
+    "snapshot": 1,
+    "read": 2,
+    "read_backwards": 0.5,
+    "read_replicated": 0.5,
+    "pointer": 0.5,
+    "delete": 2,
+    "purge": 6,
+    "erase": 1,
+    "expire": 1,
 }
 RARE_SETTINGS = {
     "head_cache": False,
@@ -50,8 +50,7 @@ RARE_SETTINGS = {
     "remembered_ms": 20,
     "journals_remembered_max": 1,
 }
-COMMANDS = 70
-_COMMANDS_PER_KEY = 8
+COMMANDS = 56
 
 
 async def run(world):
@@ -65,14 +64,16 @@ class Scenario:
     def __init__(self, world, store, admin):
         self.world = world
         self.topic = "t" if world.store_url is None else uuid4().hex
-        self.names = world.pick("a", "ad", "abd")  # of two partitions, "a" and "b" share one
+        self.names = world.pick("a", "a", "ad", "abd")  # of two partitions, "a" and "b" share one
         self.commands = []
         self._store = store
         self._admin = admin
         self._partition_count = world.pick(1, 1, 2)
         self._kinds = [world.pick("update", "append")]
-        self._kinds += [kind for kind, share in SHARE_OF_SEEDS.items() if world.chance(share)]
-        self._key_rate = world.pick(0, 0.3, 0.8)
+        self._kinds += world.random.choices(list(WEIGHTS), list(WEIGHTS.values()), k=world.pick(1, 2, 3, 7))
+        self._idle_s = world.pick(0.03, 0.3)
+        world.slow_point_share = world.pick(0.1, 0.3)
+        self._key_rate = world.pick(0, 0, 0.5, 1)
         self.first_trim = math.inf
         self.snapshot_every = world.pick(1, 2, 3) if "delete" in self._kinds or world.chance(0.5) else None
         self.log = LogCopy(world.broker, self.topic, self._partition_count)
@@ -104,17 +105,24 @@ class Scenario:
     async def _work(self, process, journals):
         world = self.world
         while len(self.commands) < COMMANDS:
-            kind = world.pick(*self._kinds)
-            count = min(len(self.names), world.pick(1, 2) if kind in ("transaction", "block") else 1)
-            await self._call(process, journals, kind, "".join(sorted(world.random.sample(self.names, count))))
-            await asyncio.sleep(world.random.random() * world.pick(0, 0.01, 0.3))
+            await self._call(process, journals, *self._next_request())
+            await asyncio.sleep(world.random.random() * world.pick(0, 0.01, self._idle_s))
 
-    async def _call(self, process, journals, kind, names):
-        command = Command(len(self.commands), kind, names)
+    def _next_request(self):
+        """Return a command's kind, journals and key. A client often repeats a recent request, in any process."""
+        world = self.world
+        recent = self.commands[-world.pick(3, 10) :]
+        if recent and (earlier := world.pick(*recent)).key is not None and world.chance(0.5):
+            return earlier.kind, earlier.names, earlier.key
+        kind = world.pick(*self._kinds)
+        count = min(len(self.names), world.pick(1, 2) if kind in ("transaction", "block") else 1)
+        names = "".join(sorted(world.random.sample(self.names, count)))
+        has_key = kind in WRITES and world.chance(self._key_rate)
+        return kind, names, f"{kind}-{names}-{len(self.commands)}" if has_key else None
+
+    async def _call(self, process, journals, kind, names, key=None):
+        command = Command(len(self.commands), kind, names, key)
         self.commands.append(command)
-        if kind in WRITES and self.world.chance(self._key_rate):  # a client repeats a request, perhaps much later
-            request = command.id // _COMMANDS_PER_KEY - self.world.pick(0, 0, 1, 2)
-            command.key = f"{kind}-{names}-{request}-{self.world.pick(0, 1)}"
         command.starts = {name: self.log.end(name) for name in names}
         work = getattr(Calls(self, journals, command), kind)()
         command.call = await self.world.call(f"#{command.id} {command.key or f'{kind} {names}'} in {process}", work)
@@ -126,7 +134,9 @@ class Scenario:
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(world.pick(1, 3, 10)):
-                    await self._replicator(records_max=world.pick(1, 3, 1000), linger_ms=world.pick(0, 50, 200)).run()
+                    await self._replicator(
+                        records_max=world.pick(1, 3, 1000, 1000), linger_ms=world.pick(0, 50, 200)
+                    ).run()
             await asyncio.sleep(world.pick(0, 0.3, 1))
 
     def _replicator(self, *, records_max, linger_ms):
