@@ -308,17 +308,23 @@ async def test_load_starts_again_if_a_purge_has_removed_its_snapshot(journals, j
         assert (entity.state, entity.seq_nr) == (0, None)
 
 
-async def test_repeated_block_keeps_its_result_if_a_purge_follows_the_lookup(journals, journal, rival):
-    async def pay():
-        async with journals.transaction(idempotency_key="payment") as block:
-            pending = block.append(journal, [1])
+@pytest.mark.parametrize("reruns", [0, 1])
+async def test_repeated_block_keeps_its_result_if_a_purge_follows_the_lookup(journals, others, rival, topic, reruns):
+    async def pay(process):
+        async with process.transaction(idempotency_key="payment") as block:
+            pending = block.append(process[topic, ID], [1])
         return pending.appended
 
-    first = await pay()
-    after_next_call(journals.parts.appender.event_ids, "find_steps", rival.purge)
+    async def purge():
+        await rival.purge()
+        for _ in range(reruns):
+            await pay(others)
 
-    assert await pay() == first
-    assert await events_of(rival) == []
+    first = await pay(journals)
+    after_next_call(journals.parts.appender.event_ids, "find_steps", purge)
+
+    assert await pay(journals) == first
+    assert await events_of(rival) == [1] * reruns
 
 
 async def test_replicator_reports_no_loss_of_what_another_has_replicated(journals, journal, others, store, topic):

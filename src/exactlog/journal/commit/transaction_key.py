@@ -103,7 +103,7 @@ class TransactionKey:
         self._hash = key_hash(self._text)
         self._steps: list[Step] = []
         self._counts: Counter[JournalKey] = Counter()
-        self._stored: dict[JournalKey, list[StoredStep]] = {}  # kept, because a purge may precede the next lookup
+        self._stored: dict[JournalKey, list[StoredStep]] = {}  # the result of each journal's last lookup
         self._found: dict[str, str] = {}  # the plan of each stored transaction with the key, by its id
         self._caught: dict[str, str] = {}  # the hash of the errors, for those of them that caught any
 
@@ -132,11 +132,14 @@ class TransactionKey:
     async def find(self, journal: JournalKey, view: JournalView) -> list[StoredStep]:
         """Return a journal's appends with the key. The caller holds the journal's append lock."""
         stored = await self._parts.appender.event_ids.find_steps(journal, self._hash, view)
-        if len(stored) > len(self._stored.get(journal, ())):
-            self._stored[journal] = stored
+        self._stored[journal] = stored
         self._found.update((each.stamp.transaction, each.stamp.plan) for each in stored)
         self._caught.update((each.stamp.transaction, each.caught_errors) for each in stored if each.caught_errors)
         return stored
+
+    async def _find_once(self, journal: JournalKey, view: JournalView) -> list[StoredStep]:
+        """Keep an earlier finding. After a purge, a view would lack the key, or have it from a second execution."""
+        return self._stored.get(journal) or await self.find(journal, view)
 
     def check_new_events(self) -> None:
         """Raise `AlreadyCommitted` if an update that is decided again returns events, which the first one did not."""
@@ -172,7 +175,7 @@ class TransactionKey:
             AlreadyCommitted: the stored transaction caught an error, and this block differs from it.
         """
         for journal, view in views.items():
-            await self.find(journal, view)
+            await self._find_once(journal, view)
         if not self.is_repeat:
             return []
         # The other attempt may have committed between two of the views, but all later views include it.
@@ -183,8 +186,7 @@ class TransactionKey:
                 continue
             view = views[step.journal]
             has_missed_key = step.is_loaded and not step.is_replayed
-            await self.find(step.journal, view)
-            step.stored = self._stored.get(step.journal, [])
+            step.stored = await self._find_once(step.journal, view)
             if step.stored and has_missed_key:
                 raise await self._parts.appender.conflict(step.journal, step.pending.draft, view.state)
             if (original := step.original) is None:
