@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import redirect_stdout
 from functools import cache, partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -25,7 +25,7 @@ from pyspark.sql.streaming.readwriter import DataStreamWriter
 from bench.loads import create_topic
 from bench.rows import VALUE, Figures, MeasurementError, Row, Run, Session, Side, seconds_of
 from bench.spark import TUNED_SINK, TUNED_SOURCE, shared_spark, spark_broker, warmed_up
-from bench.systems import new_folder
+from bench.systems import new_folder, processor_ms
 from demo.flight_table import fetch_archive, write_csv_files
 from exactlog import pipeline
 from exactlog.cli.main import main
@@ -34,6 +34,7 @@ from exactlog.pipeline.write.write_options import WriteOptions
 from tests.peers import PROJECT
 
 _SCHEMA: Final = "n BIGINT, note STRING"
+_PER_PROCESSOR: Final = "per_processor_second"
 _UPDATED_EVERY: Final = 5
 _MICRO_BATCH_ROWS: Final = 100
 _STREAM_ROWS: Final = 120
@@ -157,16 +158,38 @@ def _flight_files(count: int) -> Path:
     return folder
 
 
+def _flight_count(session: Session) -> int:
+    return session.size(336_776, quick=2_000)
+
+
 def _loaded(session: Session, _seconds: float, *, is_parallel: bool) -> Figures:
-    count = session.size(336_776, quick=2_000)
+    count = _flight_count(session)
     topic = _new_topic(session)
     command = ["-q", "-b", _address(session), "pipeline", "load", str(_flight_files(count)), topic, "--null", "NA"]
     if is_parallel:
         command += ["--master", str(shared_spark(session).sparkContext.master)]
     with (new_folder() / "report.json").open("w") as report, redirect_stdout(report):
+        began = time.process_time()
         seconds = seconds_of(partial(main, [*command, "--infer-numbers"]))
+        processor_s = time.process_time() - began
     _require_records(session, topic, count)
-    return {VALUE: count / seconds}
+    return {VALUE: count / seconds} | ({} if is_parallel else {_PER_PROCESSOR: count / processor_s})
+
+
+def _loaded_by_spark(session: Session, _seconds: float) -> Figures:
+    count = _flight_count(session)
+    topic = _new_topic(session)
+    folder = _flight_files(count)
+    spark = shared_spark(session)
+    jvm: Any = spark._jvm  # noqa: SLF001  no public API has the process id
+    pid = jvm.ProcessHandle.current().pid()
+    began_ms = processor_ms(pid)
+    rows = spark.read.csv(str(folder), header=True, inferSchema=True, nullValue="NA")
+    values = rows.selectExpr("to_json(struct(*), map('ignoreNullFields', 'false')) AS value")
+    values.write.format("kafka").options(**TUNED_SINK, **_connector(session)).save(topic=topic)
+    processor_s = (processor_ms(pid) - began_ms) / 1000
+    _require_records(session, topic, count)
+    return {VALUE: count / processor_s}
 
 
 def _records(numbers: DataFrame) -> DataFrame:
@@ -250,6 +273,7 @@ def _side(run: Callable[..., Figures], **arguments: bool) -> Side:
 
 
 _UPSERT: Final = _upserting(_export_upsert)
+_LOAD: Final = _side(_loaded, is_parallel=False)
 _TENTH: Final = "A tenth of the rows"
 _KAFKA_SINK: Final = "Tuned Kafka sink, at least once"
 _KAFKA_WRITE: Final = _side(_written, is_ours=False)
@@ -285,10 +309,20 @@ ROWS: Final = (
     ),
     Row(
         "spark-load",
+        "Load of 16 CSV files, in processor time without the broker's, `flush.mode=none`",
+        "rows/s",
+        _LOAD,
+        _side(_loaded_by_spark),
+        "Warm Spark that infers types, and the tuned Kafka sink",
+        (_PER_PROCESSOR, VALUE),
+        rounds_max=3,
+    ),
+    Row(
+        "spark-parallel-load",
         "Load of 16 CSV files on all cores of a running Spark, `flush.mode=none`",
         "rows/s",
         _side(_loaded, is_parallel=True),
-        _side(_loaded, is_parallel=False),
+        _LOAD,
         "One core, without Spark",
         rounds_max=2,
     ),
