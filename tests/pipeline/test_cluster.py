@@ -254,7 +254,9 @@ def test_plain_write_of_sixteen_tasks_is_exact_despite_a_lost_executor_and_lost_
             check=False,
         )
 
-        assert re.findall("result: (.*)", done.stdout) == ["retried-task", "written"], done.stdout + done.stderr
+        # The first write fails only if a task of the lost executor had already sent rows.
+        results = re.findall("result: (.*)", done.stdout)
+        assert results in (["retried-task", "written"], ["written", "written"]), done.stdout + done.stderr
         lost.wait_for_hits(8)
         assert sorted(map(int, committed_values(broker.bootstrap_servers, "orders"))) == list(range(16_000))
     assert len(cluster.executors_of(0) | cluster.executors_of(1)) == 3

@@ -216,13 +216,13 @@ def test_output_of_200_batches_in_apache_kafka_equals_input_despite_kills(tmp_pa
         killing.check()
 
 
-@pytest.mark.parametrize(("way", "kinds"), [("format", {"RetriedTaskError"}), ("foreachBatch", set())])
-def test_retried_task_fails_a_plain_batch_but_the_sink_repeats_it(tmp_path, way, kinds):
+@pytest.mark.parametrize("way", ["format", "foreachBatch"])
+def test_task_that_dies_before_it_sends_does_not_fail_the_stream(tmp_path, way):
     flag = str(tmp_path / "has died")
     with exactlog_served(tmp_path) as (bootstrap, kill_broker):
         killing = Killing(tmp_path, bootstrap, kill_broker, way=way, files=3, dies_once=flag)
         killing.run(0)
-        assert {told["kind"] for told in killing.told if "kind" in told} == kinds
+        assert [told["kind"] for told in killing.told if "kind" in told] == []
         killing.check()
 
 

@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from exactlog.pipeline.read.stream_offsets import OtherLogError
     from exactlog.pipeline.spark.spark_session import register, session
     from exactlog.pipeline.write.batch_record import InputChangedError, TargetChangedError, TwoQueriesError
+    from exactlog.pipeline.write.late_batches import SurplusCommittedError
 
 __all__ = [
     "ChangeNotAppliedError",
@@ -82,6 +83,7 @@ __all__ = [
     "SchemaDiffersError",
     "StorageError",
     "StoreUrlError",
+    "SurplusCommittedError",
     "TableRuleError",
     "TargetChangedError",
     "TargetError",
@@ -157,5 +159,6 @@ _NAMES_BY_MODULE = {
     "exactlog.pipeline.read.stream_offsets": ["OtherLogError"],
     "exactlog.pipeline.spark.spark_session": ["register", "session"],
     "exactlog.pipeline.write.batch_record": ["InputChangedError", "TargetChangedError", "TwoQueriesError"],
+    "exactlog.pipeline.write.late_batches": ["SurplusCommittedError"],
 }
 __getattr__, __dir__ = lazy_exports(globals(), _NAMES_BY_MODULE)

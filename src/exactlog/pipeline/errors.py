@@ -248,6 +248,11 @@ def _known(error: BaseException, text: str) -> ExactlogError | None:
     for words, (message, hint) in _SPARK_LIMITS.items():
         if words in text:
             return SparkRefusedError(message, hint=hint)
+    if "Python worker failed to connect back" in text:
+        return SparkFailedError(
+            "a Python worker did not connect to Spark within Spark's limit of ten seconds",
+            hint="The machine may be overloaded, so run the job again. If it always fails, check PYSPARK_PYTHON.",
+        )
     if "Python worker exited unexpectedly" in text:
         return ExecutorLostError(
             "the Python of a Spark worker ended unexpectedly", hint="It may have been killed because memory ran out."

@@ -402,7 +402,7 @@ def _write_task(
     from exactlog.pipeline.write.routing import records_of  # noqa: PLC0415
 
     records = records_of(rows) if routing is None else routing.unshuffled(rows)
-    return run_task(options, transaction, batch, records, spread_from=running_task().number)
+    return run_task(options, transaction, batch, records, spread_from=running_task(owns_partitions=True).number)
 
 
 def _check_arguments(txn_app_id: object, order_by: object, tasks_max: object) -> None:

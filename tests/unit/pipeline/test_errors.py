@@ -163,6 +163,7 @@ def test_missing_module_error_suggests_py_files():
             ExecutorLostError,
             ": Command exited with code 137",
         ),
+        ("org.apache.spark.SparkException: Python worker failed to connect back.", SparkFailedError, "ten seconds"),
         (
             "java.io.IOException: No space left on device",
             SparkFailedError,

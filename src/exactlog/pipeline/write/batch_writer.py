@@ -5,6 +5,7 @@ that commits or aborts. So the transaction begins in the constructor and travels
 """
 
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 from uuid import uuid4
 
@@ -25,11 +26,19 @@ from exactlog.pipeline.write.sink_transaction import (
     QUERY_PROPERTY,
     TaskFailure,
     TaskOutcome,
+    UnlikeReportError,
     abort,
     begin,
     commit,
 )
-from exactlog.pipeline.write.task_writer import TaskContextMissingError, check_attempt, commit_task, run_task
+from exactlog.pipeline.write.task_writer import (
+    RETRIED_HINT,
+    RetriedTaskError,
+    TaskContextMissingError,
+    check_attempt,
+    commit_task,
+    run_task,
+)
 from exactlog.pipeline.write.write_options import SINK_PREFIX, WriteOptions, parse_write_options
 
 if TYPE_CHECKING:
@@ -42,12 +51,13 @@ class TaskResultMessage(WriterCommitMessage):
     """A task's result for the driver: what it wrote, or why it failed.
 
     A task returns its failure instead of raising it. If it raised, Spark would retry the task and report only the last
-    attempt's error, which says that retries are not allowed.
+    attempt's error, which says that the first attempt has aborted the transaction.
     """
 
-    def __init__(self, outcome: TaskOutcome | TaskFailure, execution: str | None = None) -> None:
+    def __init__(self, outcome: TaskOutcome | TaskFailure, execution: str | None = None, *, is_retry: bool) -> None:
         self.outcome = outcome
         self.execution = execution
+        self.is_retry = is_retry
 
 
 class RunningTask(Struct, frozen=True):
@@ -56,6 +66,7 @@ class RunningTask(Struct, frozen=True):
     number: int
     query: str | None
     micro_batch: int | None
+    is_retry: bool = False
 
     @property
     def spread_from(self) -> int:
@@ -92,11 +103,14 @@ def _task_context() -> TaskContext:
 def _task_of(context: TaskContext) -> RunningTask:
     micro_batch = context.getLocalProperty(BATCH_PROPERTY)
     query = context.getLocalProperty(QUERY_PROPERTY)
-    return RunningTask(context.partitionId(), query, None if micro_batch is None else int(micro_batch))
+    number = None if micro_batch is None else int(micro_batch)
+    return RunningTask(context.partitionId(), query, number, is_retry=context.attemptNumber() > 0)
 
 
-def running_task() -> RunningTask:
+def running_task(*, owns_partitions: bool = False) -> RunningTask:
     """Return the current task after checking that it may write.
+
+    A task that shares its partitions may be a retry, because the driver's totals reject an earlier attempt's rows.
 
     Raises:
         ConfigError, RetriedTaskError: it may not write (see `check_attempt`).
@@ -104,7 +118,8 @@ def running_task() -> RunningTask:
     """
     context = _task_context()
     speculation = context.getLocalProperty(_SPECULATION) or "false"
-    check_attempt(attempt_number=context.attemptNumber(), is_speculative=speculation.lower() == "true")
+    attempt_number = context.attemptNumber() if owns_partitions else 0
+    check_attempt(attempt_number=attempt_number, is_speculative=speculation.lower() == "true")
     return _task_of(context)
 
 
@@ -122,6 +137,19 @@ def write_at_least_once(
 def outcomes_of(messages: Sequence[WriterCommitMessage | None]) -> list[TaskOutcome | TaskFailure]:
     """Extract the task results. A task whose Python process died has none."""
     return [message.outcome for message in messages if isinstance(message, TaskResultMessage)]
+
+
+@contextmanager
+def explaining_retries(messages: Sequence[WriterCommitMessage | None]) -> Iterator[None]:
+    """Raise `RetriedTaskError` if a commit finds unreported rows, and a task was retried."""
+    try:
+        yield
+    except UnlikeReportError as error:
+        if not any(isinstance(each, TaskResultMessage) and each.is_retry for each in messages):
+            raise
+        raise RetriedTaskError(
+            "Spark retried a task that had already sent rows, so the whole batch is aborted", hint=RETRIED_HINT
+        ) from error
 
 
 class BatchWriter(DataSourceArrowWriter):
@@ -152,7 +180,7 @@ class BatchWriter(DataSourceArrowWriter):
             outcome = run_task(
                 self._options, self._transaction, batch, rows, spread_from=task.spread_from, shares_as=task.number
             )
-            return TaskResultMessage(outcome, None if version is None else running_execution())
+            return TaskResultMessage(outcome, None if version is None else running_execution(), is_retry=task.is_retry)
 
     def commit(self, messages: Sequence[WriterCommitMessage | None]) -> None:
         if self._transaction is None:
@@ -160,7 +188,7 @@ class BatchWriter(DataSourceArrowWriter):
         ends = outcomes_of(messages)
         skipped = {topic for end in ends if isinstance(end, TaskOutcome) for topic in end.skipped}
         execution = next((each.execution for each in messages if isinstance(each, TaskResultMessage)), None)
-        with preserve_hints():
+        with preserve_hints(), explaining_retries(messages):
             writes = None if execution is None else MicroBatchWrites(self._options, execution)
             if writes is not None:
                 writes.check(skipped)

@@ -1,14 +1,18 @@
 """Runs an async client in a background thread, so that blocking code can build batches while others are sent."""
 
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from concurrent.futures import Future
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from exactlog.client.blocking_loop import BlockingLoop
 from exactlog.client.ports import Client, ClientSettings
+from exactlog.client.wire.admin import WireAdmin
 from exactlog.client.wire.cluster import Cluster
+from exactlog.client.wire.consumer import FetchLoop
 from exactlog.core.model.errors import InvariantError
+from exactlog.core.model.ids import Offset, TopicPartition
+from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.pipeline.connection import Connection
 
 Result = TypeVar("Result")
@@ -46,11 +50,21 @@ class ClientThread:
         finally:
             loop.close()
 
-    def cluster(self) -> Cluster:
-        """Return a connection pool for coroutines that send their own Fetch requests."""
+    def uncommitted_reader(
+        self, starts: Mapping[TopicPartition, Offset], *, ends: Mapping[TopicPartition, Offset], include_control: bool
+    ) -> FetchLoop:
+        """Return a reader of whole batches, for use only by coroutines of this thread."""
         if self._cluster is None:
             self._cluster = self._connection.cluster(self.settings)
-        return self._cluster
+        return FetchLoop(
+            self._cluster,
+            WireAdmin(self._cluster, self.settings),
+            self.settings,
+            starts,
+            ends=ends,
+            isolation=IsolationLevel.READ_UNCOMMITTED,
+            include_control=include_control,
+        )
 
     def submit(self, work: Coroutine[Any, Any, Result]) -> Future[Result]:
         """Start a coroutine without waiting for it. Coroutines start in submission order."""

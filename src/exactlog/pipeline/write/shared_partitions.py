@@ -20,13 +20,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from exactlog.client.transactions import ActiveProducer, SequenceConflictError, SharedTransaction
-from exactlog.client.wire.admin import WireAdmin
-from exactlog.client.wire.consumer import FetchLoop
 from exactlog.client.wire.fetched_batches import FetchedBatch
 from exactlog.core.codec.compression import decompress
 from exactlog.core.model.errors import UnavailableError
 from exactlog.core.model.ids import Offset, TopicPartition
-from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.model.sequences import sequence_after
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, decode_header, replace_header
 from exactlog.core.record.record_format import Record, decode_records
@@ -102,16 +99,7 @@ class SharedPartitions:
 
     async def _stored_from(self, name: TopicPartition, offset: Offset) -> AsyncGenerator[FetchedBatch, None]:
         """Yield the batches from an offset on, and wait for those that are not yet replicated."""
-        cluster, settings = self._thread.cluster(), self._thread.settings
-        reading = FetchLoop(
-            cluster,
-            WireAdmin(cluster, settings),
-            settings,
-            {name: offset},
-            ends={},
-            isolation=IsolationLevel.READ_UNCOMMITTED,
-            include_control=False,
-        )
+        reading = self._thread.uncommitted_reader({name: offset}, ends={}, include_control=False)
         usual_bytes = reading.partition_bytes_max
         reading.partition_bytes_max = 1  # The first batch is returned whole (KIP-74), and usually suffices.
         moved_at = time.monotonic()

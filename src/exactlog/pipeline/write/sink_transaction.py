@@ -44,6 +44,7 @@ from exactlog.pipeline.write.batch_record import (
 )
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.expired_rows import ExpiredRows, warn_of_expired_rows
+from exactlog.pipeline.write.late_batches import checking_late_batches
 from exactlog.pipeline.write.new_topics import create_if_missing
 from exactlog.pipeline.write.write_options import WriteOptions
 
@@ -244,6 +245,7 @@ def commit(
         SharedPartitionError: two tasks claim the same records.
         UnlikeReportError: a partition does not hold what its task reported.
         TakenOverError, TransactionTimedOutError, TransactionEndedError: the transaction had already ended.
+        SurplusCommittedError: the batch is committed, with further rows of a lost task.
         OutcomeUnknownError: the batch may or may not be committed. The next attempt finds out from the record.
     """
     outcomes = _all_written(ends)
@@ -286,7 +288,12 @@ def commit(
         except KafkaError as error:
             raise await explained(client, options, transaction, error) from error
 
-    with reusing(thread, options, SINK_SETTINGS) as running:
+    parts = (part for outcome in outcomes for part in outcome.written)
+    shared_batches = {(part.topic_partition, offset) for part in parts for offset in part.batch_offsets}
+    with (
+        reusing(thread, options, SINK_SETTINGS) as running,
+        checking_late_batches(running, transaction.shared, shared_batches, warn),
+    ):
         running.run(work)
     expired = [each for outcome in outcomes for each in outcome.expired]
     warn_of_expired_rows(expired, warn, bootstrap=options.bootstrap)

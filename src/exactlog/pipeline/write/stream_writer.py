@@ -28,6 +28,7 @@ from exactlog.pipeline.write.batch_record import BatchId
 from exactlog.pipeline.write.batch_writer import (
     TaskResultMessage,
     checked_options,
+    explaining_retries,
     outcomes_of,
     running_task,
     write_at_least_once,
@@ -93,12 +94,12 @@ class StreamWriter(DataSourceStreamArrowWriter):
             outcome = run_task(
                 self._options, self._transaction, batch, rows, spread_from=task.spread_from, shares_as=task.number
             )
-            return TaskResultMessage(outcome)
+            return TaskResultMessage(outcome, is_retry=task.is_retry)
 
     def commit(self, messages: Sequence[WriterCommitMessage | None], batchId: int) -> None:  # noqa: N803
         if self._options.is_at_least_once:
             return
-        with preserve_hints(), driver_client(self._options) as thread:
+        with preserve_hints(), explaining_retries(messages), driver_client(self._options) as thread:
             description = input_in_directory(self._checkpoint, batchId)
             commit(self._options, outcomes_of(messages), fingerprint(description), thread=thread)
             if (target := self._target()) is not None:

@@ -55,6 +55,10 @@ PENDING_BYTES_MAX: Final = 16 * 1024 * 1024
 IN_FLIGHT_BYTES_MAX: Final = 8 * 1024 * 1024
 """The limit on rows in batches that are built but not yet acknowledged."""
 
+RETRIED_HINT: Final = (
+    "Run the batch again. Spark's log shows why the first attempt failed. write_exactly_once and exactly_once_sink "
+    "repeat a batch a few times themselves."
+)
 _TIGHT_LEVELS: Final = {Compression.GZIP: 9, Compression.LZ4: 12, Compression.ZSTD: 19}
 """For a record that is too large at the usual level. The source of a copy may have used a higher one."""
 
@@ -88,8 +92,7 @@ def check_attempt(*, attempt_number: int, is_speculative: bool) -> None:
         raise RetriedTaskError(
             f"Spark retried a task of the write (attempt {attempt_number + 1}), which could duplicate the rows of the "
             "first attempt; the whole batch is aborted",
-            hint="Run the batch again. Spark's log shows why the first attempt failed. write_exactly_once and "
-            "exactly_once_sink repeat a batch a few times themselves.",
+            hint=RETRIED_HINT,
         )
 
 

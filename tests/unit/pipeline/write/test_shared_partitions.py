@@ -10,7 +10,8 @@ from msgspec.structs import replace
 from exactlog.client.wire import transaction_part
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.errors import UnavailableError
-from exactlog.pipeline import Connection
+from exactlog.pipeline import Connection, SurplusCommittedError
+from exactlog.pipeline.write import late_batches, sink_transaction
 from exactlog.pipeline.write.batch_record import BatchId
 from exactlog.pipeline.write.sink_transaction import (
     SharedPartitionError,
@@ -162,6 +163,61 @@ def test_rows_of_a_lost_task_prevent_the_commit(broker, partition):
 
     with pytest.raises(UnlikeReportError):
         write.committed()
+
+
+def run_after(monkeypatch, owner, name, action):
+    """Call a blocking function after the next call of a coroutine function."""
+    original = getattr(owner, name)
+
+    async def followed(*arguments):
+        monkeypatch.setattr(owner, name, original)
+        await original(*arguments)
+        await asyncio.to_thread(action)
+
+    monkeypatch.setattr(owner, name, followed)
+
+
+@pytest.mark.parametrize(("partition", "offsets"), [(0, "2 to 3"), (1, "0 to 1")])
+def test_rows_of_a_lost_task_after_the_check_are_reported_as_committed(broker, monkeypatch, partition, offsets):
+    write = Write(broker)
+    write.task(0, b"a", b"b")
+    run_after(
+        monkeypatch, sink_transaction, "_verify_written_records", lambda: write.task(0, b"a", b"b", partition=partition)
+    )
+
+    with pytest.raises(SurplusCommittedError, match=f"partition {partition}, offsets {offsets}\n") as caught:
+        write.committed()
+
+    assert not caught.value.retryable
+    assert sum(map(len, committed_in(write.options.bootstrap, write.options.topic).values())) == 4
+
+
+def test_rows_after_the_commit_are_not_a_surplus(broker, monkeypatch, capsys):
+    def write_on():
+        write.task(0, b"of a lost task", partition=1)
+        write.transaction = begin(write.options, write.options.topic)
+        write.ends = []
+        for partition in (0, 1):
+            write.task(0, b"next run", partition=partition)
+        write.committed()
+
+    write = Write(broker)
+    write.task(0, b"row")
+    run_after(monkeypatch, late_batches._Search, "_wait_for_markers", write_on)
+
+    assert [record.value for record in write.committed()] == [b"row", b"next run"]
+    assert "could not be checked" not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("api", ["ListOffsets", "Fetch"])
+def test_write_succeeds_with_a_warning_if_the_search_for_a_surplus_fails(api, capsys):
+    with Broker() as own:
+        write = Write(own)
+        write.task(0, b"row")
+        own.faults.fail(api, "TOPIC_AUTHORIZATION_FAILED", times=1)
+
+        assert [record.value for record in write.committed()] == [b"row"]
+    assert "could not be checked" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("shares_as", [0, None])

@@ -216,15 +216,28 @@ def test_other_query_with_the_same_txn_app_id_fails_on_the_driver(options, task)
     assert caught.value.__notes__[0] == f"hint: {caught.value.hint}"
 
 
-def test_only_the_first_attempt_of_a_micro_batch_task_writes(options, task):
+@pytest.mark.parametrize("is_stream", [False, True])
+def test_retried_task_commits_unless_an_earlier_attempt_has_sent_rows(options, task, is_stream):
+    def write(*first_attempt):
+        copy = sent(stream_writer(options) if is_stream else BatchWriter(SCHEMA, options | {"txnversion": "0"}, False))
+        task()
+        copy.write(iter(rows(*first_attempt)))
+        task(attempt=1)
+        copy.commit([sent(copy.write(iter(rows(b"x"))))], *[0] * is_stream)
+
+    with pytest.raises(RetriedTaskError):
+        write(b"x")
+    write()
+
+    assert values_of(options) == [b"x"]
+
+
+def test_micro_batch_task_needs_a_batch_number_and_no_speculation(options, task):
     copy = sent(stream_writer(options))
     with pytest.raises(TaskContextMissingError):
         copy.write(iter(rows(b"x")))
     task(batch=None)
     with pytest.raises(TaskContextMissingError):
-        copy.write(iter(rows(b"x")))
-    task(attempt=1)
-    with pytest.raises(RetriedTaskError):
         copy.write(iter(rows(b"x")))
     task(**{"spark.speculation": "TRUE"})
     with pytest.raises(ConfigError, match=r"spark\.speculation"):
