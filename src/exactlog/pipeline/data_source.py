@@ -54,7 +54,9 @@ class ExactlogDataSource(DataSource):
     def reader(self, schema: "StructType") -> DataSourceReader:
         from exactlog.pipeline.read.batch_reader import BatchReader  # noqa: PLC0415  imported on demand
 
-        return BatchReader(schema, with_table_options(self.options, schema), frame_id=self._frame_id, plan=self._plan)
+        options = with_table_options(self.options, schema)
+        is_table = options is not self.options
+        return BatchReader(schema, options, frame_id=self._frame_id, plan=self._plan, is_table=is_table)
 
     def streamReader(self, schema: "StructType") -> DataSourceStreamReader:  # noqa: N802  Spark's name
         freeze_modules()  # Spark calls this in a reused worker for each micro-batch.

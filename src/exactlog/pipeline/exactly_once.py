@@ -25,7 +25,7 @@ from exactlog.pipeline.capabilities import is_connect, parallelism
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import ExecutorLostError, InvalidOptionError, explain
 from exactlog.pipeline.spark.spark_requirements import require_version
-from exactlog.pipeline.tasks import collect_results
+from exactlog.pipeline.tasks import BATCH_PROPERTY, QUERY_PROPERTY, collect_results
 from exactlog.pipeline.typed.value_conventions import REGISTRY_OPTION
 from exactlog.pipeline.write.batch_input import fingerprint, input_in_checkpoint, input_of_rows
 from exactlog.pipeline.write.batch_record import (
@@ -43,9 +43,7 @@ from exactlog.pipeline.write.job_turns import pause, wait_for_turn
 from exactlog.pipeline.write.micro_batch_frames import claim_topics
 from exactlog.pipeline.write.record_input import check_input_schema, with_registered_schema
 from exactlog.pipeline.write.sink_transaction import (
-    BATCH_PROPERTY,
     CONTACT_SETTINGS,
-    QUERY_PROPERTY,
     SharedPartitionError,
     SinkTransaction,
     TaskFailure,

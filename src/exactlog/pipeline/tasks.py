@@ -6,7 +6,7 @@ import pickle
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache, cached_property, partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from exactlog.core.model.errors import ExactlogError, FencedError
 from exactlog.pipeline.capabilities import parallelism
@@ -20,6 +20,12 @@ if TYPE_CHECKING:
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
+
+QUERY_PROPERTY: Final = "sql.streaming.queryId"
+"""The local property that holds the id of the running streaming query, also inside `foreachBatch`."""
+
+BATCH_PROPERTY: Final = "streaming.sql.batchId"
+"""The local property that holds the number of the running micro-batch."""
 
 
 class Tasks(Protocol):

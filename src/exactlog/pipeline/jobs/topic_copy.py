@@ -30,13 +30,13 @@ from exactlog.pipeline.read.read_options import (
 )
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.schema import CODEC, COLUMNS, ddl_of
+from exactlog.pipeline.tasks import QUERY_PROPERTY
 from exactlog.pipeline.write.checkpoint_files import (
     CheckpointFiles,
     checkpoint_at,
     checkpoint_of_query,
     local_checkpoint,
 )
-from exactlog.pipeline.write.sink_transaction import QUERY_PROPERTY
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession

@@ -13,6 +13,7 @@ from exactlog.pipeline.read.batch_scan import BatchScan
 from exactlog.pipeline.read.read_options import parse_read_options
 from exactlog.pipeline.read.row_layout import ColumnPlan, RowLayout
 from exactlog.pipeline.read.source import Slice
+from exactlog.pipeline.read.static_side import StaticSide, TaskRange, task_ranges
 from exactlog.pipeline.schema import arrow_schema
 from exactlog.pipeline.session_zone import warn_of_zoneless_options
 from exactlog.pipeline.tasks import freeze_modules
@@ -24,21 +25,23 @@ if TYPE_CHECKING:
 
 
 class TaskPieces(InputPartition):
-    """The slices that one task reads."""
+    """The slices that one task reads, and its range while the read follows the log."""
 
-    def __init__(self, pieces: Sequence[Slice]) -> None:
+    def __init__(self, pieces: Sequence[Slice], in_stream: TaskRange) -> None:
         super().__init__(None)
         self.pieces = tuple(pieces)
+        self.in_stream = in_stream
 
 
 class BatchReader(DataSourceReader):
-    """Reads a fixed range of a log, from a data directory or a broker.
+    """Reads a fixed range of a log, from a data directory or a broker. `static_side` describes its use in a stream.
 
     Args:
         schema: the requested columns.
         options: the options of `read_options`. Names are case-insensitive.
         frame_id: see `BatchScan`.
         plan: see `RowLayout`.
+        is_table: whether the options are those of `CREATE TABLE`.
 
     Raises:
         InvalidOptionError, InvalidSchemaError: the options or the schema are invalid.
@@ -51,10 +54,14 @@ class BatchReader(DataSourceReader):
         *,
         frame_id: str | None = None,
         plan: ColumnPlan | None = None,
+        is_table: bool = False,
     ) -> None:
         with preserve_hints():
             parsed = parse_read_options(options)
             self._scan = BatchScan(RowLayout(arrow_schema(schema), parsed, plan=plan), parsed, frame_id=frame_id)
+        self._frame_id = frame_id
+        self._is_fixed = parsed.names_end_or_version or self._scan.options.reads_backup
+        self._follows = is_table or parsed.has_kafka_columns
         if parsed.push_down:
             warn_from_worker(
                 "pushDown has no effect. Narrow the read with topics, since, startingVersion or a partition's path."
@@ -62,12 +69,22 @@ class BatchReader(DataSourceReader):
 
     def partitions(self) -> list[InputPartition]:
         with preserve_hints():
-            return [TaskPieces(pieces) for pieces in self._scan.plan()]
+            tasks = self._scan.plan()
+        return list(map(TaskPieces, tasks, task_ranges(tasks)))
 
     def read(self, partition: InputPartition) -> "Iterator[pa.RecordBatch]":
         warn_of_zoneless_options(self._scan.options.zoneless_times)
-        if not isinstance(partition, TaskPieces):  # Spark passes a placeholder if no task was planned.
-            return
+        # Spark passes a placeholder if no task was planned.
+        task = partition if isinstance(partition, TaskPieces) else TaskPieces((), TaskRange())
+        side = None if self._is_fixed else StaticSide.of_running_task(self._frame_id)
+        if side is not None and not self._follows:
+            side.warn_of_snapshot(self._scan.options.topics)
         with preserve_hints():
-            yield from self._scan.read([partition.pieces])
+            if side is not None and self._follows:
+                extents = side.extents(self._scan.current_extents)
+                yield from self._scan.read_within(
+                    extents, task.in_stream.offsets_in, skips_trimmed=side.is_long_lived()
+                )
+            elif task.pieces:
+                yield from self._scan.read([task.pieces])
         freeze_modules()

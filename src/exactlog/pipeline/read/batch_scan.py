@@ -12,16 +12,16 @@ from msgspec.structs import replace
 
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.backup_source import choose_cut
-from exactlog.pipeline.read.bounds import bounded_extents, check_start
+from exactlog.pipeline.read.bounds import bounded_extents, check_start, with_new_partitions
 from exactlog.pipeline.read.broker_source import BrokerSource
 from exactlog.pipeline.read.hidden_records import batch_extents
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.pinned_extents import pinned, pinned_extents
-from exactlog.pipeline.read.planning import plan_tasks
+from exactlog.pipeline.read.planning import narrow, plan_tasks
 from exactlog.pipeline.read.read_options import ReadOptions, absolute_path
 from exactlog.pipeline.read.row_layout import RowLayout
-from exactlog.pipeline.read.source import Extent, Slice
+from exactlog.pipeline.read.source import Extent, Slice, Source
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.read.time_range import extents_since, rows_in_range
 from exactlog.pipeline.worker_warnings import warn_from_worker
@@ -67,7 +67,8 @@ class BatchScan:
     def plan(self) -> list[tuple[Slice, ...]]:
         """Return the slices of one or more tasks for each partition that has rows."""
         with closing(open_source(self.options, self._columns)) as source:
-            pieces = list(self._pieces(source))
+            load = partial(self._extents, source, self.options)
+            pieces = list(self._pieces(load() if self._frame_id is None else pinned_extents(self._frame_id, load)))
             if self._counts_rows and self.options.has_time_range:  # Only the records show how many rows match.
                 return [(piece,) for piece in pieces]
             can_split = not self._counts_rows or source.counts_from_headers(pieces)
@@ -80,10 +81,42 @@ class BatchScan:
             )
 
     def read(self, tasks: Sequence[Sequence[Slice]]) -> "Iterator[pa.RecordBatch]":
-        select = partial(rows_in_range, options=self.options) if self.options.has_time_range else None
         with closing(open_source(self.options, self._columns)) as source:
             for pieces in tasks:
-                yield from self._layout.read(source, pieces, select=select)
+                yield from self._rows(source, pieces)
+
+    def current_extents(self) -> Mapping[TopicPartition, Extent]:
+        """Return what a new plan would read, if the read has no fixed end."""
+        with closing(open_source(self.options, self._columns)) as source:
+            start = with_new_partitions(self.options.starting_offsets, source.extents)
+            options = replace(
+                self.options, starting_offsets=start, starts_at_end_without_match=True, ending_offsets=None
+            )
+            return self._extents(source, options)
+
+    def read_within(
+        self,
+        extents: Mapping[TopicPartition, Extent],
+        offsets_in: Callable[[TopicPartition], range],
+        *,
+        skips_trimmed: bool,
+    ) -> "Iterator[pa.RecordBatch]":
+        """Read some offsets of each extent. `skips_trimmed` accepts that records were deleted since it was listed."""
+        fails = self.options.fail_on_data_loss and not skips_trimmed
+        with closing(open_source(self.options, self._columns)) as opened:
+            source = GuardedSource(opened, fail_on_data_loss=fails, report=lambda _: None)
+            for whole in self._pieces(extents):
+                offsets = offsets_in(TopicPartition(whole.topic, whole.partition))
+                piece = narrow(whole, start_offset=offsets.start, end_offset=offsets.stop)
+                if piece.start_offset == piece.end_offset:
+                    continue
+                if self._counts_rows:
+                    piece = replace(piece, first_row=source.count_rows(replace(whole, end_offset=piece.start_offset)))
+                yield from self._rows(source if skips_trimmed else opened, [piece])
+
+    def _rows(self, source: Source, pieces: Sequence[Slice]) -> "Iterator[pa.RecordBatch]":
+        select = partial(rows_in_range, options=self.options) if self.options.has_time_range else None
+        return self._layout.read(source, pieces, select=select)
 
     @property
     def _counts_rows(self) -> bool:
@@ -92,20 +125,18 @@ class BatchScan:
     def _guarded(self, source: BrokerSource | PathSource) -> GuardedSource:
         return GuardedSource(source, fail_on_data_loss=self.options.fail_on_data_loss)
 
-    def _extents(self, source: BrokerSource | PathSource) -> Mapping[TopicPartition, Extent]:
-        extents = batch_extents(source, self.options, self._warn)
+    def _extents(self, source: BrokerSource | PathSource, options: ReadOptions) -> Mapping[TopicPartition, Extent]:
+        extents = batch_extents(source, options, self._warn)
         if not isinstance(source, PathSource):
-            return extents_since(source, bounded_extents(self.options, extents, source), self.options)
-        if isinstance(version := self.options.starting_version, int) and version:  # Version 0 means earliest.
+            return extents_since(source, bounded_extents(options, extents, source), options)
+        if isinstance(version := options.starting_version, int) and version:  # Version 0 means earliest.
             for topic_partition, extent in extents.items():
                 start = source.first_added(topic_partition, version)
-                check_start(self.options, topic_partition, extent, start, extent.end_offset)
-        return extents_since(source, extents, self.options)
+                check_start(options, topic_partition, extent, start, extent.end_offset)
+        return extents_since(source, extents, options)
 
-    def _pieces(self, source: BrokerSource | PathSource) -> Iterator[Slice]:
+    def _pieces(self, extents: Mapping[TopicPartition, Extent]) -> Iterator[Slice]:
         """Yield the slice to read from each partition."""
-        load = partial(self._extents, source)
-        extents = load() if self._frame_id is None else pinned_extents(self._frame_id, load)
         for topic_partition, extent in extents.items():
             start, end = extent.start_offset, extent.end_offset
             if start < end:

@@ -1,12 +1,14 @@
 """Resolves the starting and ending options of Spark's Kafka source to offsets, with the same rules."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
+
+from msgspec.structs import replace
 
 from exactlog.core.model.errors import ExactlogError, OffsetOutOfRangeError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.errors import InvalidOptionError
-from exactlog.pipeline.read.kafka_options import EARLIEST, LATEST, Bound, Offsets
+from exactlog.pipeline.read.kafka_options import EARLIEST, LATEST, Bound, Offsets, Times
 from exactlog.pipeline.read.lost_records import ACCEPT_LOSS, LostRange, warn_of_loss
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Extent
@@ -76,6 +78,15 @@ def requested_offsets(
     starts = starting_offsets(options, extents, index)
     ends = _resolve(options.ending_offsets or "latest", extents, index)
     return {name: range(starts[name], extents[name].end_offset if end is None else end) for name, end in ends.items()}
+
+
+def with_new_partitions(start: Bound | None, names: Callable[[], Iterable[TopicPartition]]) -> Bound | None:
+    """Fit a start that lists partitions to the current ones. A new one starts at its first record."""
+    if isinstance(start, Offsets):
+        return replace(start, by_partition={name: start.by_partition.get(name, EARLIEST) for name in names()})
+    if isinstance(start, Times) and isinstance(start.ms, dict):
+        return replace(start, ms={name: start.ms.get(name, 0) for name in names()})
+    return start
 
 
 def check_start(options: ReadOptions, topic_partition: TopicPartition, extent: Extent, start: int, end: int) -> None:

@@ -19,16 +19,18 @@ from exactlog.pipeline.read.source import Extent
 T = TypeVar("T")
 
 
-def pinned_extents(frame_id: str, load: Callable[[], Mapping[TopicPartition, Extent]]) -> dict[TopicPartition, Extent]:
+def pinned_extents(
+    frame_id: str, load: Callable[[], Mapping[TopicPartition, Extent]], *, folder: Path | None = None
+) -> dict[TopicPartition, Extent]:
     """Return the extents that the first call for this DataFrame loaded."""
-    return dict(pinned(frame_id, lambda: list(load().items()), list[tuple[TopicPartition, Extent]]))
+    return dict(pinned(frame_id, lambda: list(load().items()), list[tuple[TopicPartition, Extent]], folder=folder))
 
 
-def pinned(name: str, load: Callable[[], T], kind: type[T]) -> T:
+def pinned(name: str, load: Callable[[], T], kind: type[T], *, folder: Path | None = None) -> T:
     """Return the value that the first call with this name loaded. Of concurrent first calls, one wins."""
     from pyspark import SparkFiles  # noqa: PLC0415  optional dependency
 
-    path = Path(SparkFiles.getRootDirectory(), ".exactlog-reads", f"{name}.json")
+    path = (folder or Path(SparkFiles.getRootDirectory(), ".exactlog-reads")) / f"{name}.json"
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.NamedTemporaryFile(dir=path.parent) as temporary, suppress(FileExistsError):

@@ -213,6 +213,14 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         return self.since_ms is not None or self.until_ms is not None
 
     @property
+    def names_end_or_version(self) -> bool:
+        """Return whether the user has chosen a fixed part of the log. `latest` is not an end."""
+        ending = self.ending_offsets
+        is_latest = set(ending.by_partition.values()) == {LATEST} if isinstance(ending, Offsets) else ending == "latest"
+        versions = (self.version_as_of, self.timestamp_as_of_ms, self.starting_version, self.ending_version)
+        return any(each is not None for each in (None if is_latest else ending, self.until_ms, *versions))
+
+    @property
     def reads_backup(self) -> bool:
         """Return whether `path` is a backup."""
         names_cut = self.backup_cut is not None or self.backup_time_ms is not None

@@ -15,22 +15,14 @@ from pyspark.sql.datasource import DataSourceArrowWriter, WriterCommitMessage
 from pyspark.sql.types import StructType
 
 from exactlog.pipeline.errors import InvalidOptionError, preserve_hints
+from exactlog.pipeline.tasks import BATCH_PROPERTY, QUERY_PROPERTY
 from exactlog.pipeline.worker_warnings import warn_from_worker
 from exactlog.pipeline.write.batch_input import fingerprint
 from exactlog.pipeline.write.batch_record import BatchId
 from exactlog.pipeline.write.job_turns import begin_in_turn
 from exactlog.pipeline.write.micro_batch_writes import MicroBatchWrites, running_execution
 from exactlog.pipeline.write.record_input import check_input_schema, record_columns, with_registered_schema
-from exactlog.pipeline.write.sink_transaction import (
-    BATCH_PROPERTY,
-    QUERY_PROPERTY,
-    TaskFailure,
-    TaskOutcome,
-    UnlikeReportError,
-    abort,
-    begin,
-    commit,
-)
+from exactlog.pipeline.write.sink_transaction import TaskFailure, TaskOutcome, UnlikeReportError, abort, begin, commit
 from exactlog.pipeline.write.task_writer import (
     RETRIED_HINT,
     RetriedTaskError,

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 
 from exactlog.pipeline.capabilities import is_connect
+from exactlog.pipeline.tasks import BATCH_PROPERTY
 from exactlog.pipeline.write.batch_input import input_of_rows
 from exactlog.pipeline.write.batch_record import BatchId, InputChangedError
 from exactlog.pipeline.write.checkpoint_files import running_query
-from exactlog.pipeline.write.sink_transaction import BATCH_PROPERTY
 from exactlog.pipeline.write.write_options import WriteOptions
 
 if TYPE_CHECKING:

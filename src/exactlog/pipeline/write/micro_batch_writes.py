@@ -14,8 +14,8 @@ from typing import Final
 import msgspec
 from pyspark import SparkFiles, TaskContext
 
+from exactlog.pipeline.tasks import BATCH_PROPERTY
 from exactlog.pipeline.write.micro_batch_frames import second_frame_error
-from exactlog.pipeline.write.sink_transaction import BATCH_PROPERTY
 from exactlog.pipeline.write.write_options import WriteOptions
 
 _RUN_ID: Final = re.compile(r"[0-9a-f-]{36}")

@@ -54,12 +54,6 @@ SINK_SETTINGS: Final = ClientSettings(client_id="exactlog-sink", deadline_ms=60_
 CONTACT_SETTINGS: Final = ClientSettings(client_id="exactlog-sink", deadline_ms=20_000)
 """A shorter deadline for the first contact and for aborts, so that an unreachable broker is reported soon."""
 
-QUERY_PROPERTY: Final = "sql.streaming.queryId"
-"""The local property that holds the id of the running streaming query, also inside `foreachBatch`."""
-
-BATCH_PROPERTY: Final = "streaming.sql.batchId"
-"""The local property that holds the number of the running micro-batch."""
-
 RECORD_PARTITION: Final = 0
 """The partition of a target topic whose committed offset holds the record."""
 
