@@ -14,6 +14,7 @@ import pytest
 from confluent_kafka import TIMESTAMP_NOT_AVAILABLE, Consumer
 from confluent_kafka import TopicPartition as ConfluentPlace
 from msgspec.structs import replace
+from py4j.protocol import Py4JJavaError
 from pyspark import cloudpickle
 from pyspark.sql import functions as F  # noqa: N812  as everybody calls it
 
@@ -24,8 +25,10 @@ from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableEr
 from exactlog.pipeline import exactly_once, exactly_once_sink, explain, register, write_exactly_once
 from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.pipeline.typed.encode import UnencodableTypeError
+from exactlog.pipeline.write import checkpoint_files
 from exactlog.pipeline.write.batch_record import InputChangedError, TwoQueriesError
 from exactlog.pipeline.write.encode import InvalidRowError
+from exactlog.pipeline.write.private_names import if_available
 from exactlog.pipeline.write.routing import Routing
 from exactlog.pipeline.write.sink_transaction import (
     TakenOverError,
@@ -453,6 +456,39 @@ def test_second_plain_write_of_a_micro_batch_is_rejected(spark, broker, name, tm
     assert committed_values(broker.bootstrap_servers, name) == numbers(5)
     run(f"{name}-2")
     assert committed_values(broker.bootstrap_servers, name) == numbers(20)
+
+
+def test_sink_stays_exact_when_private_names_go_missing(spark, broker, name, tmp_path, *, monkeypatch, caplog):
+    def restart(**more):
+        sink = exactly_once_sink(bootstrap=bootstrap, topic=name, txn_app_id=name, **more)
+        run_available(stream.writeStream.foreachBatch(sink).option("checkpointLocation", str(checkpoint)))
+
+    bootstrap = broker.bootstrap_servers
+    checkpoint = tmp_path / "checkpoint"
+    write_files(tmp_path / "in", 1)
+    stream = in_lines(tmp_path / "in", spark)
+    run_available(by_for_each_batch(stream, bootstrap, name, checkpoint))
+    monkeypatch.setattr(checkpoint_files, "_running_query", lambda session, _: session._jsparkSession.renamedMethod())
+    monkeypatch.setattr("exactlog.pipeline.write.routing._is_one_task", lambda df: df._renamed_attribute)
+    write_files(tmp_path / "in", 1, start=1)
+
+    forget_last_commit(checkpoint)
+    with pytest.raises(InputChangedError) as caught:
+        restart()
+    assert "trust_replay" in caught.value.hint
+    restart(trust_replay=True)
+    assert forget_last_commit(checkpoint) == 1
+    restart()
+
+    assert committed_values(bootstrap, name) == numbers(40)
+    assert json.loads(recorded_offsets(bootstrap, name)[name, 0][1])["consecutive"]
+    assert [caplog.text.count(each) for each in ("renamedMethod", "_renamed_attribute")] == [1, 1]
+
+
+def test_missing_java_class_has_a_fallback_but_a_java_exception_is_raised(spark):
+    assert if_available(lambda: getattr(spark._jvm, "org.example.Moved").create(), otherwise="continues") is None
+    with pytest.raises(Py4JJavaError):
+        if_available(lambda: spark._jvm.java.net.URI("it does not exist"), otherwise="continues")
 
 
 def test_version_as_text_is_the_same_batch_as_its_number(spark, broker, name):

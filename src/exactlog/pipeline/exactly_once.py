@@ -29,6 +29,7 @@ from exactlog.pipeline.tasks import BATCH_PROPERTY, QUERY_PROPERTY, collect_resu
 from exactlog.pipeline.typed.value_conventions import REGISTRY_OPTION
 from exactlog.pipeline.write.batch_input import fingerprint, input_in_checkpoint, input_of_rows
 from exactlog.pipeline.write.batch_record import (
+    OF_ROWS,
     BatchId,
     Recorded,
     check_input,
@@ -37,10 +38,11 @@ from exactlog.pipeline.write.batch_record import (
     is_recorded,
     parse_records,
 )
-from exactlog.pipeline.write.checkpoint_files import CheckpointFiles, checkpoint_of_query
+from exactlog.pipeline.write.checkpoint_files import CheckpointFiles, checkpoint_of_query, run_of_query
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.job_turns import pause, wait_for_turn
 from exactlog.pipeline.write.micro_batch_frames import claim_topics
+from exactlog.pipeline.write.private_names import if_available
 from exactlog.pipeline.write.record_input import check_input_schema, with_registered_schema
 from exactlog.pipeline.write.sink_transaction import (
     CONTACT_SETTINGS,
@@ -236,14 +238,21 @@ class _Writer(Struct, frozen=True):
         }
 
     def write(
-        self, df: "DataFrame", version: int, *, order_by: Sequence[str], tasks_max: int | None, is_micro_batch: bool
+        self,
+        df: "DataFrame",
+        version: int,
+        *,
+        order_by: Sequence[str],
+        tasks_max: int | None,
+        is_micro_batch: bool,
+        gets_every_batch: bool = False,
     ) -> bool:
         """Write one batch. `is_micro_batch` matters only on Spark Connect, which cannot detect it."""
         import pyspark  # noqa: PLC0415  optional dependency
 
         from exactlog.pipeline.write.routing import Routing  # noqa: PLC0415  needs Spark
 
-        require_version(pyspark.__version__)  # The sink uses private names of PySpark.
+        require_version(pyspark.__version__)
         options = parse_write_options(self.options(version))
         assert options.txn_version is not None, "it is parsed from `version`, which a scheduler may pass as text"
         _check_arguments(self.txn_app_id, order_by, tasks_max)
@@ -255,6 +264,8 @@ class _Writer(Struct, frozen=True):
             with driver_client(options, CONTACT_SETTINGS) as thread:
                 counts, records = thread.run(partial(_look_up, options=options))
                 batch, checkpoint = _identify(df, options.txn_version, is_micro_batch=is_micro_batch)
+                if checkpoint is None and gets_every_batch:  # Only a gap can then reveal a restored target.
+                    options = replace(options, is_consecutive=True)
                 target = None if checkpoint is None else TargetPositions(checkpoint, options)
                 if target is not None:
                     target.check(thread)
@@ -276,16 +287,21 @@ class _Writer(Struct, frozen=True):
 def _write_micro_batch(
     df: "DataFrame", batch_id: int, *, writer: _Writer, order_by: Sequence[str], tasks_max: int | None
 ) -> None:
-    # Spark Connect hides the checkpoint, so only a gap can reveal a restored target. A user's function that calls this
-    # one may skip batches, but Spark skips none.
-    if _is_connect_worker(sys._getframe(1).f_globals):  # noqa: SLF001  the documented way to get the caller
-        writer = replace(writer, consecutive=True)
-    writer.write(df, batch_id, order_by=order_by, tasks_max=tasks_max, is_micro_batch=True)
+    caller = sys._getframe(1).f_globals  # noqa: SLF001  the documented way to get the caller
+    # A user's function that calls this one may skip batches, but Spark skips none.
+    is_called_by_spark = _module_name(caller).startswith("pyspark.")
+    writer.write(
+        df, batch_id, order_by=order_by, tasks_max=tasks_max, is_micro_batch=True, gets_every_batch=is_called_by_spark
+    )
+
+
+def _module_name(module: Mapping[str, object]) -> str:
+    return getattr(module.get("__spec__"), "name", "")
 
 
 def _is_connect_worker(module: Mapping[str, object]) -> bool:
     """Return whether these are the globals of the program in which Spark Connect runs a `foreachBatch` function."""
-    return getattr(module.get("__spec__"), "name", "").endswith(".foreach_batch_worker")
+    return _module_name(module).endswith(".foreach_batch_worker")
 
 
 def _identify(df: "DataFrame", version: int, *, is_micro_batch: bool) -> tuple[BatchId, CheckpointFiles | None]:
@@ -300,11 +316,19 @@ def _identify(df: "DataFrame", version: int, *, is_micro_batch: bool) -> tuple[B
         return BatchId(version, query, is_micro_batch, fingerprint(rows)), None
     query = spark.sparkContext.getLocalProperty(QUERY_PROPERTY)
     is_micro_batch = spark.sparkContext.getLocalProperty(BATCH_PROPERTY) == str(version)
-    checkpoint = checkpoint_of_query(spark, query) if query else None
-    description = None
-    if checkpoint is not None and is_micro_batch:
-        description = input_in_checkpoint(checkpoint.read, version)
-    return BatchId(version, query, is_micro_batch, fingerprint(description)), checkpoint
+    batch = BatchId(version, query, is_micro_batch)
+    if not query:
+        return batch, None
+
+    def by_checkpoint() -> tuple[BatchId, CheckpointFiles | None]:
+        checkpoint = checkpoint_of_query(spark, query)
+        description = None
+        if checkpoint is not None and is_micro_batch:
+            description = input_in_checkpoint(checkpoint.read, version)
+        return replace(batch, input=fingerprint(description), run=run_of_query(spark, query)), checkpoint
+
+    found = if_available(by_checkpoint, otherwise="computes each micro-batch twice to identify it by its rows")
+    return found or (replace(batch, input=f"{OF_ROWS}{fingerprint(input_of_rows(df))}"), None)
 
 
 class _Attempts:

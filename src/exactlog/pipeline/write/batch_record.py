@@ -22,6 +22,9 @@ METADATA_LENGTH_MAX: Final = 4096
 INPUTS_MAX: Final = 64
 """How many input fingerprints a record keeps. They must fit the offset metadata."""
 
+OF_ROWS: Final = "r"
+"""Starts the fingerprint of a batch's rows in a classic session, which cannot be compared with that of its offsets."""
+
 TARGET_CHANGED_HINT: Final = (
     "To write them again, restore a checkpoint from before the lost batches, or repeat their versions. To continue "
     "without them, use a new txnAppId."
@@ -63,12 +66,14 @@ class BatchId(msgspec.Struct, frozen=True):
         query: the id of the streaming query that writes it, if any.
         is_micro_batch: whether `version` is Spark's own micro-batch number.
         input: the fingerprint of its input, if known.
+        run: the id of the query's current run, if known.
     """
 
     version: int | None
     query: str | None
     is_micro_batch: bool = False
     input: str | None = None
+    run: str | None = None
 
     @property
     def is_streamed(self) -> bool:
@@ -236,7 +241,11 @@ def check_input(options: WriteOptions, batch: BatchId, records: Mapping[str, Rec
         if topic not in skipped and not (batch.is_micro_batch and recorded.query == batch.query):
             continue
         earlier, hint = recorded.inputs.get(batch.version), _OLDER_CHECKPOINT_HINT
-        if earlier is not None and batch.input is not None:
+        if (
+            earlier is not None
+            and batch.input is not None
+            and earlier.startswith(OF_ROWS) == batch.input.startswith(OF_ROWS)
+        ):
             if earlier == batch.input:
                 continue
             problem = "its input was different"

@@ -35,11 +35,17 @@ def local_checkpoint(location: str | None) -> CheckpointFiles | None:
 
 def checkpoint_of_query(spark: "SparkSession", query_id: str) -> CheckpointFiles | None:
     """Return the files of a query on any file system that Spark supports, or None if the query is not running."""
-    query = running_query(spark, query_id)
+    query = _running_query(spark, query_id)
     return None if query is None else checkpoint_at(spark, str(query.resolvedCheckpointRoot()))
 
 
-def running_query(spark: "SparkSession", query_id: str) -> Any:  # noqa: ANN401  a Java object
+def run_of_query(spark: "SparkSession", query_id: str) -> str | None:
+    """Return the id that a query has until it is restarted, or None if it is not running."""
+    query = _running_query(spark, query_id)
+    return None if query is None else str(query.runId())
+
+
+def _running_query(spark: "SparkSession", query_id: str) -> Any:  # noqa: ANN401  a Java object
     """Return a query of any session of the application, or None if it is not running."""
     jvm: Any = spark._jvm  # noqa: SLF001  the session of a micro-batch does not list its query
     session = spark._jsparkSession  # noqa: SLF001

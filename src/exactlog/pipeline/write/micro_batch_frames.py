@@ -10,11 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from exactlog.pipeline.capabilities import is_connect
 from exactlog.pipeline.tasks import BATCH_PROPERTY
 from exactlog.pipeline.write.batch_input import input_of_rows
 from exactlog.pipeline.write.batch_record import BatchId, InputChangedError
-from exactlog.pipeline.write.checkpoint_files import running_query
 from exactlog.pipeline.write.write_options import WriteOptions
 
 if TYPE_CHECKING:
@@ -37,13 +35,9 @@ def claim_topics(df: "DataFrame", options: WriteOptions, batch: BatchId, topics:
     Raises:
         InputChangedError: the running micro-batch has already claimed one of them for other rows.
     """
-    spark = df.sparkSession
-    if batch.query is None or is_connect(spark):  # On Spark Connect, the record itself has a hash of the rows.
+    if batch.query is None or batch.run is None:  # Without a run, the record itself has a hash of the rows.
         return
-    query = running_query(spark, batch.query)
-    if query is None:
-        return
-    run_and_batch = (str(query.runId()), spark.sparkContext.getLocalProperty(BATCH_PROPERTY))
+    run_and_batch = (batch.run, df.sparkSession.sparkContext.getLocalProperty(BATCH_PROPERTY))
     execution = _LATEST.get(batch.query)
     if execution is None or execution.run_and_batch != run_and_batch:
         execution = _LATEST[batch.query] = _Execution(run_and_batch)

@@ -27,6 +27,7 @@ from exactlog.pipeline.capabilities import is_connect
 from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.tasks import freeze_modules
 from exactlog.pipeline.write.partitioner import partitions_of_keys
+from exactlog.pipeline.write.private_names import if_available
 from exactlog.pipeline.write.record_input import record_columns
 from exactlog.pipeline.write.write_options import WriteOptions
 
@@ -76,10 +77,7 @@ class Routing:
         """Return False if the rows need no sorting and are known to be in one task, which can use `unshuffled`."""
         if self._sort_columns or is_connect(df.sparkSession):
             return True
-        execution = df._jdf.queryExecution()  # noqa: SLF001  no public API counts the tasks without running a stage
-        return (
-            bool(_RUNS_STAGES.search(execution.executedPlan().toString())) or execution.toRdd().getNumPartitions() > 1
-        )
+        return not if_available(lambda: _is_one_task(df), otherwise="shuffles every batch")
 
     def unshuffled(self, rows: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """Yield the records of the only task, with the partitions that the shuffle would choose."""
@@ -136,6 +134,11 @@ def records_of(shuffled: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
             continue
         for packed in batch[_PACKED]:
             yield from pa.ipc.open_stream(packed.as_buffer())
+
+
+def _is_one_task(df: DataFrame) -> bool:
+    execution = df._jdf.queryExecution()  # noqa: SLF001  no public API counts the tasks without running a stage
+    return not _RUNS_STAGES.search(execution.executedPlan().toString()) and execution.toRdd().getNumPartitions() <= 1
 
 
 def _serialized(records: pa.RecordBatch) -> bytes:
