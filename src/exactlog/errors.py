@@ -131,6 +131,7 @@ if TYPE_CHECKING:
     from exactlog.pipeline.locations import StorageError
     from exactlog.pipeline.read.stream_offsets import OtherLogError
     from exactlog.pipeline.write.batch_record import InputChangedError, TargetChangedError, TwoQueriesError
+    from exactlog.pipeline.write.late_batches import SurplusCommittedError
     from exactlog.schemas.values.value_types import UnsupportedSchemaError
     from exactlog.testing.broker import BrokerNotRunningError
     from exactlog.testing.loop_thread import StalledError, StandsStillError
@@ -227,6 +228,7 @@ __all__ = [
     "StoreRejectedError",
     "StoreSchemaError",
     "StoreUrlError",
+    "SurplusCommittedError",
     "TableDroppedError",
     "TableNotFoundError",
     "TableRuleError",
@@ -369,6 +371,7 @@ _NAMES_BY_MODULE = {
     "exactlog.pipeline.locations": ["StorageError"],
     "exactlog.pipeline.read.stream_offsets": ["OtherLogError"],
     "exactlog.pipeline.write.batch_record": ["InputChangedError", "TargetChangedError", "TwoQueriesError"],
+    "exactlog.pipeline.write.late_batches": ["SurplusCommittedError"],
     "exactlog.schemas.values.value_types": ["UnsupportedSchemaError"],
     "exactlog.testing.broker": ["BrokerNotRunningError"],
     "exactlog.testing.loop_thread": ["StalledError", "StandsStillError"],
