@@ -13,7 +13,7 @@ from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.aiokafka_client import AiokafkaClient
 from exactlog.eos.client import Headers, Message, TransactionalClient, library_of
-from exactlog.eos.confluent_client import ConfluentClient, called
+from exactlog.eos.confluent_client import ConfluentClient, called, called_in_thread
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.errors import TransactionError
 from exactlog.eos.input_records import Records
@@ -73,7 +73,7 @@ def transaction(
     if library_of(producer, consumer, is_sync=False) == "aiokafka":
         client = AiokafkaClient(producer, consumer)
     else:
-        client = ConfluentClient(producer, consumer, asyncio.to_thread)
+        client = ConfluentClient(producer, consumer, called_in_thread)
     return Transaction(client, timeout_ms=timeout_ms, retries=retries, records=records)
 
 

@@ -1,10 +1,14 @@
 """The transaction adapter for confluent-kafka. Its calls block, so async code runs them in a thread."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
 from functools import lru_cache, partial
 from importlib import import_module
 from time import monotonic, sleep
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError
@@ -23,6 +27,8 @@ _ROOM_POLL_S: Final = 0.1
 _FLUSH_BEFORE_ABORT_S: Final = 2.0
 _WRONG_STATE: Final = ("_STATE", "_CONFLICT")  # the second follows a call that timed out, until that call is resumed
 _CONSUMER_STATES_MAX: Final = 4_096
+
+_executors: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, ThreadPoolExecutor]] = WeakKeyDictionary()
 
 
 class ConfluentClient:
@@ -292,3 +298,11 @@ def _note_error(errors: list[Any], error: object, _message: object) -> None:
 async def called(function: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401  the function's result
     """Call a function directly, for use without an event loop."""
     return function(*arguments)
+
+
+async def called_in_thread(function: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401
+    """Call a function outside the loop's default executor, whose threads may all be waiting for this block's turn."""
+    loop = asyncio.get_running_loop()
+    if loop not in _executors:  # its threads end when the loop is garbage collected
+        _executors[loop] = ThreadPoolExecutor(thread_name_prefix="exactlog-transaction")
+    return await loop.run_in_executor(_executors[loop], partial(copy_context().run, function, *arguments))

@@ -62,6 +62,18 @@ async def test_tasks_take_turns_without_holding_threads(shop):
     assert shop.sent() == ALL
 
 
+async def test_async_block_commits_while_waiting_blocks_fill_the_default_executor(broker, producer):
+    loop = asyncio.get_running_loop()
+    loop.set_default_executor(ThreadPoolExecutor(1))
+
+    async with transaction(producer) as txn:
+        waiting = loop.run_in_executor(None, publish, producer, "second")
+        await txn.send("invoices", "first")
+    await waiting
+
+    assert invoices(broker) == [b"first", b"second"]
+
+
 async def test_waits_that_time_out_or_are_cancelled_leave_the_producer_usable(broker, producer):
     async with transaction(producer) as txn:
         cancelled = asyncio.create_task(publish_async(producer, "cancelled"))
