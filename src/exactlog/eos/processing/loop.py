@@ -123,6 +123,7 @@ class Loop:
             self._state.back_off()
             return False
         self._catch_up()
+        self._job.waits.log_recovery()
         backlog = self._state.backlog
         return (
             backlog is not None

@@ -64,7 +64,8 @@ class SqlProgress:
         except Retriable as error:
             if not isinstance(error, SerializationError):
                 self.outage_count += 1
-            raise DatabaseOutageError(str(error)) from error
+            reason = str(error).removeprefix("cannot connect to ")  # it follows the words "waits for"
+            raise DatabaseOutageError(reason) from error
         finally:
             self._job.waits.end("turn")
 

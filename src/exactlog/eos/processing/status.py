@@ -9,6 +9,7 @@ from typing import Final
 _logger = logging.getLogger("exactlog.eos")
 
 LOG_INTERVAL_S: Final = 30.0
+_RECOVERY_S: Final = 2.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -40,6 +41,7 @@ class Waits:
     def __init__(self, group: str) -> None:
         self._group = group
         self._reasons: dict[Hashable, str] = {}
+        self._ended_at = 0.0
         self._next_log = 0.0
 
     def begin(self, key: Hashable, reason: str, *, is_logged: bool = True) -> None:
@@ -50,7 +52,12 @@ class Waits:
             _logger.warning("The processor of group %s waits for %s", self._group, reason)
 
     def end(self, key: Hashable) -> None:
-        if self._reasons.pop(key, None) and not self._reasons and self._next_log:
+        if self._reasons.pop(key, None):
+            self._ended_at = monotonic()
+
+    def log_recovery(self) -> None:
+        """Log the end of a logged wait after a moment, because one outage can pass from one key to another."""
+        if self._next_log and not self._reasons and monotonic() >= self._ended_at + _RECOVERY_S:
             self._next_log = 0.0
             _logger.info("The processor of group %s no longer waits.", self._group)
 
