@@ -243,6 +243,18 @@ def test_compacted_topic_is_refilled_only_if_its_broker_reports_it_intact(broker
     assert books.calls == ([1] if broker_name == "exactlog" else [])
 
 
+@pytest.mark.slow
+def test_worker_leaves_an_empty_database_untouched_for_its_restore(broker, books):
+    books.run(broker)
+    books.execute("DROP TABLE exactlog_projections")
+
+    with pytest.raises(LogChangedError) as caught:
+        books.run(broker)
+
+    assert "Restore a backup" in caught.value.hint
+    assert books.execute("SELECT name FROM sqlite_master") == ["billed"]
+
+
 def test_refill_needs_a_database_with_a_position(broker, books):
     with pytest.raises(ConfigError):
         processor(broker).run(refill=True)

@@ -67,13 +67,14 @@ class Positions:
     def start(self, consumer: Any, partitions: Collection[PartitionKey]) -> dict[PartitionKey, int]:
         """Return the offsets at which to start, except for unavailable partitions. Raises `DatabaseOutageError`."""
         groups = self._group_offsets(consumer, partitions)
+        if groups is None:
+            return {}
         stored = {}
         if self._sql is not None:
+            self._check_database(self._sql)  # first, because the table that `load` creates would obstruct a restore
             stored = self._sql.load(partitions)
             if groups != self._group_offsets(consumer, partitions):
                 raise restart("another worker has committed offsets of its partitions")
-        if groups is None:
-            return {}
         histories = self._fetch(partitions, wait="start")
         starts = {each: Start(self._job, each, history) for each, history in histories.items()}
         for partition in starts.keys() & self._reached.keys():
@@ -85,7 +86,6 @@ class Positions:
                 each: start.with_database(self._sql.label, groups.get(each), stored.get(each))
                 for each, start in starts.items()
             }
-            self._check_database(self._sql)
             self._sql.warn_if_renamed({topic for topic, _ in starts.keys() - groups.keys() - stored.keys()})
             self._sql.save(progress)
             positions = {each: progress[each].position for each in starts}
@@ -109,8 +109,9 @@ class Positions:
         """Check the other workers' partitions too, because a handler can read their rows."""
         if self._job.may_refill or not self._job.accepts_loss:
             groups = group_offsets(self._job, self._admin, self._cluster_id)
-            for partition, gap in gaps_between(sql.read_all(), groups).items():
-                report_gap(self._job, partition, gap, sql.label)
+            stored = sql.read_all()
+            for partition, gap in gaps_between(stored, groups).items():
+                report_gap(self._job, partition, gap, sql.label, has_positions=bool(stored))
         self._checked_outage_count = sql.outage_count
 
     def _group_offsets(

@@ -81,7 +81,10 @@ class Batches:
             del self._failures[partition]
             self._skip([record])
         else:  # its output is committed, so the redrive of a letter would send that again
-            hint = f"Fix the handler, and run the refill again. To leave out this record's rows, {ACCEPT_LOSS}."
+            hint = (
+                "Apply any migrations that the restored database lacks, or fix the handler, and run the refill again. "
+                f"To give up the rows of every record that fails, not only of this one, {ACCEPT_LOSS}."
+            )
             raise failures.record_failed(record, error, hint) from error
 
     def _skip(self, records: list[Any]) -> None:

@@ -113,7 +113,7 @@ class Start:
         report_loss(self._job, (self._topic, self._index), reason, hint, error)
 
 
-def report_gap(job: Job, partition: PartitionKey, gap: Gap, label: str) -> None:
+def report_gap(job: Job, partition: PartitionKey, gap: Gap, label: str, *, has_positions: bool = True) -> None:
     """Return only if the missing rows are accepted. A run that may refill them does so when it restarts."""
     committed = f"the group has committed offset {gap.end.offset}"
     if gap.start is None:
@@ -122,10 +122,13 @@ def report_gap(job: Job, partition: PartitionKey, gap: Gap, label: str) -> None:
         reason = f"the database went back: {committed}, but {label} is at offset {gap.start.offset}"
     if job.may_refill:
         raise restart(reason)
+    restore = (
+        "After a restore or a failover," if has_positions else "Restore a backup from after the group's first run, and"
+    )
     hint = (
-        "After a restore or a failover, run with refill=True, which writes the missing rows. Otherwise check that all "
-        "workers use the same database, and that migrations keep its table of positions. To continue without the "
-        "missing rows, run once with accept_loss=True."
+        "Check that all workers use the same database, and that migrations keep its table of positions. "
+        f"{restore} run with refill=True, which writes the missing rows. To continue without them, run once with "
+        "accept_loss=True."
     )
     report_loss(job, partition, reason, hint)
 
