@@ -30,6 +30,7 @@ class Guard:
             the application's NOWAIT or `lock_timeout`, so a handler may catch it.
         is_taking_turn: whether the transaction still waits for the workers' lock.
         isolation_level: PostgreSQL's name of the last batch's level, in lower case.
+        scope: the role and the search path with which that batch began, or None in SQLite.
         has_ended: whether the transaction has ended while a handler had the connection.
         failure: why the transaction must be repeated, whatever the handler did about it.
     """
@@ -39,6 +40,7 @@ class Guard:
         self.own_timeout_s = inf
         self.is_taking_turn = False
         self.isolation_level = ""
+        self.scope: tuple[str, str] | None = None
         self.has_ended = False
         self.failure: Retriable | None = None
         self._label = label

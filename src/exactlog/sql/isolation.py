@@ -11,8 +11,8 @@ All other locks and settings last for one transaction, because a pooler may give
 # ruff: noqa: S608  only numbers are formatted into the statements
 
 import zlib
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from math import inf
 from typing import Final
 
@@ -22,6 +22,8 @@ from exactlog.sql.database import Database
 _LOCK_SPACE: Final = 0x65786C70
 """Workers of different releases exclude each other only while they compute the same key."""
 
+_SCOPE: Final = "current_setting('role'), current_setting('search_path')"
+_SET_SCOPE: Final = "SELECT set_config('role', ?, true), set_config('search_path', ?, true)"
 _SET_LIMITS: Final = """
     SELECT
         current_setting('transaction_isolation'),
@@ -64,9 +66,10 @@ def take_turn(
     if guard.lock_wait_ms_max is None:  # a rebuild waits for its turn without our limits
         database.execute_all(_locking(key))
     # OFFSET keeps the subquery separate, so the limits are set before the wait begins.
-    opening = f"SELECT *, pg_advisory_xact_lock({key}) FROM ({limits} OFFSET 0) AS limits"
-    [(guard.isolation_level, own_ms, lock_timeout, *_)] = database.execute(opening).fetchall()
+    opening = f"SELECT {_SCOPE}, *, pg_advisory_xact_lock({key}) FROM ({limits} OFFSET 0) AS limits"
+    [(role, path, guard.isolation_level, own_ms, lock_timeout, *_)] = database.execute(opening).fetchall()
     guard.is_taking_turn = False
+    guard.scope = (role, path)
     if guard.isolation_level in postgres_rules.SNAPSHOT_LEVELS:
         # From here on, each further request gives other writers more time to cause a conflict.
         set_timeout = f"SET LOCAL lock_timeout = '{lock_timeout}'"
@@ -75,6 +78,18 @@ def take_turn(
             on_restart()
             send([set_timeout])
     guard.own_timeout_s = inf if own_ms is None else own_ms / 1000
+
+
+@contextmanager
+def in_original_scope(database: Database) -> Iterator[None]:
+    """Use the role and the search path that the transaction began with, because a handler may have set a tenant's."""
+    original = database.guard.scope
+    if original is None or (current := tuple(database.execute(f"SELECT {_SCOPE}").fetchall()[0])) == original:
+        yield
+        return
+    database.execute(_SET_SCOPE, original).fetchall()
+    yield
+    database.execute(_SET_SCOPE, current).fetchall()  # the handler's deferred triggers run at the commit
 
 
 def _locking(key: str) -> list[str]:

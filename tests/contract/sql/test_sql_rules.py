@@ -96,6 +96,20 @@ def test_handler_keeps_the_level_and_the_begin_listener_of_the_engine(service, l
     assert found == {("read committed" if level == "AUTOCOMMIT" else level.lower(), "a")}
 
 
+@on(POSTGRES)
+def test_handler_may_set_the_role_and_the_search_path_of_a_tenant(service):
+    def handle(number, db):
+        execute(db, "SET LOCAL search_path = tenant")
+        insert(number, db)
+        execute(db, "SET LOCAL ROLE pg_monitor")
+
+    service.query("CREATE SCHEMA tenant; CREATE TABLE tenant.seen (number int)")
+    for number in (1, 2):
+        service.send([number])
+        service.run(handle)
+    assert service.query("SELECT number FROM tenant.seen ORDER BY 1") == [1, 2]
+
+
 def run_three_workers(service, handle, url=None):
     """Send numbers until each worker has handled several, and return how many were sent."""
     handled = [set(), set(), set()]

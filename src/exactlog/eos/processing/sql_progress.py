@@ -22,6 +22,7 @@ from exactlog.eos.processing.settings import Job
 from exactlog.sql.database import Database
 from exactlog.sql.errors import LockTimeoutError, SerializationError
 from exactlog.sql.failures import translating_errors
+from exactlog.sql.isolation import in_original_scope
 from exactlog.sql.state_table import TABLE, StateTable
 
 _logger = logging.getLogger("exactlog.eos")
@@ -93,9 +94,10 @@ class SqlProgress:
                 raise restart(f"its positions in {self.label} have changed", PositionsChangedError)
             yield changes
             rows = {each: encode_progress(progress) for each, progress in changes.items()}
-            for partition, row in rows.items():
-                if row != self._rows[partition]:
-                    self._table.put(_key(partition), row)
+            with in_original_scope(self._database):
+                for partition, row in rows.items():
+                    if row != self._rows[partition]:
+                        table.put(_key(partition), row)
         self._rows |= rows
         self._progress |= changes
         self._outdated -= changes.keys()

@@ -36,6 +36,7 @@ from exactlog.journal.stores.errors import StoreAccessError
 from exactlog.sql.database import Database
 from exactlog.sql.errors import LockTimeoutError, SerializationError
 from exactlog.sql.failures import REPEATS_MAX, blaming_handler, check_in_transaction, translating_errors
+from exactlog.sql.isolation import in_original_scope
 from exactlog.sql.state_table import MARKER_PREFIX, TABLE, StateTable
 
 _log = logging.getLogger(__name__)
@@ -240,10 +241,11 @@ class SqlTarget:
         if self._reset is not None:
             with self._database.lent() as connection, blaming_handler(self._database):
                 self._finish(self._reset(connection))
+        with in_original_scope(self._database):
             if not self._state.exists():  # `reset` may drop all tables of a MetaData that includes ours
                 self._state.create()
-        self._state.clear()
-        self._state.put(HEADER_KEY, encode_entry(header))
+            self._state.clear()
+            self._state.put(HEADER_KEY, encode_entry(header))
 
     def _commit(
         self,
@@ -258,8 +260,9 @@ class SqlTarget:
             if self._state.get_in_batch(key) != expected:
                 raise Fenced(f"another worker has moved the position of projection {self._name}")
             entries = encode_progress(partition, self._with_handlers(apply), set_aside)
-            for entry in entries.items():
-                self._state.put(*entry)
+            with in_original_scope(database):
+                for entry in entries.items():
+                    self._state.put(*entry)
         return entries[key]
 
     def _with_handlers(self, apply: Callable[[Call], Result]) -> Result:
