@@ -16,7 +16,7 @@ OWN_OPTION: Final = "exactlog_database"
 
 _WRITE: Final = re.compile(r"\s*(INSERT|UPDATE|DELETE|MERGE|REPLACE)\b", re.IGNORECASE)
 _READ: Final = re.compile(r"\bSELECT\b", re.IGNORECASE)
-_REMEDY: Final = "use Session(db), or pass bind=db to your sessionmaker's call"
+_REMEDY: Final = "use Session(db), or pass bind=db to the call of a sessionmaker that has no `binds`"
 _WRITES_ELSEWHERE: Final = (
     "a handler writes through a connection of its own, so the write is applied again if the batch is repeated; "
     f"{_REMEDY}"

@@ -40,6 +40,7 @@ def translating_errors(database: Database, *, owner: str, table: str) -> Iterato
     except BaseException as error:
         is_temporary = isinstance(error, Exception) and database.is_outage(error)
         failure = database.guard.failure
+        cause = getattr(error, "orig", None) or error  # SQLAlchemy's message adds the parameters, such as the output
         if isinstance(failure, SerializationError) and database.guard.isolation_level in SNAPSHOT_LEVELS:
             database.guard.reset()  # conflicts are routine there, and a new session's slow start would cause the next
         else:
@@ -47,14 +48,14 @@ def translating_errors(database: Database, *, owner: str, table: str) -> Iterato
         if failure is not None and failure is not error and isinstance(error, Exception):
             raise failure from error
         if is_busy(error) and database.guard.lock_wait_ms_max is not None:
-            raise LockTimeoutError(database.label, getattr(error, "orig", error)) from error
+            raise LockTimeoutError(database.label, cause) from error
         if database.sqlstate(error) in {*CONFLICTS, LOCK_NOT_AVAILABLE}:
-            raise ContentionError(f"{database.label}: {error}", hint="check what locks the handler's tables") from error
+            raise ContentionError(f"{database.label}: {cause}", hint="check what locks the handler's tables") from error
         if is_temporary:
-            raise Retriable(f"{database.label}: {error}", hint="check that the database is available") from error
+            raise Retriable(f"{database.label}: {cause}", hint="check that the database is available") from error
         if isinstance(error, database.error):
             raise (StoreAccessError if database.is_denied(error) else StoreRejectedError)(
-                f"{owner} cannot use {database.label}: {error}",
+                f"{owner} cannot use {database.label}: {cause}",
                 hint=f"check the URL, and the right to create, read and write the handler's tables and {table}",
             ) from error
         raise

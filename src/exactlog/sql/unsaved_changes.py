@@ -21,8 +21,9 @@ UNSAVED: Final = (
     "use `with Session(db) as session, session.begin():`"
 )
 _ONLY_FLUSHED: Final = (
-    "a handler's Session flushed changes and was neither committed nor rolled back, so they can commit with the "
-    "batch; call session.commit() to keep them, or roll back a session.begin_nested() to discard them"
+    "a handler's Session flushed changes and was neither committed nor rolled back, so they commit with the batch, or "
+    "are lost if the Session ran in a savepoint; call session.commit() to keep them, or roll back a "
+    "session.begin_nested() to discard them"
 )
 
 _sessions: Final[dict[object, dict[Session, bool]]] = {}
