@@ -232,6 +232,18 @@ def test_rejected_login_stops_the_worker(service, wrong):
 
 
 @on(POSTGRES)
+def test_worker_that_starts_in_an_outage_waits(service, postgresql, warnings):
+    service.send([1])
+    postgresql.stop()
+    try:
+        service.start()
+        wait_until(lambda: warnings("wait"))
+    finally:
+        postgresql.start()
+    service.wait_for([1])
+
+
+@on(POSTGRES)
 @pytest.mark.parametrize("habit", [catch, wrap])
 def test_lost_connection_blames_nothing(service, habit):
     def handle(number, db):

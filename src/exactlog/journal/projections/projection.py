@@ -153,7 +153,7 @@ class Projection:
                 skipped by an earlier worker although this one handles its class.
             CursorMismatch: the topic was recreated or restored, or the positions were lost and there is no `reset`.
             HeadLost: records were deleted before they were applied.
-            Retriable: the database is unreachable at the start. With `follow`, later outages are waited out.
+            Retriable: without `follow`, an outage has lasted for `no_progress_ms`. With it, outages are waited out.
         """
         check_flags(follow=follow, accept_loss=accept_loss)
         working = asyncio.create_task(self._work(is_followed=follow, accepts_loss=accept_loss))
@@ -281,7 +281,7 @@ class Projection:
         parts = self._parts
         async with self._target() as target, parts.topics.ids.connect() as client:
             if isinstance(target, SqlTarget):
-                await target.connect_worker()
+                target.assign_to_worker()
             worker = Worker(
                 parts,
                 client,

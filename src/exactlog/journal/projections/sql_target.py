@@ -56,11 +56,9 @@ class SqlTarget:
         self._state = StateTable(database, table=TABLE, name=name)
         self._last_timeout: LockTimeoutError | None = None
 
-    async def connect_worker(self) -> None:
-        """Limit the waits for locks, and connect, so that a wrong URL fails now instead of looking like an outage."""
+    def assign_to_worker(self) -> None:
+        """See `Guard.assign_to_worker`."""
         self._database.guard.assign_to_worker(f"projection {self._name}", _log)
-        with suppress(LockTimeoutError):  # the worker reports it if it lasts
-            await self._run(self._state.exists)
 
     async def open(self, new: Header, update: Callable[[Header], Header]) -> None:
         """See `Target`."""
