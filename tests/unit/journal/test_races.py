@@ -372,3 +372,23 @@ async def test_manual_snapshot_fails_if_its_state_was_loaded_before_a_purge(jour
 
     with pytest.raises(JournalInputError):
         await journal.snapshot(entity.state, seq_nr=2)
+
+
+# --- copies -----------------------------------------------------------------------------------------------------------
+
+
+async def test_copy_has_no_rejected_append_if_a_purge_is_replicated_during_it(others, store, topic):
+    await purge_after_a_rejected_append(others, topic)
+    await trim(others, topic, before=1)
+    list_ids = store.ids
+
+    async def ids_after_replication(name):
+        if name == topic:
+            await replicate(others, topic)
+        async for key_id in list_ids(name):
+            yield key_id
+
+    store.ids = ids_after_replication
+    await others.copy(topic, f"copy-of-{topic}")
+
+    assert await events_of(others[f"copy-of-{topic}", ID]) == []

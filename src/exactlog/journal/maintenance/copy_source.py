@@ -40,15 +40,21 @@ class CopySource:
 
     async def prepare(self) -> None:
         """Read the store's progress. Raises `HeadLost`, and the error of `check_unchanged`."""
-        store = self._parts.store
+        # A purge after a pointer can remove a head row. The writers are stopped, so the pointers come to rest.
+        while (ends := await self._read_replicated_ends()) != self._replicated_ends:
+            self._replicated_ends = ends
+            self._heads = await stored_heads(self._parts.store, self._topic)
+            await self.check_unchanged()
+
+    async def _read_replicated_ends(self) -> dict[TopicPartition, int]:
+        ends = {}
         for topic_partition, history in self._histories.items():
-            pointer = await store.pointer(topic_partition)
+            pointer = await self._parts.store.pointer(topic_partition)
             end = 0 if pointer is None else pointer.offset + 1
             if end < history.intact_from:
                 raise head_lost(topic_partition, end, history.intact_start)
-            self._replicated_ends[topic_partition] = end
-        self._heads = await stored_heads(store, self._topic)  # after the pointers, so that they are at least as new
-        await self.check_unchanged()
+            ends[topic_partition] = min(end, history.end_offset)  # readers may still write marks
+        return ends
 
     async def check_unchanged(self) -> None:
         """Raise `Retriable` if the topic has an open transaction, or actions that the copy lacks."""
