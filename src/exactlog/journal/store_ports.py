@@ -251,6 +251,14 @@ class RisingSettings(Protocol):
 
 
 @runtime_checkable
+class SwappingSettings(Protocol):
+    """Optional part of an `IdentifiedStore`. Without it, a stalled process can overwrite a newer setting."""
+
+    async def swap_setting(self, key: str, *, old: str, new: str) -> None:
+        """Replace a setting atomically, but only if its value is still `old`."""
+
+
+@runtime_checkable
 class ScrubbableStore(Protocol):
     """Optional part of a store. Without it, `Journal.erase` needs `allow_remnants`."""
 

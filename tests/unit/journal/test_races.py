@@ -1,11 +1,14 @@
 """Each test lets another process act between two facts that a call combines."""
 
+from functools import partial
+
 import pytest
 
 from exactlog.client import TopicPartition
 from exactlog.core.journal.keys import SeqRange, record_id_of
 from exactlog.core.journal.read_plan import OffsetRange
 from exactlog.core.journal.rows import DeleteRows
+from exactlog.core.log.positions import EpochStart, PartitionHistory
 from exactlog.errors import OutcomeUnknownError
 from exactlog.journal import (
     NO_STREAM,
@@ -18,8 +21,10 @@ from exactlog.journal import (
     JournalSettings,
     Retriable,
 )
+from exactlog.journal.log.store_positions import StorePositions, record_snapshot_end
 from exactlog.journal.replication.partition_replicator import ActionApplier
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
+from exactlog.journal.stores.store_url import journal_store
 from tests.unit.journal.interleaving import after_next_call, replicate, trim
 
 NO_POLLING = JournalSettings(pointer_ms=600_000, cache_wait_ms=600_000, remembered_ms=600_000)
@@ -392,3 +397,43 @@ async def test_copy_has_no_rejected_append_if_a_purge_is_replicated_during_it(ot
     await others.copy(topic, f"copy-of-{topic}")
 
     assert await events_of(others[f"copy-of-{topic}", ID]) == []
+
+
+# --- a store's settings -----------------------------------------------------------------------------------------------
+
+
+@pytest.fixture(
+    params=["memory", "sqlite", *(pytest.param(name, marks=pytest.mark.peer) for name in ("postgresql", "cassandra"))]
+)
+async def any_store(request, tmp_path):
+    urls = {
+        "memory": lambda: "memory:",
+        "sqlite": lambda: f"sqlite:///{tmp_path}/store.db",
+        "postgresql": lambda: request.getfixturevalue("postgresql").create_database(),
+        "cassandra": lambda: f"cassandra://127.0.0.1:{request.getfixturevalue('apache_cassandra').port}/races",
+    }
+    async with journal_store(urls[request.param]()) as store:
+        yield store
+
+
+async def test_stalled_process_does_not_overwrite_later_epochs(any_store, topic):
+    epochs = (EpochStart(0, 0), EpochStart(1, 5), EpochStart(2, 9))
+
+    def histories(count):
+        return {0: PartitionHistory(topic_id=None, start_offset=0, end_offset=20, epochs=epochs[:count])}
+
+    await StorePositions(topic, {}).record(any_store, histories(1))
+    positions = await StorePositions.read(any_store, topic)
+
+    after_next_call(any_store, "setting", lambda: positions.record(any_store, histories(3)))
+    await positions.record(any_store, histories(2))
+
+    assert (await StorePositions.read(any_store, topic)).epochs == {0: epochs}
+
+
+async def test_concurrent_snapshots_keep_the_ends_of_both_partitions(any_store, topic):
+    for end in (3, 7):
+        after_next_call(any_store, "setting", partial(record_snapshot_end, any_store, TopicPartition(topic, 1), end))
+        await record_snapshot_end(any_store, TopicPartition(topic, 0), end)
+
+        assert (await StorePositions.read(any_store, topic)).snapshot_ends == {0: end, 1: end}

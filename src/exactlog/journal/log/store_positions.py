@@ -5,7 +5,8 @@ id, and the leader epochs of its partitions. Epochs change rarely, so they are r
 written under a new one reaches the store. A store without settings is checked by its offsets alone.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Self, TypeVar
 
 import msgspec
@@ -25,7 +26,7 @@ from exactlog.core.log.positions import (
 )
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.journal.store_ports import IdentifiedStore, JournalStore, RisingSettings
+from exactlog.journal.store_ports import IdentifiedStore, JournalStore, RisingSettings, SwappingSettings
 from exactlog.journal.stores.event_journal_store_format import (
     APPLIED_END_SETTING,
     EPOCHS_SETTING,
@@ -37,6 +38,7 @@ Value = TypeVar("Value")
 
 Histories = Mapping[int, PartitionHistory]
 """The histories of a topic's partitions, by number."""
+_Epochs = dict[int, tuple[EpochStart, ...]]
 
 
 class StorePositions(Struct, frozen=True):
@@ -69,7 +71,7 @@ class StorePositions(Struct, frozen=True):
         snapshot_ends = await _read_setting(store, SNAPSHOT_ENDS_SETTING.format(topic=topic), dict[int, int])
         partitions = sorted({*range(partition_count), *pointer_ends})
         ends = await all_of(_applied_end(store, TopicPartition(topic, partition)) for partition in partitions)
-        epochs = await _read_setting(store, EPOCHS_SETTING.format(topic=topic), dict[int, tuple[EpochStart, ...]])
+        epochs = await _read_setting(store, EPOCHS_SETTING.format(topic=topic), _Epochs)
         topic_id = await store.setting(TOPIC_ID_SETTING.format(topic=topic))
         return cls(topic, pointer_ends, snapshot_ends, topic_id, epochs, dict(zip(partitions, ends, strict=True)))
 
@@ -103,21 +105,35 @@ class StorePositions(Struct, frozen=True):
         if topic_id is not None and topic_id != self.topic_id:
             recorded = await store.put_setting(TOPIC_ID_SETTING.format(topic=self.topic), topic_id, replace=is_copy)
             StorePositions(self.topic, {}, topic_id=recorded).check(histories)
-        epochs = {} if is_copy else dict(self.epochs)
+        key = EPOCHS_SETTING.format(topic=self.topic)
+        if is_copy:
+            await store.put_setting(key, _encoded(self._with_epochs(histories, {})), replace=True)
+        else:
+            await _update_setting(store, key, _Epochs, partial(self._with_epochs, histories))
+
+    def _with_epochs(self, histories: Histories, stored: _Epochs) -> _Epochs:
+        """Add the log's epochs to the stored ones, unless another process has recorded later ones since `read`."""
+        epochs = dict(stored)
         for partition, history in histories.items():
-            if history.epochs and (partition not in epochs or epochs[partition][-1].epoch != history.epochs[-1].epoch):
+            if not history.epochs:
+                continue
+            recorded = stored[partition][-1].epoch if partition in stored else -1
+            newest = history.epochs[-1].epoch
+            is_unchanged = stored.get(partition) == self.epochs.get(partition)
+            if newest > recorded or (newest < recorded and is_unchanged):
                 epochs[partition] = history.epochs  # the earlier ones show how much a restored log shares
-        if epochs != self.epochs:
-            await _write_setting(store, EPOCHS_SETTING.format(topic=self.topic), epochs)
+        return epochs
 
 
 async def record_snapshot_end(store: JournalStore, topic_partition: TopicPartition, end: int) -> None:
     """Record that a snapshot reflects a partition up to an offset. Call `StorePositions.record` first."""
+    topic, partition = topic_partition
+
+    def raised(ends: dict[int, int]) -> dict[int, int]:
+        return ends | {partition: end} if ends.get(partition, 0) < end else ends
+
     if isinstance(store, IdentifiedStore):
-        key = SNAPSHOT_ENDS_SETTING.format(topic=topic_partition.topic)
-        ends = await _read_setting(store, key, dict[int, int])
-        if ends.get(topic_partition.partition, 0) < end:
-            await _write_setting(store, key, ends | {topic_partition.partition: end})
+        await _update_setting(store, SNAPSHOT_ENDS_SETTING.format(topic=topic), dict[int, int], raised)
 
 
 async def record_applied_end(store: JournalStore, topic_partition: TopicPartition, end: int) -> None:
@@ -155,11 +171,30 @@ def _applied_end_key(topic_partition: TopicPartition) -> str:
 
 
 async def _read_setting(store: IdentifiedStore, key: str, kind: type[Value], *, missing: str = "{}") -> Value:
+    return _decoded(key, await store.setting(key) or missing, kind)
+
+
+async def _update_setting(
+    store: IdentifiedStore, key: str, kind: type[Value], change: Callable[[Value], Value]
+) -> None:
+    """Write until `change` leaves the stored value as it is. A write has no effect if another process was first."""
+    while True:
+        text = await store.setting(key)
+        stored = _decoded(key, text or "{}", kind)
+        if (changed := change(stored)) == stored:
+            return
+        if text is not None and isinstance(store, SwappingSettings):
+            await store.swap_setting(key, old=text, new=_encoded(changed))
+        else:
+            await store.put_setting(key, _encoded(changed), replace=text is not None)
+
+
+def _decoded(key: str, text: str, kind: type[Value]) -> Value:
     try:
-        return msgspec.json.decode(await store.setting(key) or missing, type=kind)
+        return msgspec.json.decode(text, type=kind)
     except msgspec.DecodeError as error:
         raise DecodeError(f"the store's setting {key} is malformed: {error}", hint="use a new store") from error
 
 
-async def _write_setting(store: IdentifiedStore, key: str, value: object) -> None:
-    await store.put_setting(key, msgspec.json.encode(value).decode(), replace=True)
+def _encoded(value: object) -> str:
+    return msgspec.json.encode(value).decode()

@@ -162,6 +162,10 @@ class CassandraJournalStore:
             raise Retriable(f"{self._location}: another process is writing the setting {key}", hint="try again")
         return stored
 
+    async def swap_setting(self, key: str, *, old: str, new: str) -> None:
+        """See `SwappingSettings`."""
+        await self._session.execute(self._tables.bound("swap_setting", new, key, old))
+
     async def raise_setting(self, key: str, value: int) -> None:
         """See `RisingSettings`. The number is also the write's timestamp, so the highest one wins."""
         await self._session.execute(self._tables.bound("put_setting", key, str(value), value))

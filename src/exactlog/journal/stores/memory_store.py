@@ -69,6 +69,11 @@ class MemoryJournalStore:
             self._settings[key] = value
         return self._settings.setdefault(key, value)
 
+    async def swap_setting(self, key: str, *, old: str, new: str) -> None:
+        """See `SwappingSettings`."""
+        if self._settings.get(key) == old:
+            self._settings[key] = new
+
     # --- reading ------------------------------------------------------------------------------------------------------
 
     async def pointer(self, topic_partition: TopicPartition) -> PointerRow | None:

@@ -69,6 +69,10 @@ class SqlJournalStore(ABC):
         """See `IdentifiedStore.put_setting`."""
         return await self._writer.run(lambda connection: tables.put_setting(connection, key, value, replace=replace))
 
+    async def swap_setting(self, key: str, *, old: str, new: str) -> None:
+        """See `SwappingSettings`."""
+        await self._writer.run(lambda connection: tables.swap_setting(connection, key, old=old, new=new))
+
     async def raise_setting(self, key: str, value: int) -> None:
         """See `RisingSettings`."""
         await self._writer.run(lambda connection: tables.raise_setting(connection, key, value))

@@ -208,6 +208,11 @@ def put_setting(connection: SqlConnection, key: str, value: str, *, replace: boo
     return select_setting(connection, key) or value
 
 
+def swap_setting(connection: SqlConnection, key: str, *, old: str, new: str) -> None:
+    """Replace a setting if it still has the old value."""
+    connection.execute("UPDATE setting SET value = ? WHERE key = ? AND value = ?", (new, key, old))
+
+
 def raise_setting(connection: SqlConnection, key: str, value: int) -> None:
     """Set a setting to a number, unless it has a higher one."""
     connection.execute(
