@@ -25,6 +25,7 @@ from exactlog.journal.log.store_positions import StorePositions, record_snapshot
 from exactlog.journal.replication.partition_replicator import ActionApplier
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.stores.store_url import journal_store
+from exactlog.testing import AsyncBroker
 from tests.unit.journal.interleaving import after_next_call, replicate, trim
 
 NO_POLLING = JournalSettings(pointer_ms=600_000, cache_wait_ms=600_000, remembered_ms=600_000)
@@ -437,3 +438,21 @@ async def test_concurrent_snapshots_keep_the_ends_of_both_partitions(any_store, 
         await record_snapshot_end(any_store, TopicPartition(topic, 0), end)
 
         assert (await StorePositions.read(any_store, topic)).snapshot_ends == {0: end, 1: end}
+
+
+async def test_expiry_after_a_restart_records_its_end_under_the_new_epoch(tmp_path, store):
+    async with AsyncBroker(data_dir=tmp_path) as broker:
+        opening = partial(Journals.open, f"kafka://{broker.bootstrap_servers}", store=store)
+        async with opening() as journals:
+            await journals["orders", ID].update(int, add, lambda _: [1], snapshot_every=1)
+
+            async def restart_and_write():
+                await broker.restart()
+                async with opening() as others:
+                    await others["orders", ID].append([2])
+
+            after_next_call(journals.parts.log, "stable_end", restart_and_write)
+            await journals.purge_expired(["orders"], erase=True)
+
+        async with opening() as journals:
+            assert await events_of(journals["orders", ID]) == [1, 2]

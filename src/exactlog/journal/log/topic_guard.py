@@ -110,6 +110,7 @@ class TopicGuard:
 
     async def bind_store(self, topic_partition: TopicPartition, end: int) -> None:
         """Record that the store will hold a snapshot of the log up to `end`. Raises `StoreMismatch`."""
+        await self.confirm(topic_partition)  # `end` may come from a leader whose epoch this object has not seen yet
         topic = self._topics[topic_partition.topic]
         if not topic.is_recorded:
             info = topic.info
