@@ -68,7 +68,7 @@ def test_documented_examples_run(tmp_path):
         done = run_page(page, tmp_path, broker)
 
     assert done.returncode == 0, done.stderr
-    assert len(page) == 10
+    assert len(page) == 9
     assert "|1        |0     |" in done.stdout, "a table is shown"
     assert "version-unknown: " in done.stdout
     assert '"is_stopped":false' in done.stdout
