@@ -42,7 +42,7 @@ _DEFAULT_PARAMETERS: Final = {
     # A standby lags, so reads through several connections would not be monotonic.
     "target_session_attrs": ("PGTARGETSESSIONATTRS", "primary"),
 }
-_TABLE: Final = re.compile(rf"\b(FROM|INTO) ({'|'.join(TABLES)})\b")
+_TABLE: Final = re.compile(rf"\b(FROM|INTO|UPDATE) ({'|'.join(TABLES)})\b")
 _PAYLOAD_BYTES: Final = "coalesce(octet_length(payload_txt), 0)::bigint + coalesce(octet_length(payload_bin), 0)"
 _encode: Final = msgspec.json.Encoder().encode
 
