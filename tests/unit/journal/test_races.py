@@ -333,6 +333,26 @@ async def test_repeated_block_keeps_its_result_if_a_purge_follows_the_lookup(jou
     assert await events_of(rival) == [1] * reruns
 
 
+@pytest.mark.parametrize("reruns", [0, 1])
+async def test_block_that_loads_again_forgets_the_key_of_a_purged_journal(journals, others, rival, topic, reruns):
+    async def pay(process):
+        async with process.transaction(idempotency_key="payment") as block:
+            entity = await block.update(process[topic, ID], int, add, lambda _: [1])
+        return entity.state
+
+    async def purge():
+        await rival.purge()
+        await replicate(others, topic)
+        for _ in range(reruns):
+            await pay(others)
+
+    await pay(journals)
+    after_next_call(journals.parts.appender.event_ids, "find_steps", purge)
+
+    assert await pay(journals) == 1
+    assert await events_of(rival) == [1]
+
+
 async def test_replicator_reports_no_loss_of_what_another_has_replicated(journals, journal, others, store, topic):
     await journal.append([1])
     await journal.append([2])

@@ -78,6 +78,8 @@ class Step:
 
     async def look_up(self, parts: Parts, view: JournalView) -> None:
         """Look the key up in the view from which the entity is loaded."""
+        if self.stored:  # the load has started again, because a delete or a purge has overtaken its view
+            self._key.forget(self)
         async with parts.appender.states.lock(self.journal):
             self.stored = await self._key.find(self.journal, view)
         self.is_loaded = True
@@ -133,9 +135,20 @@ class TransactionKey:
         """Return a journal's appends with the key. The caller holds the journal's append lock."""
         stored = await self._parts.appender.event_ids.find_steps(journal, self._hash, view)
         self._stored[journal] = stored
+        self._note(stored)
+        return stored
+
+    def forget(self, step: Step) -> None:
+        """Drop the result of a step's lookup, and keep those of the other steps."""
+        step.stored = []
+        self._found.clear()
+        self._caught.clear()
+        for other in self._steps:
+            self._note(other.stored)
+
+    def _note(self, stored: list[StoredStep]) -> None:
         self._found.update((each.stamp.transaction, each.stamp.plan) for each in stored)
         self._caught.update((each.stamp.transaction, each.caught_errors) for each in stored if each.caught_errors)
-        return stored
 
     async def _find_once(self, journal: JournalKey, view: JournalView) -> list[StoredStep]:
         """Keep an earlier finding. After a purge, a view would lack the key, or have it from a second execution."""
