@@ -10,6 +10,7 @@ from exactlog.cli.errors import (
 from exactlog.cli.exit_codes import ExitCode, exit_code_of
 from exactlog.core.journal.conflict import Conflict
 from exactlog.core.journal.errors import (
+    AlreadyCommitted,
     CursorMismatch,
     EventIdReused,
     Fenced,
@@ -96,6 +97,7 @@ from exactlog.journal.stores.errors import (
         (Conflict(JournalKey("t", "id"), expected=NO_STREAM, actual=3), 4),
         (ForkedJournalError("x"), 4),
         (JournalDeleted("x"), 4),
+        (AlreadyCommitted("x"), 4),
         (Repartitioned("x"), 4),
         (Fenced("x"), 4),
         (NotYetReplicated("x"), 6),
