@@ -158,7 +158,7 @@ soak: ## half an hour of load: memory, descriptors and P99 stay flat (needs Go)
 ROWS_broker := produce consume end-to-end idle-partitions requests startup memory-idle memory-replay memory-share
 ROWS_transactions := txn-many txn-broker txn-capacity txn-commit txn-fake txn-interpreted txn-one txn-workers memory-open cluster-open recovery
 ROWS_pipeline := spark-
-ROWS_journal := saves projection replicate
+ROWS_journal := commands appends saves projection replicate
 ROWS_journal-spark := replicate-spark
 BENCH_ALIASES := broker transactions pipeline wal journal journal-spark http console security backup cluster stalls
 
