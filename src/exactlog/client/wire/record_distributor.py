@@ -94,12 +94,14 @@ class RecordDistributor:
                     topic_partition, indexes, stamped, produce_batch, produced, bytes_max=bytes_max
                 )
 
-        outcomes = await asyncio.gather(
-            *(produce_to(topic_partition, indexes) for topic_partition, indexes in by_partition.items()),
-            return_exceptions=True,
-        )
+        writes = [produce_to(topic_partition, indexes) for topic_partition, indexes in by_partition.items()]
         is_hinted = acknowledged is None and len(records) > 1
-        _raise_first(outcomes, f"at least {len(produced)} of {len(records)} records were appended" if is_hinted else "")
+        if len(writes) == 1 and not is_hinted:  # a task would cost three iterations of the event loop
+            await writes[0]
+        else:
+            outcomes = await asyncio.gather(*writes, return_exceptions=True)
+            progress = f"at least {len(produced)} of {len(records)} records were appended"
+            _raise_first(outcomes, progress if is_hinted else "")
         return tuple(produced[index] for index in range(len(records)))
 
     def _choose(self, topic: TopicMetadata, records: Sequence[NewRecord]) -> list[int]:

@@ -23,6 +23,7 @@ from exactlog.core.record.control_record_format import decode_marker
 from exactlog.core.record.record_format import Record
 from exactlog.journal.log.closing import closing
 from exactlog.journal.log.open_transactions import OpenTransactions
+from exactlog.journal.log.partition_requests import PartitionRequests
 from exactlog.journal.log.store_binding import store_ahead
 from exactlog.journal.log.watchdog import Watchdog
 from exactlog.journal.metrics import JournalMetrics, Spared
@@ -79,6 +80,7 @@ class ActionLog:
         self._partition_counts: dict[str, int] = {}
         self._stalled_at: dict[TopicPartition, int] = {}  # the last stable offset at which a scan last stalled
         self._cache = cache
+        self._requests: dict[TopicPartition, PartitionRequests] = {}
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def partition_of(self, key: JournalKey) -> TopicPartition:
@@ -119,7 +121,7 @@ class ActionLog:
         """
         now_ms = self._clock.now_ms()
         record = encode_action(key, action, timestamp_ms=now_ms)
-        (produced,) = await self._client.produce(key.topic, [record], partition=topic_partition.partition)
+        produced = await self._requests_of(topic_partition).write(record)
         if produced.offset is None:
             raise OutcomeUnknownError(
                 f"{topic_partition}: the broker acknowledged a duplicate record but returned no offset",
@@ -136,7 +138,7 @@ class ActionLog:
 
     async def end(self, topic_partition: TopicPartition) -> int:
         """Return the high watermark, which includes the records of open transactions."""
-        return int((await self._client.list_offsets({topic_partition: LATEST}))[topic_partition].offset or 0)
+        return await self._requests_of(topic_partition).end()
 
     async def stable_end(self, topic_partition: TopicPartition) -> int:
         """Return the last stable offset: every transaction that started before it has ended."""
@@ -208,6 +210,11 @@ class ActionLog:
         async with closing(self._consume(topic_partition, offsets, wait_ms=self._no_progress_ms)) as consumed:
             async for found in consumed:
                 yield found.record
+
+    def _requests_of(self, topic_partition: TopicPartition) -> PartitionRequests:
+        if topic_partition not in self._requests:
+            self._requests[topic_partition] = PartitionRequests(self._client, topic_partition)
+        return self._requests[topic_partition]
 
     def _sources(
         self, topic_partition: TopicPartition, offsets: OffsetRange, key: bytes, indexed: IndexedRange | None
