@@ -33,10 +33,12 @@ class Fields(NamedTuple):
     Attributes:
         names: for each attribute, the JSON names that it is read from. The first is the usual one.
         known: every JSON name that the class accounts for, including its tag field and `__removed_fields__`.
+        usual: the usual JSON name of each attribute.
     """
 
     names: Mapping[str, tuple[str, ...]]
     known: frozenset[str]
+    usual: frozenset[str]
 
 
 def is_model(kind: type) -> bool:
@@ -67,7 +69,7 @@ def fields_of(kind: Any) -> Fields | None:  # noqa: ANN401  pydantic is optional
     else:
         return None
     others += (name for base in kind.__mro__ for name in declared_names(base, "__removed_fields__"))
-    return Fields(names, frozenset(others).union(*names.values()))
+    return Fields(names, frozenset(others).union(*names.values()), frozenset(each[0] for each in names.values()))
 
 
 def check_defaults(event: object, stored: dict[str, Any], *, is_upcast: bool = False) -> None:
@@ -75,6 +77,10 @@ def check_defaults(event: object, stored: dict[str, Any], *, is_upcast: bool = F
 
     `is_upcast` says that `stored` is the result of upcasters.
     """
+    kind: type = event.__class__
+    own = fields_of(kind)
+    if own is not None and stored.keys() >= own.usual and _NESTING.isdisjoint(map(type, stored.values())):
+        return  # no field gets a default, and none has fields of its own
     for _, part, members, fields in _objects(event, stored, ""):
         for name in _factories(part.__class__):
             if members.keys().isdisjoint(fields.names[name]) and _got_varying_default(part, name):

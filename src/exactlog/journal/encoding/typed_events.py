@@ -19,7 +19,7 @@ import inspect
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from types import UnionType
-from typing import Annotated, Any, Protocol, Union, cast, get_args, get_origin
+from typing import Annotated, Any, NamedTuple, Protocol, Union, cast, get_args, get_origin
 
 import msgspec
 
@@ -259,8 +259,7 @@ def _stored_names(kind: type) -> frozenset[str]:
     """Return the names in the JSON object of a class, including its tag field."""
     fields = fields_of(kind)
     assert fields is not None, "it is an event class"
-    usual = (names[0] for names in fields.names.values())
-    return frozenset((_name_of(kind)[0], *usual, *getattr(kind, "model_computed_fields", ())))
+    return frozenset((_name_of(kind)[0], *fields.usual, *getattr(kind, "model_computed_fields", ())))
 
 
 def _with_type(event: Any) -> object:  # noqa: ANN401  any user value
@@ -298,19 +297,33 @@ def _dump_model(model: Any) -> object:  # noqa: ANN401  pydantic is optional
     return model.model_dump(mode="json")
 
 
+class _Form(NamedTuple):
+    """What decoding needs to know of a class. Looking it up for each event would take longer than the conversion."""
+
+    tag_field: str
+    tag: str | int
+    is_tagged: bool
+    is_model: bool
+
+
+@lru_cache(maxsize=1_024)
+def _form_of(kind: type) -> _Form:
+    return _Form(*_name_of(kind), _is_tagged(kind), is_model(kind))
+
+
 def _object_of(kind: type, members: dict[str, object]) -> object:
     """Convert a stored object of any revision. This may change `members`."""
     unset = members.pop(UNSET_FIELD, None)
     revision = members.pop(REVISION_FIELD, 1)
     is_old = revision != revision_of(kind)
-    tag_field, tag = _name_of(kind)
-    members.pop(CLASS_FIELD if CLASS_FIELD in members else tag_field, None)
+    form = _form_of(kind)
+    members.pop(CLASS_FIELD if CLASS_FIELD in members else form.tag_field, None)
     if is_old:
         members, unset = _upcast_object(kind, members, revision, unset)
-    if _is_tagged(kind):
-        members[tag_field] = tag  # it may have been stored under a former name
+    if form.is_tagged:
+        members[form.tag_field] = form.tag  # it may have been stored under a former name
     try:
-        event = _model_of(kind, members) if is_model(kind) else msgspec.convert(members, kind, str_keys=True)
+        event = _model_of(kind, members) if form.is_model else msgspec.convert(members, kind, str_keys=True)
         if unset is not None:
             restore_unset_fields(event, members, msgspec.convert(unset, dict[str, list[str]]))
     except Exception as error:  # the class's own validators run here, and may raise anything
