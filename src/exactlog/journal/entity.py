@@ -113,7 +113,7 @@ async def load_entity(
     """
 
     async def attempt() -> tuple[Entity[Any], Expectation]:
-        view = await parts.views.load(key)
+        view = await parts.appender.view_for_command(key)
         found = view.state
         parts.remember_fold(key, fold)
         if step is not None:

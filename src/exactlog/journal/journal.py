@@ -542,6 +542,7 @@ class Journal:
             await warn_if_displacing(parts, self.key, row, source)
         await parts.topics.bind_store(view.topic_partition, view.end)
         await parts.store.save_snapshot(self.key, row)
+        parts.appender.recent.note_snapshot(self.key)
         await remove_if_overtaken(parts, self.key, row, deleted_to=found.delete_to)
         return row
 

@@ -48,6 +48,7 @@ class OpenJournals:
         self._transactor = Transactor(parts)
 
     async def _close(self) -> None:
+        self.parts.appender.recent.close()
         await self.parts.topics.close()
         await self._transactor.close()
 

@@ -43,7 +43,8 @@ class JournalSettings(Struct, frozen=True, kw_only=True):
         append_attempts_max: how often an append is renumbered and retried when other writers are first.
         conflict_events_max: the most events that a `Conflict` carries.
         journals_remembered_max: the number of journals whose state a writer caches.
-        remembered_ms: how long a cached state is used to number an append.
+        remembered_ms: how long a cached state is used to number an append, or to load an entity without the store.
+        recent_bytes_max: the memory for the events of recently loaded entities. One entity may take a quarter of it.
         replication_factor: the replication factor of topics that the journal creates. None uses the cluster's default.
         transaction_timeout_ms: the broker aborts a transaction after this long.
         abandoned_after_ms: abort another process's transaction once it has blocked this process for this long without
@@ -64,6 +65,7 @@ class JournalSettings(Struct, frozen=True, kw_only=True):
     conflict_events_max: int = 100
     journals_remembered_max: int = 10_000
     remembered_ms: int = 5_000
+    recent_bytes_max: int = 32 * 1024 * 1024
     replication_factor: int | None = None
     transaction_timeout_ms: int = 60_000
     abandoned_after_ms: int | None = 3_000

@@ -50,6 +50,8 @@ RARE_SETTINGS = {
     "remembered_ms": 20,
     "journals_remembered_max": 1,
 }
+RECENT_BYTES = (0, 3_500, 6_000, 20_000, 1 << 20)
+"""The small caches evict journals, and hold only the short ones."""
 COMMANDS = 56
 
 
@@ -64,7 +66,7 @@ class Scenario:
     def __init__(self, world, store, admin):
         self.world = world
         self.topic = "t" if world.store_url is None else uuid4().hex
-        self.names = world.pick("a", "a", "ad", "abd")  # of two partitions, "a" and "b" share one
+        self.names = world.pick("a", "a", "ad", "abd", "abcde")  # of two partitions, "a" and "b" share one
         self.commands = []
         self._store = store
         self._admin = admin
@@ -91,14 +93,19 @@ class Scenario:
                     await background.enter_async_context(world.running(f"replicator {number}", self._replicate()))
                 if world.chance(0.5):
                     await background.enter_async_context(world.running("trimmer", self._trim()))
-                workers = [self._work(*each) for each in enumerate(processes) for _ in range(world.pick(1, 2, 3))]
+                workers = [self._work(*each) for each in enumerate(processes) for _ in range(self._worker_count())]
                 await all_of([*workers, self._restart_broker()])
             world.calm_down()
             await self._read_all(processes)
         Checker(self, {name: await self.log.retained_events(name) for name in self.names}).check()
 
+    def _worker_count(self):
+        """Writes share a request only if three of one process are in one partition at once."""
+        return self.world.pick(1, 2, 3) + len(self.names) // 3 * self.world.pick(0, 3)
+
     def _open_journals(self):
         settings = {name: value for name, value in RARE_SETTINGS.items() if self.world.chance(0.15)}
+        settings["recent_bytes_max"] = self.world.pick(*RECENT_BYTES)
         self.world.step("a process has the settings", settings)
         return Journals.open(self.world.broker.url, store=self._store, settings=JournalSettings(**settings))
 

@@ -13,6 +13,7 @@ _MEMBER = MemberSettings(session_timeout_ms=6_000, rebalance_timeout_ms=2_000, h
 
 def journal_settings(world):
     return JournalSettings(
+        recent_bytes_max=world.pick(3_500, 6_000, 20_000, 2**20),
         barrier=ReadBarrier.MARK if world.chance(0.1) else ReadBarrier.END_OFFSET,
         head_cache=world.chance(0.7),
         pointer_ms=world.pick(100, 1_000),

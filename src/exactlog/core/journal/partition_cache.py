@@ -166,6 +166,13 @@ class PartitionCache:
             return Unknown(entry.reason)
         return Found(replace(entry.summary, end=self._end))
 
+    def covers(self, key_id: str, *, after: int) -> bool:
+        """Return whether the journal's summary reaches back to an offset."""
+        entry = self._entries.get(key_id)
+        if entry is None:
+            return self.start <= after + 1
+        return entry.reason is None and entry.summary.start <= after + 1
+
     def is_untouched(self, key_id: str, *, after: int, before: int) -> bool:
         """Return True if the journal certainly has no action strictly between the two offsets."""
         if after + 1 < self._index.start or before > self.end:

@@ -42,6 +42,7 @@ from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.read.delete_retry import retry_after_delete
 from exactlog.journal.read.reading import EventReader
+from exactlog.journal.read.recent_journals import RecentJournals
 from exactlog.journal.read.view import JournalView, StateAtOffset, ViewLoader
 from exactlog.journal.settings import JournalSettings
 
@@ -155,6 +156,7 @@ class Appender:
         self._codec = codec
         self.event_ids = EventIds(reader, codec)
         self.outcomes = Outcomes(views, reader)
+        self.recent = RecentJournals(views, reader, settings)
         self.states = StateCache(settings.journals_remembered_max)
         views.topics.trims.listeners += [self.states.forget, lambda _: self.event_ids.clear()]
 
@@ -181,9 +183,11 @@ class Appender:
                     self.states.put(key, after)
                 result = await self._result(key, draft, record, before)
                 if result is not None:
-                    if draft.is_idempotent and result.offset == record.offset and after is not None:
+                    if result.offset == record.offset and after is not None:
                         assert after.state is not None, "the append has taken effect"
-                        self.event_ids.add_own(key, rows_of(record), before=before, after=after.state)
+                        self.recent.add_own(record, after.state)
+                        if draft.is_idempotent:
+                            self.event_ids.add_own(key, rows_of(record), before=before, after=after.state)
                     return result
                 self._metrics.renumbered.inc()
                 known = await self.load(key) if after is None else after
@@ -247,6 +251,13 @@ class Appender:
     async def load(self, key: JournalKey) -> StateAtOffset:
         """Load and cache a journal's current state. Raises the errors of `ViewLoader.load`."""
         return self.remember(key, await self._views.load(key))
+
+    async def view_for_command(self, key: JournalKey) -> JournalView:
+        """Return a journal's current view, and keep what its next append and its next load can use."""
+        view = await self.recent.load(key)
+        if view.end:  # the view of a missing topic has no partition
+            self.remember(key, view)
+        return view
 
     def remember(self, key: JournalKey, view: JournalView) -> StateAtOffset:
         """Cache and return the state that a view shows."""

@@ -175,7 +175,7 @@ class DirectCommitter:
                     self._parts.log.note_written(one.known.topic_partition, record)
             # The rest of the batch belongs to other journals.
             known = StateAtOffset(one.known.topic_partition, last_offset, state)
-            committed.append(Validated(one.key, known, one.pending, results, ()))
+            committed.append(Validated(one.key, known, one.pending, results, () if shift else validated.records))
         return committed
 
 

@@ -284,6 +284,8 @@ class Transactor:
     def _on_committed(self, validated: Sequence[Validated]) -> None:
         for one in validated:
             self._appender.states.put(one.key, one.known)
+            for record in one.records:
+                self._appender.recent.add_own(record, one.known.state)
             self._views.topics.seen(one.known.topic_partition, one.known.offset + 1)
             for pending, appended in zip(one.pending, one.results, strict=True):
                 pending.appended = appended

@@ -64,13 +64,21 @@ async def current_snapshots(
     revision: int | None,
     to_seq_nr: int,
     to_timestamp_ms: int | None = None,
+    view: JournalView | None = None,
 ) -> AsyncIterator[StoredSnapshot]:
-    """Yield a journal's snapshots up to an event, newest first, except outdated and unreadable ones."""
+    """Yield a journal's snapshots up to an event, newest first, except outdated and unreadable ones.
+
+    A load passes its `view`, so that the next loads need not query a store that has no snapshot at all.
+    """
+    if view is not None and parts.appender.recent.needs_no_snapshot(key, view):
+        return
     while to_seq_nr >= SEQ_NR_MIN:
         row = await parts.store.latest_snapshot(
             key, record_id=journal.record_id, to_seq_nr=to_seq_nr, to_timestamp_ms=to_timestamp_ms
         )
         if row is None:
+            if view is not None and to_seq_nr == journal.seq_nr:
+                parts.appender.recent.note_no_snapshot(key, view)
             return
         to_seq_nr = row.seq_nr - 1
         try:
@@ -106,17 +114,17 @@ async def replay(
         )
     yield seq_nr, state
     if seq_nr < last:
-        async for row in parts.reader.read_view(key, view, SeqRange(SeqNr(seq_nr + 1), SeqNr(to_seq_nr))):
+        async for row in parts.appender.recent.read_view(key, view, SeqRange(SeqNr(seq_nr + 1), SeqNr(to_seq_nr))):
             event = event_of(key, row, parts.codec, is_strict=True, state=state)
-            if (name := _unlisted_name_of(event, parts.codec)) is not None:
+            if type(event) is dict and (name := _unlisted_name_of(event, parts.codec)) is not None:
                 parts.remember_unlisted(key, name)
             state = fold.evolve(state, event)
-            yield row.seq_nr, state
+            yield row.event.seq_nr, state
 
 
 def _unlisted_name_of(event: object, codec: EventCodec) -> str | None:
     """Return the class name in a `dict` event, unless the program uses no classes at all."""
-    if type(event) is dict and isinstance(codec, TypedEvents) and codec.classes:
+    if isinstance(codec, TypedEvents) and codec.classes:
         return codec.class_name_of(event)
     return None
 
@@ -155,7 +163,7 @@ async def _starting_point(
     initial = fold.initial()
     start: tuple[int, object, tuple[str, ...]] = (0, initial, ())
     foreign: list[StoredSnapshot] = []
-    snapshots = current_snapshots(parts, key, found, revision=fold.revision, to_seq_nr=to_seq_nr)
+    snapshots = current_snapshots(parts, key, found, revision=fold.revision, to_seq_nr=to_seq_nr, view=view)
     async with closing(snapshots):
         async for snapshot, recorded in snapshots:
             state = snapshot.state

@@ -10,10 +10,11 @@
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import Final
 
-from exactlog.core.journal.events import NO_HEADERS
-from exactlog.core.journal.keys import JournalKey
+from exactlog.core.journal.events import NO_HEADERS, Event
+from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey, SeqRange, check_range
 from exactlog.core.journal.new_actions import NewEvent
 from exactlog.core.journal.validation import NAME_BYTES_MAX, check_row_sizes, check_text
 from exactlog.journal.append.appender import Draft
@@ -22,6 +23,8 @@ from exactlog.journal.event_record import EventRecord
 from exactlog.journal.eventsourcing.insert_queue import InsertQueue
 from exactlog.journal.eventsourcing.open_logs import LogReference, TopicUse
 from exactlog.journal.eventsourcing.persistence_errors import persistence_errors
+from exactlog.journal.log.closing import closing as async_closing
+from exactlog.journal.read.delete_retry import retry_after_delete
 
 EVENTS: Final = "events"
 """The purpose of the recorder that stores the aggregates' own events."""
@@ -46,6 +49,7 @@ class RecordedTopic:
         self._use = use
         with persistence_errors():
             share.log.use_topic(name, use)
+        self._appender = share.log.journals.original.parts.appender
         self._row_bytes_max = share.log.journals.original.parts.row_bytes_max
 
     def check_open(self) -> None:
@@ -100,6 +104,24 @@ class RecordedTopic:
             for record in records:
                 if not tags or not record.tags.isdisjoint(tags):
                     found.append(record)
+                if len(found) == limit:
+                    break
+        return found
+
+    def aggregate_events(self, key_id: str, *, first: int, last: int | None, limit: int | None = None) -> list[Event]:
+        """Return up to `limit` events of a range, and keep them for the next load. Raises as `events`."""
+        with persistence_errors():
+            journal = self.journal(key_id)
+            key = journal.original.key
+            wanted = check_range(first, SEQ_NR_MAX if last is None else last)
+            return journal.loop.wait(retry_after_delete(key, partial(self._load, key, wanted, limit)))
+
+    async def _load(self, key: JournalKey, wanted: SeqRange, limit: int | None) -> list[Event]:
+        found: list[Event] = []
+        view = await self._appender.view_for_command(key)
+        async with async_closing(self._appender.recent.read_view(key, view, wanted)) as rows:
+            async for row in rows:
+                found.append(row.event)
                 if len(found) == limit:
                     break
         return found

@@ -26,6 +26,7 @@ from eventsourcing.persistence import (
     TrackingRecorder,
 )
 
+from exactlog.core.journal.events import Event
 from exactlog.core.journal.keys import check_seq_nr
 from exactlog.core.journal.new_actions import NewEvent
 from exactlog.core.journal.payload import BinaryPayload
@@ -100,11 +101,11 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
             return []
         key_id = self._key_id(originator_id)
         if desc:
-            records = self._last_of(key_id, first=first, last=last, limit=limit)
+            events = self._last_of(key_id, first=first, last=last, limit=limit)
         else:
-            records = self.recorded.events(key_id, first=first, last=last, limit=limit)
+            events = self.recorded.aggregate_events(key_id, first=first, last=last, limit=limit)
         with persistence_errors():
-            return [_stored_event(originator_id, record) for record in records]
+            return [_stored_event(originator_id, event) for event in events]
 
     def _insert(self, stored_events: Sequence[StoredEvent], **kwargs: Any) -> list[int]:  # noqa: ANN401
         """Encode an insert in the caller's thread, wait for its group commit, and return its notification ids."""
@@ -141,17 +142,17 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
             raise DataError(f"an aggregate's id must not start with {RESERVED!r}: {key_id}")
         return self._prefix + key_id
 
-    def _last_of(self, key_id: str, *, first: int, last: int | None, limit: int | None) -> list[EventRecord]:
+    def _last_of(self, key_id: str, *, first: int, last: int | None, limit: int | None) -> list[Event]:
         """Return the last events of a range in descending order. Numbers may have gaps, so the window grows."""
         end = self.recorded.last_number(key_id)
         if end is None:
             return []
         upper = end if last is None else min(last, end)
         width = end if limit is None else limit
-        found: list[EventRecord] = []
+        found: list[Event] = []
         while upper >= first and (limit is None or len(found) < limit):
             lower = max(first, upper - width + 1)
-            found.extend(reversed(self.recorded.events(key_id, first=lower, last=upper)))
+            found.extend(reversed(self.recorded.aggregate_events(key_id, first=lower, last=upper)))
             upper = lower - 1
             width *= _LOOK_BACK_GROWTH
         return found[:limit]
@@ -299,12 +300,12 @@ def _chunks(events: Sequence[StoredEvent]) -> list[list[StoredEvent]]:
     return chunks
 
 
-def _stored_event(originator_id: UUID | str, record: EventRecord) -> StoredEvent:
-    if not isinstance(record.event, bytes) or len(record.tags) != 1:
-        raise DecodeError(f"event {record.seq_nr} of {originator_id} was not written by a recorder")
-    (topic,) = record.tags
+def _stored_event(originator_id: UUID | str, event: Event) -> StoredEvent:
+    if not isinstance(event.payload, BinaryPayload) or len(event.tags) != 1:
+        raise DecodeError(f"event {event.seq_nr} of {originator_id} was not written by a recorder")
+    (topic,) = event.tags
     return StoredEvent(
-        originator_id=originator_id, originator_version=record.seq_nr - 1, topic=topic, state=record.event
+        originator_id=originator_id, originator_version=event.seq_nr - 1, topic=topic, state=event.payload.content
     )
 
 

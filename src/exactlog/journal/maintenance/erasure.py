@@ -139,6 +139,7 @@ async def erase_from_store(parts: Parts, topic_partition: TopicPartition, record
     if not isinstance(store, MemoryJournalStore):  # which leaves no files, and often has no replicator
         await _replicate_to(parts, topic_partition, records[-1].offset)
     for record in records:
+        parts.appender.recent.discard(record.key)
         await _delete_snapshots(parts, record)
     await erase_from_sources(parts, topic_partition.topic, [record.key.id for record in records])
     if isinstance(store, ScrubbableStore):

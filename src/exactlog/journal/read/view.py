@@ -84,6 +84,13 @@ class JournalView(Struct, frozen=True):
         return self.summary.state_after(self.before)
 
     @property
+    def changed_at(self) -> int:
+        """An offset after which nothing in the view has changed the journal."""
+        if (unreplicated := self.summary.last_offset) is not None:
+            return unreplicated
+        return self.stored.offset if self.stored.head is None else self.stored.head.offset
+
+    @property
     def before(self) -> JournalState | None:
         """The journal's state in the store."""
         return _state(self.stored.head)
@@ -170,8 +177,10 @@ class ViewLoader:
                 return await self._stored(key, topic_partition)
         return await self.stored(key)
 
-    async def load(self, key: JournalKey) -> JournalView:
+    async def load(self, key: JournalKey, earlier: StoredState | None = None) -> JournalView:
         """Return the journal's current view. It is empty if the topic does not exist.
+
+        `earlier` is from an earlier view. If the head cache still covers the log after it, the store is not read.
 
         Raises:
             HeadLost: unreplicated records were deleted from the log.
@@ -183,6 +192,8 @@ class ViewLoader:
         if not await self.topics.exists(key.topic):
             return _empty_view(key)
         topic_partition = await self._log.partition_of(key)
+        if earlier is not None and (view := await self._load_since(key, earlier)) is not None:
+            return view
         return await self.despite_trims(topic_partition, partial(self._load_once, key, topic_partition))
 
     async def despite_trims(self, topic_partition: TopicPartition, read: Callable[[], Awaitable[Result]]) -> Result:
@@ -290,6 +301,20 @@ class ViewLoader:
             raise
 
     # --- loading a view -----------------------------------------------------------------------------------------------
+
+    async def _load_since(self, key: JournalKey, stored: StoredState) -> JournalView | None:
+        """A load already reads the store before its barrier has ended, and it makes no difference how long before."""
+        topic_partition = stored.topic_partition
+        cache = None if self._cache is None else self._cache.cached(topic_partition)
+        if cache is None or not cache.covers(key.id, after=stored.offset):
+            return None
+        seen_end = self.topics.seen_end(topic_partition)
+        end = await self.barrier(key, topic_partition)
+        try:
+            await self.topics.confirm(topic_partition, end, start=stored.offset + 1, seen_end=seen_end)
+        except HeadLost:  # the store may have those records by now
+            return None
+        return await self._without_scan(stored, key, end=end)
 
     async def _load_once(self, key: JournalKey, topic_partition: TopicPartition) -> JournalView:
         is_marked, seen_end = asyncio.Event(), self.topics.seen_end(topic_partition)
