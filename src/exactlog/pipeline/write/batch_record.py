@@ -154,6 +154,8 @@ def next_record(
     if not batch.is_micro_batch:
         runs = with_version(previous.runs, newest=previous.version, version=batch.version, has_rows=has_rows)
         metadata = replace(metadata, v=4, runs=runs)
+    if any(each.startswith(OF_ROWS) for each in recent.values()):
+        metadata = replace(metadata, v=5)
     while len(encoded := msgspec.json.encode(metadata)) > METADATA_LENGTH_MAX and len(metadata.runs) > 1:
         metadata = replace(metadata, runs=metadata.runs[:-1])
     return max(previous.version, batch.version) + 1, encoded.decode()
