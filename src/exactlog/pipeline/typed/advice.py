@@ -4,7 +4,7 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
-from exactlog.pipeline.typed.cells import COMMA_NUMBER, POINT_NUMBER
+from exactlog.pipeline.typed.cells import COMMA_NUMBER, POINT_NUMBER, CellRules, iso_time
 from exactlog.pipeline.typed.notations import DAY, Notation, day_patterns, fitting, shown_by
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 
@@ -13,6 +13,9 @@ EXAMPLE_LENGTH_MAX: Final = 200
 _NULL_MARKERS: Final = frozenset({"na", "n/a", "#n/a", "nan", "null", "none", "nil", "\\n", "-", "--", "?", "."})
 _AMOUNT: Final = re.compile(r"-?[$€£¥] ?-?[0-9][0-9.,]*|-?[0-9][0-9.,]*\s?[$€£¥%]")
 _ISO_DAY: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}([T ].*)?")
+_DAY_AND_CLOCK: Final = re.compile(
+    r"(?P<day>.+?)(?P<gap>,? )[0-9]{1,2}:[0-9]{2}(?P<seconds>:[0-9]{2})?(?P<half>\s[AP]M)?", re.IGNORECASE
+)
 _EPOCH_FORMATS: Final = {10: "epoch-seconds", 13: "epoch-millis", 16: "epoch-micros", 19: "epoch-nanos"}
 _COMMA_FLAGS: Final = {Notation.DECIMAL_COMMA: "--decimal-comma", Notation.DECIMAL_POINT: "--thousands-comma"}
 
@@ -66,6 +69,8 @@ def advise_cell(text: str, value_format: ValueFormat, *, is_time: bool) -> str |
         return _advise_null(text)
     if is_time and text.isdigit() and len(text) in _EPOCH_FORMATS:
         return f"if it counts from 1970, pass --timestamp-format {_EPOCH_FORMATS[len(text)]}"
+    if is_time and value_format.timestamp_format is None and (patterns := _time_patterns(text)):
+        return "if that is a date, pass " + " or ".join(f"--timestamp-format '{each}'" for each in patterns)
     return _advise_notation([text], value_format, ())
 
 
@@ -73,6 +78,17 @@ def shortened(text: str) -> str:
     """Cut a value to a length that suits a message, and escape the characters that a terminal would act on."""
     cut = text if len(text) <= EXAMPLE_LENGTH_MAX else text[:EXAMPLE_LENGTH_MAX] + "..."
     return "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in cut)
+
+
+def _time_patterns(text: str) -> list[str]:
+    """Return the patterns of a time that is not ISO 8601, including spellings that a load does not infer."""
+    parts = _DAY_AND_CLOCK.fullmatch(text)
+    if parts is None or iso_time(text) is not None:
+        return []
+    minutes = "mm:ss" if parts["seconds"] else "mm"
+    clock = f"hh:{minutes} a" if parts["half"] else f"HH:{minutes}"
+    patterns = [f"{day}{parts['gap']}{clock}" for day in day_patterns([parts["day"]], ()) if ":" not in day]
+    return [each for each in patterns if CellRules(ValueFormat(timestamp_format=each)).by_pattern(text)]
 
 
 def _advise_null(marker: str) -> str:

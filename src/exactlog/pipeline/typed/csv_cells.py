@@ -27,6 +27,7 @@ from exactlog.pipeline.typed.notations import (
     shown_by,
     with_proven,
 )
+from exactlog.pipeline.typed.record_times import earlier_reading
 from exactlog.pipeline.typed.shapes import Shape, merge
 from exactlog.pipeline.typed.text_columns import nullified, text_set, translated
 from exactlog.pipeline.typed.time_columns import may_be_time, plain_times
@@ -68,6 +69,7 @@ class CsvTypes:
         self._forms: dict[str, dict[object, str]] = {}  # One cell of each form, from the whole file.
         self._shown: set[Notation] = set()
         self._ambiguous: dict[str, list[str]] = {}
+        self._repeated_time: str | None = None  # A converted cell that a clock change repeats.
 
     @property
     def is_typed(self) -> bool:
@@ -139,7 +141,15 @@ class CsvTypes:
         return declare({name: kind for name, kind in self._kinds.items() if kind in _TIME_TYPES})
 
     def advice(self) -> Iterator[str]:
-        """Yield a line for each column that stayed text although it looks like numbers or dates."""
+        """Yield a line for each column that stayed text although it looks like numbers or dates.
+
+        One more line reports the times that got the earlier of two readings.
+        """
+        if self._repeated_time is not None:
+            yield (
+                f"cells such as {self._repeated_time!r} occur twice in {self._format.time_zone}, "
+                "so their values have the earlier time"
+            )
         for name, texts in self._ambiguous.items():
             example = next(text for text in texts if "." in text)
             yield (
@@ -191,7 +201,7 @@ class CsvTypes:
         if self._has_times and may_be_time(cell, self._rules) and (kind := time_shape(cell, self._rules)):
             try:
                 self._iso_text(cell, kind)
-            except MISFITS:  # such as a time that a clock change repeats
+            except MISFITS:  # such as a time that a clock change skips
                 return _TEXT
             return kind
         if self._has_numbers and self._number(cell) is not None:
@@ -219,7 +229,12 @@ class CsvTypes:
             return None
         if kind == _NUMBER:
             return self._number(cell)
-        return cell.strip().lower() if kind == _BOOLEAN else self._iso_text(cell, kind)
+        if kind == _BOOLEAN:
+            return cell.strip().lower()
+        text, is_repeated = self._iso_text(cell, kind)
+        if is_repeated:
+            self._repeated_time = min(cell, self._repeated_time or cell)
+        return text
 
     def _number(self, cell: str) -> str | None:
         if not self._format.decimal_comma and _JSON_NUMBER.fullmatch(cell):
@@ -227,5 +242,12 @@ class CsvTypes:
         text = None if _NOT_IN_NUMBERS.search(cell) else number_in_text(cell, self._rules)
         return None if text is None else text if _JSON_NUMBER.fullmatch(text) else str(Decimal(text))
 
-    def _as_iso(self, cell: str, kind: str) -> str:
-        return str(self._times[kind](cell)).replace(" ", "T").replace("+00:00", "Z")
+    def _as_iso(self, cell: str, kind: str) -> tuple[str, bool]:
+        """Return a time in ISO 8601, and whether a clock change repeats it. Raises one of `MISFITS`."""
+        try:
+            time, is_repeated = self._times[kind](cell), False
+        except MISFITS:
+            time, is_repeated = earlier_reading(cell, self._format), True
+            if time is None:
+                raise
+        return str(time).replace(" ", "T").replace("+00:00", "Z"), is_repeated

@@ -54,6 +54,14 @@ def lacks_zone(column: pa.Array) -> bool:
     return bool(pc.and_not(pc.match_substring(column, ":"), pc.match_substring_regex(column, _ZONE_SUFFIX)).true_count)
 
 
+def earlier_reading(text: str, value_format: ValueFormat) -> datetime | None:
+    """Return the first occurrence of a local time that a clock change repeats, or None for any other text."""
+    readings = _at_clock_change(text, value_format)
+    if readings is None or readings[0] > readings[1]:  # The readings of a skipped time are in reverse order.
+        return None
+    return readings[0]
+
+
 def _times(column: pa.Array, value_format: ValueFormat) -> pa.TimestampArray:
     """Return each cell's time, or NULL if it has none."""
     if pa.types.is_date(column.type):
@@ -70,11 +78,10 @@ def _times(column: pa.Array, value_format: ValueFormat) -> pa.TimestampArray:
             if unit_ns and text not in value_format.nulls and POINT_NUMBER.fullmatch(text.strip()):
                 return _after_epoch(Decimal(text) * unit_ns)
             return convert(text)
-        readings = _at_clock_change(text, value_format)
-        if readings is None or readings[0] > readings[1]:  # The readings of a skipped time are in reverse order.
-            return None
-        repeated.append(text)
-        return readings[0]
+        earlier = earlier_reading(text, value_format)
+        if earlier is not None:
+            repeated.append(text)
+        return earlier
 
     cells = column.cast(pa.string()).dictionary_encode()
     is_marker = pc.is_in(cells.dictionary, options=text_set(value_format.nulls))

@@ -1,6 +1,7 @@
 """A load that runs again and again: new options, changed and unfinished files, event times and retention."""
 
 import json
+import re
 from datetime import UTC, date, datetime
 
 import pyarrow as pa
@@ -267,3 +268,35 @@ def test_repeated_hour_is_loaded_with_a_warning_and_a_skipped_hour_is_named(land
 
     landing.put("b.csv", "id,at\n1,2024-03-31 02:30:00\n")
     assert "summer time" in landing.load(*options)["message"]
+
+
+@pytest.mark.parametrize("options", [[], ["--timestamp-field=at"]])
+def test_repeated_hour_keeps_the_type_of_its_column(landing, options):
+    landing.put("a.csv", "id,at\n1,27.10.2024 02:30\n2,27.10.2024 12:00\n")
+
+    landing.load("--timestamp-format=dd.MM.yyyy HH:mm", "--time-zone=Europe/Berlin", *options)
+
+    assert [row["at"] for row in landing.values()] == ["2024-10-27T00:30:00Z", "2024-10-27T11:00:00Z"]
+    assert "'27.10.2024 02:30' occur twice" in landing.messages
+
+
+def test_skipped_hour_leaves_its_column_as_text(landing):
+    landing.put("a.csv", "id,at\n1,2024-10-27 02:30\n2,2024-03-31 02:30\n")
+
+    landing.load("--time-zone=Europe/Berlin")
+
+    assert [row["at"] for row in landing.values()] == ["2024-10-27 02:30", "2024-03-31 02:30"]
+    assert "occur twice" not in landing.messages
+
+
+@pytest.mark.parametrize(
+    ("cell", "hour"),
+    [("2024-01-15 8:30:00", 8), ("1/15/24 8:30 PM", 20), ("1/15/2024, 12:30:00\u202fAM", 0), ("15.01.2024, 08:30", 8)],
+)
+def test_hint_for_a_spreadsheet_time_names_a_pattern_that_loads_it(landing, cell, hour):
+    landing.put("a.csv", f'id,at\n1,"{cell}"\n')
+
+    (pattern,) = re.findall(r"--timestamp-format '(.*?)'", landing.load("--timestamp-field=at")["hint"])
+
+    assert landing.load("--timestamp-field=at", "--timestamp-format", pattern) == 1
+    assert times_in(landing) == [MORNING.replace(hour=hour)]
