@@ -1,8 +1,15 @@
 """Real Spark streams that use batch reads of a lookup topic."""
 
-import pytest
+import json
 
+import pytest
+from confluent_kafka import Producer
+
+from exactlog.pipeline.read.catalog_tables import table_schema
+from exactlog.pipeline.typed.value_schema import ValueSchemaError
 from exactlog.testing import Broker
+from tests.architecture.snippets import USUAL_PORT
+from tests.pipeline.test_spark_page import pieces
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.peer
@@ -40,3 +47,37 @@ def test_lookups_follow_or_stay_fixed_in_each_micro_batch(spark, tmp_path, caplo
     assert seen == [[1, 1, 1, 1, 1, 1], [2, 2, 1, 2, 2, 2]]
     wait_until(lambda: "snapshot of customers" in caplog.text)
     assert caplog.text.count("snapshot of customers") == 1
+
+
+def test_lookup_of_the_guide_has_the_current_row_of_each_key(spark):
+    (example,) = [block.text for block in pieces() if "latest = " in block.text]
+    records = [  # key, item, count, partition, timestamp
+        ("deleted", "deleted", 1, 0, 1),
+        ("deleted", None, None, 0, 2),
+        ("moved", "moved", 1, 0, 3),
+        ("moved", "moved", 2, 1, 4),
+        ("backdated", "backdated", 1, 0, 6),
+        ("backdated", "backdated", 2, 0, 5),
+        (None, "tea", 1, 0, 7),
+        (None, "cup", 1, 0, 8),
+    ]
+    with Broker(config={"log.retention.ms": -1}) as broker:
+        broker.create_topic("counts", partitions=2)
+        producer = Producer(broker.client_config())
+        for key, item, count, partition, timestamp in records:
+            value = item and json.dumps({"item": item, "count": count})
+            producer.produce("counts", value, key, partition=partition, timestamp=timestamp)
+        assert producer.flush(30) == 0
+        names = {"spark": spark, "source": {"bootstrap": broker.bootstrap_servers, "valueSchema": "item STRING"}}
+
+        exec(example.replace(USUAL_PORT, str(broker.port)), names)
+        rows = names["latest"].where("item IS NOT NULL").collect()
+
+    assert sorted(rows) == [("backdated", 2), ("cup", 1), ("moved", 2), ("tea", 1)]
+
+
+def test_inferred_table_of_an_empty_topic_is_rejected_with_the_cause():
+    with Broker() as broker:
+        broker.create_topic("customers")
+        with pytest.raises(ValueSchemaError, match="no records"):
+            table_schema({"option.bootstrap": broker.bootstrap_servers, "option.valueSchema": "infer"})

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from exactlog.pipeline.errors import VIEW_HINT, InvalidOptionError
+from exactlog.pipeline.typed.value_schema import CORRUPT, ValueSchemaError, is_inferred
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
@@ -42,6 +43,11 @@ def table_schema(properties: Mapping[str, str]) -> "StructType":
     _reject_logins(options)
     parsed = parse_read_options(options, is_stream=None)
     columns = pa.schema(parse_fields(default_schema(parsed)))
+    if is_inferred(parsed.value_schema) and CORRUPT not in columns.names:
+        raise ValueSchemaError(
+            "cannot infer the columns of the table, because its topics have no records",
+            hint="Give valueSchema as DDL, or create the table after the first record.",
+        )
     RowLayout(columns, parsed)  # This rejects a table that no query could read.
     schema = from_arrow_schema(columns, prefer_timestamp_ntz=True)
     schema.fields[-1].metadata = {_METADATA_KEY: options}
