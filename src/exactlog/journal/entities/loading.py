@@ -110,7 +110,8 @@ async def replay(
             f"{type(state).__name__} snapshot of the current revision and shape that includes them",
             hint="open the store that has the snapshot, or call copy_snapshots with it, and list the state's class in "
             "events=[...]; after a change to the class or revision, convert latest_snapshot(include_outdated=True) "
-            "and save it again; or pass allow_deleted=True if the state does not depend on the deleted events",
+            "and save it with its seq_nr= and the new revision=; or pass allow_deleted=True if the state does not "
+            "depend on the deleted events",
         )
     yield seq_nr, state
     if seq_nr < last:
