@@ -115,6 +115,7 @@ class Journals(OpenJournals):
                 writer=writer,
                 settings=settings,
                 loses_snapshots=store == "memory:" and not log.startswith("memory:"),
+                replicated_prefixes=tuple(replicate),
             )
             journals = cls(parts, metrics)
             try:

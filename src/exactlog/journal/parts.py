@@ -54,6 +54,7 @@ class Parts(Struct, frozen=True, kw_only=True):
     writer: Writer
     settings: JournalSettings
     loses_snapshots: bool = False  # the store ends with this process, but the log does not
+    replicated_prefixes: tuple[str, ...] = ()  # of the topics that this process replicates into the store
     folds: dict[JournalKey, Fold] = {}  # of the entities that were loaded last, oldest first
     earlier_folds: dict[JournalKey, list[Fold]] = {}  # the other folds that have loaded them, newest first
     unlisted: dict[JournalKey, set[str]] = {}  # the event classes that their loads have lacked, oldest first

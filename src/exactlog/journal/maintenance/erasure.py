@@ -172,7 +172,7 @@ async def _replicate_to(parts: Parts, topic_partition: TopicPartition, offset: i
             last, moved_at = pointer, time.monotonic()
         await asyncio.sleep(_POLL_S)
     topic, partition = topic_partition
-    if last is None:
+    if last is None and not topic.startswith(parts.replicated_prefixes):
         _log.warning(
             "nothing of %s was ever replicated into this store; if the application uses another one, erase there too",
             topic_partition,

@@ -478,3 +478,16 @@ def test_cluster_erases_only_with_allow_remnants_and_keeps_its_members_identical
         stop_and_compare(cluster)
         for data_dir in map(cluster.data_dir, (1, 2, 3)):
             assert {Path(path).relative_to(data_dir).parts[0] for path in files_with(SECRET, data_dir)} == {"cluster"}
+
+
+@pytest.mark.parametrize(("replicate", "warnings"), [([], 1), (["orders"], 1), (["people"], 0)])
+async def test_erasure_warns_of_an_empty_store_unless_its_process_fills_it(
+    tmp_path, monkeypatch, caplog, replicate, warnings
+):
+    monkeypatch.setattr("exactlog.journal.maintenance.erasure.REPLICATOR_IDLE_S", 0)
+    async with Journals.open("memory:", store=f"sqlite:///{tmp_path}/store.db", replicate=replicate) as journals:
+        await journals["people", 7].append(["private"])
+
+        assert await journals["people", 7].erase() == 1
+
+    assert caplog.text.count("was ever replicated") == warnings
