@@ -4,7 +4,7 @@ import asyncio
 import inspect
 import logging
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping, Sequence
-from typing import Generic, TypeVar
+from typing import Generic, TypeVar, cast
 
 from exactlog.client.arguments import check_integer
 from exactlog.client.tasks import stop_task
@@ -20,7 +20,7 @@ from exactlog.core.wal.write_batches import WriteBatch, check_batch
 from exactlog.wal.applier import Applier, Written, check_apply
 from exactlog.wal.entries import CleanResult, OnProgress, RegionStats, TableStats, WalEntry
 from exactlog.wal.log_check import LogCheck
-from exactlog.wal.ports import PayloadCodec, WalBackend
+from exactlog.wal.ports import BytesCodec, PayloadCodec, WalBackend
 from exactlog.wal.region_opening import OpenedRegion
 from exactlog.wal.region_reader import RegionReader, check_batch_size
 from exactlog.wal.region_writer import RegionWriter, closed
@@ -48,6 +48,7 @@ class Region(Generic[Payload]):
         self._topics = topics
         self._meta = opened.meta
         self._codec = codec
+        self._is_raw = type(cast("object", codec)) is BytesCodec
         self._log_check = LogCheck(backend, topics, opened.meta, epoch=opened.epoch)
         self._reader = RegionReader(backend, topics, opened.meta, codec, self._log_check)
         self._replayed_count = opened.replayed_count
@@ -160,16 +161,9 @@ class Region(Generic[Payload]):
     def _encode_all(self, entries: Iterable[Payload]) -> tuple[bytes, ...]:
         if type(entries) is not list:
             _check_is_ordered_collection(entries)
-        return tuple(map(self._encode, entries))
-
-    def _encode(self, entry: Payload) -> bytes:
-        encoded = self._codec.encode(entry)
-        try:
-            return encoded if type(encoded) is bytes else memoryview(encoded).tobytes()
-        except TypeError:
-            raise TypeError(
-                f"an entry must be bytes, not {type(encoded).__name__}; open the WAL with a codec that returns bytes"
-            ) from None
+        # Each result is copied before the next call, because a codec or an iterator may reuse its buffer.
+        encoded = entries if self._is_raw else map(self._codec.encode, entries)
+        return tuple([each if type(each) is bytes else _copy_bytes(each) for each in encoded])
 
     # --- reading ---------------------------------------------------------------------------------------------
 
@@ -410,6 +404,15 @@ class Region(Generic[Payload]):
 
 def _check_table(table: int) -> int:
     return check_integer("table", table, lowest=0, highest=TABLE_MAX)
+
+
+def _copy_bytes(encoded: object) -> bytes:
+    try:
+        return memoryview(cast("bytes", encoded)).tobytes()
+    except TypeError:
+        raise TypeError(
+            f"an entry must be bytes, not {type(encoded).__name__}; open the WAL with a codec that returns bytes"
+        ) from None
 
 
 def _check_is_ordered_collection(entries: object) -> None:

@@ -277,8 +277,7 @@ class RegionOpening:
 
         lists = readable_records(self._backend, topic, plan.start, end, on_damage=on_damage)
         async for records in lists:
-            for record in records:
-                recovery.replay(record.offset, record.key, record.value)
+            recovery.replay_all(records)
         recovery.meta.replay_trim(bounds.start)
         recovery.meta.topic_id = history.topic_id
         return recovery

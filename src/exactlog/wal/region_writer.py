@@ -8,11 +8,10 @@ from functools import partial
 
 from exactlog.core.model.errors import ExactlogError, UnavailableError
 from exactlog.core.wal.errors import RegionClosedError, RegionFenced, WriteOutcomeUnknownError
-from exactlog.core.wal.log_entry_format import LogKey
 from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.core.wal.region_snapshot_format import encode_meta_key, encode_snapshot
 from exactlog.core.wal.region_topics import RegionTopics
-from exactlog.core.wal.write_batches import AssignedGroup, WriteBatch, assign_sequences
+from exactlog.core.wal.write_batches import AssignedGroup, AssignedRun, WriteBatch, assign_sequences, replay_stored
 from exactlog.wal.direct_appender import ChecksLog
 from exactlog.wal.log_check import LogCheck
 from exactlog.wal.ports import (
@@ -61,7 +60,7 @@ class RegionWriter:
         self._meta_end = meta_end  # every snapshot below this offset is known here
         self._must_check_owner = False
         self._lock = asyncio.Lock()
-        self._unsettled: tuple[LogKey, ...] | None = None
+        self._unsettled: Sequence[AssignedRun] | None = None
         self._on_stored: Callable[[], None] | None = None  # of the last write, until it is known to be stored
         if isinstance(writer, ChecksLog):
             writer.check_log_with(self._log_check.verify)
@@ -90,8 +89,8 @@ class RegionWriter:
             assigned = assign_sequences(self._meta, group)
             if assigned.records:
                 self._on_stored = partial(on_stored, assigned)
-                offsets = await self._append(self._topics.data, assigned.records, assigned.keys)
-                self._replay(assigned.keys, offsets)
+                offsets = await self._append(self._topics.data, assigned.records, assigned.runs)
+                self._replay(assigned.runs, offsets)
                 self._on_stored = None
             on_stored(assigned)
 
@@ -122,15 +121,17 @@ class RegionWriter:
 
     # ---------------------------------------------------------------------------------------------------------
 
-    async def _append(self, topic: str, records: Sequence[tuple[bytes, bytes]], keys: tuple[LogKey, ...]) -> list[int]:
+    async def _append(
+        self, topic: str, records: Sequence[tuple[bytes, bytes]], runs: Sequence[AssignedRun]
+    ) -> list[int]:
         try:
-            return await self._append_once(topic, records, keys)
+            return await self._append_once(topic, records, runs)
         except WriterRenewedError:
             await self._settle()
-            return await self._append_once(topic, records, keys)
+            return await self._append_once(topic, records, runs)
 
     async def _append_once(
-        self, topic: str, records: Sequence[tuple[bytes, bytes]], keys: tuple[LogKey, ...]
+        self, topic: str, records: Sequence[tuple[bytes, bytes]], runs: Sequence[AssignedRun]
     ) -> list[int]:
         try:
             return await self._writer.append(topic, records)
@@ -141,10 +142,10 @@ class RegionWriter:
             self.is_fenced = True
             raise self._fenced() from error
         except AppendUnsettledError as error:
-            self._unsettled = keys
+            self._unsettled = runs
             return await self._settle_immediately(error)
         except asyncio.CancelledError:
-            self._unsettled = keys
+            self._unsettled = runs
             raise
 
     async def _settle_immediately(self, unsettled: AppendUnsettledError) -> list[int]:
@@ -167,17 +168,17 @@ class RegionWriter:
         if self.is_closed:  # a write that was resolved now would be applied, and replayed by the next owner too
             raise closed(self._topics.region)
         self.check_may_write()
-        keys = self._unsettled
-        if keys is not None:
+        runs = self._unsettled
+        if runs is not None:
             try:
                 offsets = await self._query_outcome()
             except AppendUnsettledError as error:  # the caller's own write has not been sent
                 raise UnavailableError(
                     f"region {self._topics.region} is waiting for the outcome of an earlier write: {error}"
                 ) from error
-            if offsets is not None and keys:
-                self._replay(keys, offsets)
-                assert self._on_stored is not None, "only a write has keys"
+            if offsets is not None and runs:
+                self._replay(runs, offsets)
+                assert self._on_stored is not None, "only a write has runs"
                 self._on_stored()
             elif offsets is not None:
                 self._meta_end = offsets[0] + 1
@@ -207,11 +208,10 @@ class RegionWriter:
         self._unsettled = None
         return offsets
 
-    def _replay(self, keys: Sequence[LogKey], offsets: Sequence[int]) -> None:
+    def _replay(self, runs: Sequence[AssignedRun], offsets: Sequence[int]) -> None:
         self._check_is_same_log(offsets[0])
-        for key, offset in zip(keys, offsets, strict=True):
-            self._meta.replay(key.table, key.sequence, offset)
-        self.replayed_since += len(keys)
+        replay_stored(self._meta, runs, offsets)
+        self.replayed_since += len(offsets)
         self._log_check.note_write()
 
     def _check_is_same_log(self, offset: int) -> None:

@@ -1,4 +1,4 @@
-"""The loop that visits every entry of a read. mypyc compiles this module (see `exactlog.compiled`)."""
+"""The loops that visit every entry of a read or a recovery. mypyc compiles this module (see `exactlog.compiled`)."""
 
 from __future__ import annotations
 
@@ -28,6 +28,52 @@ def split_log_record(region: int, offset: int, key: bytes | None, value: bytes |
             return _uint64(key, 9), sequence, value[1:]
     entry = read_log_record(region, offset=offset, key=key, value=value)
     return entry.table, entry.sequence, entry.payload
+
+
+def for_each_run(
+    records: Sequence[KeyedRecord], skipped: set[int], visit: Callable[[int, bytes | None, bytes | None, int], None]
+) -> None:
+    """Split records into runs, and call `visit(offset, key, value, count)` with the first record of each.
+
+    `visit` must validate that record. If it is an entry, the rest of its run are the table's next entries, at the next
+    offsets. A record at a skipped offset is a run of its own.
+    """
+    position = 0
+    while position < len(records):
+        first = records[position]
+        count = _run_length(records, position, skipped)
+        visit(first.offset, first.key, first.value, count)
+        position += count
+
+
+def _run_length(records: Sequence[KeyedRecord], start: int, skipped: set[int]) -> int:
+    key = records[start].key
+    offset = records[start].offset
+    if key is None or len(key) != _KEY_BYTES or offset in skipped:
+        return 1
+    prefix = key[:_LOWEST_BYTE]
+    lowest = key[_LOWEST_BYTE]
+    count_max = len(records) - start
+    for count in range(1, count_max):
+        record = records[start + count]
+        if record.offset != offset + count or (len(skipped) > 0 and offset + count in skipped):
+            return count
+        value = record.value
+        if value is None or not _continues_run(record.key, value, prefix, lowest + count):
+            return count
+    return count_max
+
+
+def _continues_run(key: bytes | None, value: bytes, prefix: bytes, lowest: int) -> bool:
+    """Return whether a record is well-formed, and its key has this prefix and this lowest byte of the sequence.
+
+    The keys of a run differ only in that byte, so they are not decoded. A carry ends the run, because no byte is 256.
+    """
+    if key is None or len(key) != _KEY_BYTES or not key.startswith(prefix):
+        return False
+    if key[_LOWEST_BYTE] != lowest or key[25] != KEY_VERSION:
+        return False
+    return len(value) > 0 and value[0] == VALUE_VERSION
 
 
 def _uint64(key: bytes, start: i64) -> int:
@@ -104,23 +150,15 @@ class EntryScan:
     def _collect_run(
         self, records: Sequence[KeyedRecord], position: int, build: Callable[[int, int, bytes, int], T], found: list[T]
     ) -> int:
-        """Append the successors of the entry before `position`, and return the position after them.
-
-        Their keys differ only in the sequence's lowest byte, so they are not decoded. A carry ends the run.
-        """
+        """Append the successors of the entry before `position`, and return the position after them."""
         prefix = (records[position - 1].key or b"")[:_LOWEST_BYTE]
         table = self._table
         sequence = self._last_seen[table]
         count = len(records)
         while position < count:
             record = records[position]
-            key = record.key
             value = record.value
-            if key is None or len(key) != _KEY_BYTES or not key.startswith(prefix):
-                break
-            if key[_LOWEST_BYTE] != (sequence & 0xFF) + 1 or key[25] != KEY_VERSION:
-                break
-            if value is None or len(value) == 0 or value[0] != VALUE_VERSION:
+            if value is None or not _continues_run(record.key, value, prefix, (sequence & 0xFF) + 1):
                 break
             sequence += 1
             position += 1

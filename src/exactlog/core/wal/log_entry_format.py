@@ -15,6 +15,7 @@ offset  size  type    field
 """
 
 import struct
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -57,6 +58,15 @@ def decode_log_key(data: bytes) -> LogKey:
 def encode_log_value(payload: bytes) -> bytes:
     """Prefix a payload with the format version."""
     return _VALUE_PREFIX + payload
+
+
+def encode_entries(region: int, table: int, first: int, payloads: Sequence[bytes]) -> list[tuple[bytes, bytes]]:
+    """Return the key and value of each of a table's entries, with sequences from `first` on."""
+    pack = KEY.pack
+    return [
+        (pack(LOG_NAMESPACE, region, table, sequence, KEY_VERSION), _VALUE_PREFIX + payload)
+        for sequence, payload in enumerate(payloads, first)
+    ]
 
 
 def decode_log_value(data: bytes) -> bytes:

@@ -1,12 +1,13 @@
 """Recovers a region's metadata from a snapshot and the records after it, and detects lost entries."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
 from exactlog.core.log.positions import PartitionHistory
-from exactlog.core.wal.entry_scan import split_log_record
+from exactlog.core.wal.entry_scan import for_each_run, split_log_record
 from exactlog.core.wal.errors import RegionDataLostError, RegionLogChangedError, UnreadableRecordError
+from exactlog.core.wal.log_records import KeyedRecord
 from exactlog.core.wal.region_meta import RegionMeta, known_losses, recovery_start
 from exactlog.core.wal.region_snapshot_format import RegionSnapshot
 
@@ -62,16 +63,24 @@ class Recovery:
         self._gap_end: int | None = None  # the offset of the last entry that followed a sequence gap
         self.lost = known_losses(self.meta, log_start=self.meta.high_watermark if plan.is_replaced else log_start)
 
-    def replay(self, offset: int, key: bytes | None, value: bytes | None) -> None:
-        """Apply the next record. Raise `UnreadableRecordError` if it is neither an entry nor skipped."""
+    def replay_all(self, records: Sequence[KeyedRecord]) -> None:
+        """Apply the next records, one run at a time. Raises as `replay`."""
+        for_each_run(records, self.meta.skipped_offsets, self.replay)
+
+    def replay(self, offset: int, key: bytes | None, value: bytes | None, count: int = 1) -> None:
+        """Apply the run of `count` records that starts with this one.
+
+        Raises:
+            UnreadableRecordError: the record is neither an entry nor skipped.
+        """
         if offset in self.meta.skipped_offsets:
             self.meta.replay_skip(offset)
             return
         table, sequence, _ = split_log_record(self.meta.region, offset, key, value)
         if self._plan.missing_from is not None or not self.meta.skipped_offsets:
             self._notice_gap(table, sequence, offset)
-        self.meta.replay(table, sequence, offset)
-        self.replayed_count += 1
+        self.meta.replay(table, sequence, offset, count)
+        self.replayed_count += count
 
     def replay_damage(self, offset: int, next_offset: int) -> None:
         """Skip a corrupt range, and record the skip under its first offset."""

@@ -62,19 +62,22 @@ class SequenceOffsets:
         """Return the runs in order."""
         return tuple(map(Run, self._sequences, self._offsets, self._lengths))
 
-    def remember(self, sequence: int, offset: int) -> None:
-        """Add a sequence at this offset. A sequence at or below the last one is ignored."""
+    def remember(self, sequence: int, offset: int, count: int = 1) -> None:
+        """Add a run of `count` sequences from this offset on. Sequences at or below the last one are ignored."""
         if not self._sequences:
-            self._append(sequence, offset, 1)
+            self._append(sequence, offset, count)
             return
         next_sequence = self._sequences[-1] + self._lengths[-1]
         if sequence < next_sequence:
+            known = next_sequence - sequence
+            if known < count:
+                self.remember(next_sequence, offset + known, count - known)
             return
         next_offset = self._offsets[-1] + self._lengths[-1]
         if sequence == next_sequence and offset == next_offset:
-            self._lengths[-1] += 1
+            self._lengths[-1] += count
         else:
-            self._append(sequence, offset, 1)
+            self._append(sequence, offset, count)
 
     def forget_below(self, sequence: int) -> None:
         """Remove all sequences below this one."""

@@ -67,14 +67,15 @@ class TableMeta:
         """The offset of the first unmarked entry, or None if all are marked."""
         return None if self.is_flushed else self.seq_offset_mapping.offset_from(self.latest_mark_deleted)
 
-    def replay(self, sequence: int, offset: int) -> None:
-        """Record an entry at this offset. A repeated sequence changes only the high watermark."""
+    def replay(self, sequence: int, offset: int, count: int = 1) -> None:
+        """Record a run of `count` entries from this offset on. A repeated sequence changes only the high watermark."""
+        marked = max(0, self.latest_mark_deleted - sequence)
         if self.is_dropped:  # its append began before the drop
-            self.replay_mark(sequence + 1)
-        elif sequence >= self.latest_mark_deleted:
-            self.seq_offset_mapping.remember(sequence, offset)
-        self.next_seq_num = max(self.next_seq_num, sequence + 1)
-        self.current_high_watermark = max(self.current_high_watermark, offset + 1)
+            self.replay_mark(sequence + count)
+        elif marked < count:
+            self.seq_offset_mapping.remember(sequence + marked, offset + marked, count - marked)
+        self.next_seq_num = max(self.next_seq_num, sequence + count)
+        self.current_high_watermark = max(self.current_high_watermark, offset + count)
 
     def replay_mark(self, mark: int) -> None:
         """Allow entries below `mark` to be deleted. A mark below the current one is ignored."""

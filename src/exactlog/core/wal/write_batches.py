@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from exactlog.core.wal.errors import EmptyBatchError, EntryTooLargeError, SequenceConflictError, WalError
 from exactlog.core.wal.limits import ENTRY_BYTES_MAX
-from exactlog.core.wal.log_entry_format import LogKey, encode_log_key, encode_log_value
+from exactlog.core.wal.log_entry_format import encode_entries
 from exactlog.core.wal.region_meta import RegionMeta
 
 
@@ -24,7 +24,15 @@ class WriteBatch(Struct, frozen=True):
     @property
     def size_bytes(self) -> int:
         """The total size of the payloads."""
-        return sum(len(payload) for _, payloads in self.tables for payload in payloads)
+        return sum(sum(map(len, payloads)) for _, payloads in self.tables)
+
+
+class AssignedRun(Struct, frozen=True, gc=False):
+    """`count` entries of one table, with sequences from `first` on."""
+
+    table: int
+    first: int
+    count: int
 
 
 class AssignedGroup(Struct, frozen=True):
@@ -32,12 +40,12 @@ class AssignedGroup(Struct, frozen=True):
 
     Attributes:
         results: for each write, its tables' last sequences or the error that rejects it.
-        keys: the identity of each record, in order.
+        runs: the tables and sequences of the records, in order.
         records: the encoded key and value of each record.
     """
 
     results: tuple[dict[int, int] | WalError, ...]
-    keys: tuple[LogKey, ...]
+    runs: tuple[AssignedRun, ...]
     records: tuple[tuple[bytes, bytes], ...]
 
 
@@ -68,7 +76,7 @@ def check_batch(region: int, batch: WriteBatch) -> None:
 def assign_sequences(meta: RegionMeta, group: Sequence[WriteBatch]) -> AssignedGroup:
     """Assign the next sequences to a group of writes, without changing the region's metadata."""
     results: list[dict[int, int] | WalError] = []
-    keys: list[LogKey] = []
+    runs: list[AssignedRun] = []
     records: list[tuple[bytes, bytes]] = []
     next_of: dict[int, int] = {}
     for batch in group:
@@ -79,14 +87,26 @@ def assign_sequences(meta: RegionMeta, group: Sequence[WriteBatch]) -> AssignedG
         last: dict[int, int] = {}
         for table, payloads in batch.tables:
             first = _next_of(meta, next_of, table)
-            for sequence, payload in enumerate(payloads, start=first):
-                key = LogKey(meta.region, table, sequence)
-                keys.append(key)
-                records.append((encode_log_key(key), encode_log_value(payload)))
+            runs.append(AssignedRun(table, first, len(payloads)))
+            records += encode_entries(meta.region, table, first, payloads)
             next_of[table] = first + len(payloads)
             last[table] = next_of[table] - 1
         results.append(last)
-    return AssignedGroup(tuple(results), tuple(keys), tuple(records))
+    return AssignedGroup(tuple(results), tuple(runs), tuple(records))
+
+
+def replay_stored(meta: RegionMeta, runs: Sequence[AssignedRun], offsets: Sequence[int]) -> None:
+    """Record a stored group in the region's metadata. `offsets` has the offset of each record, in ascending order."""
+    start = 0
+    for run in runs:
+        end = start + run.count
+        if offsets[end - 1] - offsets[start] == run.count - 1:
+            meta.replay(run.table, run.first, offsets[start], run.count)
+        else:  # another producer wrote between the batches of the transaction
+            for sequence, offset in enumerate(offsets[start:end], run.first):
+                meta.replay(run.table, sequence, offset)
+        start = end
+    assert start == len(offsets), "each record has one offset"
 
 
 def _next_of(meta: RegionMeta, next_of: dict[int, int], table: int) -> int:
