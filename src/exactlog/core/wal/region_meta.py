@@ -131,7 +131,8 @@ class RegionMeta:
     def replay(self, table: int, sequence: int, offset: int, count: int = 1) -> None:
         """Record a run: `count` entries of one table, with consecutive sequences at consecutive offsets."""
         (self.tables.get(table) or self.tables.setdefault(table, TableMeta(table))).replay(sequence, offset, count)
-        self.high_watermark = max(self.high_watermark, offset + count)
+        if offset + count > self.high_watermark:  # noqa: PLR1730  faster than `max`
+            self.high_watermark = offset + count
 
     def replay_skip(self, offset: int) -> None:
         """Record that the record at this offset is skipped."""

@@ -69,13 +69,17 @@ class TableMeta:
 
     def replay(self, sequence: int, offset: int, count: int = 1) -> None:
         """Record a run of `count` entries from this offset on. A repeated sequence changes only the high watermark."""
-        marked = max(0, self.latest_mark_deleted - sequence)
+        # This avoids `max`, because its calls slow the recovery of tables that alternate with each entry.
+        end = sequence + count
+        first_unmarked = sequence if sequence > self.latest_mark_deleted else self.latest_mark_deleted  # noqa: FURB136
         if self.is_dropped:  # its append began before the drop
-            self.replay_mark(sequence + count)
-        elif marked < count:
-            self.seq_offset_mapping.remember(sequence + marked, offset + marked, count - marked)
-        self.next_seq_num = max(self.next_seq_num, sequence + count)
-        self.current_high_watermark = max(self.current_high_watermark, offset + count)
+            self.replay_mark(end)
+        elif first_unmarked < end:
+            self.seq_offset_mapping.remember(first_unmarked, offset + first_unmarked - sequence, end - first_unmarked)
+        if end > self.next_seq_num:  # noqa: PLR1730
+            self.next_seq_num = end
+        if offset + count > self.current_high_watermark:  # noqa: PLR1730
+            self.current_high_watermark = offset + count
 
     def replay_mark(self, mark: int) -> None:
         """Allow entries below `mark` to be deleted. A mark below the current one is ignored."""
