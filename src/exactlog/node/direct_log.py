@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from exactlog.broker.state.direct_appends import DirectBatch, DirectResult
 from exactlog.client.direct_appends import DirectAppendResult, DirectlyAppended, Outdated
 from exactlog.client.transactions import OutcomeUnknownError
-from exactlog.client.wire.record_distributor import stamp
 from exactlog.core.log.record_rules import record_rules
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError
@@ -70,7 +69,7 @@ class DirectLog:
         topic, partition = topics.by_name(topic_partition.topic), topics.open_partition(*topic_partition)
         if topic is None or partition is None or partition.failure is not None or self._watching.done():
             return None
-        batch = build_batch([stamp(record, now_ms=now_ms) for record in records])
+        batch = build_batch(records, now_ms=now_ms)
         rules = record_rules(topic.config, now_ms_min=now_ms, now_ms_max=now_ms)
         if len(batch) > rules.batch_bytes_max or rules.compression is not None:
             return None

@@ -27,7 +27,6 @@ from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.consumer import WireConsumer
 from exactlog.client.wire.produce_exchange import NOT_APPENDED, detail_of, exchange_produce
 from exactlog.client.wire.producer import IdempotentSession
-from exactlog.client.wire.record_distributor import stamp
 from exactlog.client.wire.rejections import as_error_code, rejection
 from exactlog.client.wire.retries import retry
 from exactlog.core.model.authorization import Operation
@@ -113,10 +112,11 @@ class WireDirectWriter:
         session, now_ms = self._session, time.time_ns() // 1_000_000
         sequence = session.next_sequences[topic_partition]
         batch = build_batch(
-            [stamp(record, now_ms=now_ms) for record in records],
+            records,
             producer_id=session.identity.producer_id,
             producer_epoch=session.identity.producer_epoch,
             base_sequence=sequence,
+            now_ms=now_ms,
         )
         if len(batch) > self._settings.batch_bytes_max:
             return None

@@ -57,6 +57,7 @@ def build_batch(
     is_control: bool = False,
     append_time_ms: TimestampMs | None = None,
     leader_epoch: LeaderEpoch = NO_LEADER_EPOCH,
+    now_ms: int = NO_TIMESTAMP,
 ) -> bytearray:
     """Encode one batch. The result is mutable, so that the broker can patch its header in place.
 
@@ -68,18 +69,20 @@ def build_batch(
         base_sequence: the sequence of the first record.
         append_time_ms: if given, the batch uses LogAppendTime instead of the records' timestamps.
         leader_epoch: the epoch of the leader that appends the batch.
+        now_ms: the timestamp of the records that have none.
 
     Raises:
         ValueError: `records` is empty, or a value does not fit its field.
     """
     if not records:
         raise ValueError("a batch needs at least one record")
-    base_timestamp = records[0].timestamp_ms
-    content = compress(compression, encode_records(records, base_timestamp))
+    timestamps = [now_ms if record.timestamp_ms == NO_TIMESTAMP else record.timestamp_ms for record in records]
+    base_timestamp = timestamps[0]
+    content = compress(compression, encode_records(records, timestamps))
     size_bytes = BATCH_OVERHEAD + len(content)
     bits = LOG_APPEND_TIME_BIT * (append_time_ms is not None)
     bits |= TRANSACTIONAL_BIT * is_transactional | CONTROL_BIT * is_control
-    max_timestamp = max([record.timestamp_ms for record in records]) if append_time_ms is None else append_time_ms
+    max_timestamp = max(timestamps) if append_time_ms is None else append_time_ms
     try:
         head = HEADER.pack(
             base_offset,

@@ -31,11 +31,11 @@ class Encodable(Protocol):
     def timestamp_ms(self) -> Any: ...
 
 
-def encode_records(records: Iterable[Encodable], base_timestamp: Any) -> bytes:
-    """Encode records with offset deltas from 0. Raises as `encode_record`."""
+def encode_records(records: Iterable[Encodable], timestamps: list[Any]) -> bytes:
+    """Encode records with these timestamps, as deltas from the first record. Raises as `encode_record`."""
     return b"".join(
         [
-            encode_record(index, int(record.timestamp_ms - base_timestamp), record.key, record.value, record.headers)
+            encode_record(index, int(timestamps[index] - timestamps[0]), record.key, record.value, record.headers)
             for index, record in enumerate(records)
         ]
     )

@@ -63,3 +63,10 @@ def test_out_of_range_header_value_is_rejected(values):
 def test_timestamp_delta_over_64_bits_is_rejected():
     with pytest.raises(ValueError, match="does not fit"):
         build_batch([NewRecord(b"v", timestamp_ms=-(2**63)), NewRecord(b"w", timestamp_ms=2**63 - 1)])
+
+
+@pytest.mark.parametrize(("given", "stored"), [([-1, 0, 90], [70, 0, 90]), ([50, -1], [50, 70])])
+def test_records_without_a_timestamp_get_the_current_time(given, stored):
+    batch = build_batch([NewRecord(b"v", timestamp_ms=each) for each in given], now_ms=70)
+
+    assert batch == build_batch([NewRecord(b"v", timestamp_ms=each) for each in stored])
