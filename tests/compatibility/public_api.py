@@ -6,6 +6,7 @@
 import enum
 import importlib
 import inspect
+import pkgutil
 
 import click
 
@@ -21,6 +22,8 @@ MODULES = """
     exactlog.testing.history exactlog.testing.journal_store_contract exactlog.testing.pytest_plugin
     exactlog.testing.workload exactlog.testing.workload_wire exactlog.wal exactlog.backup exactlog.errors
 """
+NAMED_IN_GUIDES = ("exactlog.journal.stores.store_url:journal_store",)
+"""Public names in modules that are otherwise internal."""
 STORED_SETTINGS = {
     "dynamic": [key for key in BROKER_CONFIG_KEYS if key.is_dynamic],
     "group": GroupConfig.declared_keys,
@@ -45,6 +48,8 @@ def python_entries():
     def entry(path, value):
         return f"python {path}{signature_of(value) or ''}".replace("Ellipsis", "...")
 
+    for path in NAMED_IN_GUIDES:
+        yield entry(path, pkgutil.resolve_name(path))
     for module in map(importlib.import_module, MODULES.split()):
         defined = [name for name, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__]
         for name in getattr(module, "__all__", [name for name in defined if not name.startswith("_")]):

@@ -12,7 +12,14 @@ from tests.compatibility.write_applications_fixture import REGION, TABLE, deposi
 from tests.support.archives import unpack
 
 
-@pytest.fixture(params=["applications_1.tar.gz", "applications_021ffc9e.tar.gz", "applications_91dfe040.tar.gz"])
+@pytest.fixture(
+    params=[
+        "applications_1.tar.gz",
+        "applications_021ffc9e.tar.gz",
+        "applications_91dfe040.tar.gz",
+        "applications_6d765d3f.tar.gz",
+    ]
+)
 def folder(request, tmp_path):
     unpack(Path(__file__).with_name(request.param), tmp_path)
     return tmp_path / "data"

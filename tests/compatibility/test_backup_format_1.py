@@ -12,7 +12,14 @@ from tests.support.transactional_clients import committed_offset
 
 
 @pytest.mark.parametrize(
-    "archive", ["backup_1.tar.gz", "backup_1e03e828.tar.gz", "backup_021ffc9e.tar.gz", "backup_91dfe040.tar.gz"]
+    "archive",
+    [
+        "backup_1.tar.gz",
+        "backup_1e03e828.tar.gz",
+        "backup_021ffc9e.tar.gz",
+        "backup_91dfe040.tar.gz",
+        "backup_6d765d3f.tar.gz",
+    ],
 )
 def test_stored_backup_restores_both_of_its_cuts_with_records(tmp_path, archive):
     unpack(Path(__file__).with_name(archive), tmp_path)

@@ -20,7 +20,13 @@ from tests.support.waiting import wait_until
 
 
 @pytest.fixture(
-    params=["catalog_4.tar.gz", "catalog_4_accounts.tar.gz", "member_021ffc9e.tar.gz", "member_91dfe040.tar.gz"]
+    params=[
+        "catalog_4.tar.gz",
+        "catalog_4_accounts.tar.gz",
+        "member_021ffc9e.tar.gz",
+        "member_91dfe040.tar.gz",
+        "member_6d765d3f.tar.gz",
+    ]
 )
 def member(request, tmp_path):
     unpack(Path(__file__).with_name(request.param), tmp_path)

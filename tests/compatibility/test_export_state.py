@@ -19,7 +19,7 @@ from tests.unit.pipeline.export.test_mirror import UNSENT, cells, change, column
 
 @pytest.mark.skipif(not Path(HERE).exists(), reason="the Iceberg table's paths need /proc")
 @pytest.mark.parametrize(("name", "numbers"), [("upsert", [1]), ("iceberg", [1, 2]), ("parquet", [1, 2])])
-@pytest.mark.parametrize("writer", ["1", "691448e3", "1e03e828", "021ffc9e", "91dfe040"])
+@pytest.mark.parametrize("writer", ["1", "691448e3", "1e03e828", "021ffc9e", "91dfe040", "6d765d3f"])
 def test_stored_export_resumes(tmp_path, monkeypatch, name, numbers, writer):
     unpack(Path(__file__).with_name(f"export_{writer}.tar.gz"), tmp_path)
     monkeypatch.chdir(tmp_path)
@@ -58,7 +58,7 @@ def test_stored_input_of_a_transform_is_read():
 
 @pytest.mark.skipif(not Path(HERE).exists(), reason="the targets' paths need /proc")
 @pytest.mark.parametrize("name", ["delta", "iceberg"])
-@pytest.mark.parametrize("writer", ["1", "1e03e828", "021ffc9e", "91dfe040"])
+@pytest.mark.parametrize("writer", ["1", "1e03e828", "021ffc9e", "91dfe040", "6d765d3f"])
 def test_stored_mirror_finds_its_rows_and_deleted_keys(tmp_path, monkeypatch, name, writer):
     unpack(Path(__file__).with_name(f"mirror_{writer}.tar.gz"), tmp_path)
     monkeypatch.chdir(tmp_path)
@@ -78,6 +78,7 @@ def test_stored_mirror_finds_its_rows_and_deleted_keys(tmp_path, monkeypatch, na
         ("1", "0.1", {("column-outdated", "new")}),
         ("021ffc9e", "0.1", {("column-outdated", "new")}),
         ("91dfe040", "0.1", {("column-outdated", "new")}),
+        ("6d765d3f", "0.1", {("column-outdated", "new")}),
         ("1e03e828", 0.1, {("type-kept", "wide"), ("column-dropped", "old")}),
     ],
 )

@@ -16,7 +16,13 @@ from tests.support.written_topics import committed_in, committed_values
 
 
 @pytest.fixture(
-    params=["pipeline_1.tar.gz", "pipeline_1e03e828.tar.gz", "pipeline_021ffc9e.tar.gz", "pipeline_91dfe040.tar.gz"]
+    params=[
+        "pipeline_1.tar.gz",
+        "pipeline_1e03e828.tar.gz",
+        "pipeline_021ffc9e.tar.gz",
+        "pipeline_91dfe040.tar.gz",
+        "pipeline_6d765d3f.tar.gz",
+    ]
 )
 def folder(request, tmp_path, monkeypatch):
     unpack(Path(__file__).with_name(request.param), tmp_path)

@@ -1,4 +1,4 @@
-"""A `Processor` continues from the positions that release 0.5.0 stored in its group and its database."""
+"""A `Processor` continues from the positions that a release stored in its group and its database."""
 
 import sqlite3
 from contextlib import closing
@@ -12,8 +12,9 @@ from tests.compatibility.write_processor_fixture import run_billing
 from tests.support.archives import unpack
 
 
-def test_processor_continues_only_with_its_stored_database(tmp_path):
-    unpack(Path(__file__).with_name("processor_91dfe040.tar.gz"), tmp_path)
+@pytest.mark.parametrize("archive", ["processor_91dfe040.tar.gz", "processor_6d765d3f.tar.gz"])
+def test_processor_continues_only_with_its_stored_database(tmp_path, archive):
+    unpack(Path(__file__).with_name(archive), tmp_path)
 
     with Broker(data_dir=tmp_path / "data") as broker:
         with pytest.raises(LogChangedError, match="offset 1 with a database"):

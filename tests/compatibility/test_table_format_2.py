@@ -16,7 +16,12 @@ GZIP, JSON = b"\x1f\x8b", b'{"'
 
 @pytest.mark.parametrize(
     ("archive", "forms"),
-    [("table_2.tar.gz", {GZIP}), ("table_021ffc9e.tar.gz", {GZIP, JSON}), ("table_91dfe040.tar.gz", {GZIP, JSON})],
+    [
+        ("table_2.tar.gz", {GZIP}),
+        ("table_021ffc9e.tar.gz", {GZIP, JSON}),
+        ("table_91dfe040.tar.gz", {GZIP, JSON}),
+        ("table_6d765d3f.tar.gz", {GZIP, JSON}),
+    ],
 )
 def test_compressed_history_and_rewritten_last_segment_open_and_accept_writes(tmp_path, archive, forms):
     unpack(Path(__file__).with_name(archive), tmp_path)

@@ -17,7 +17,14 @@ FIXTURES = PROJECT / "tests" / "compatibility"
 
 @pytest.mark.parametrize(
     "archive",
-    ["spark_1.tar.gz", "spark_2.tar.gz", "spark_1e03e828.tar.gz", "spark_021ffc9e.tar.gz", "spark_91dfe040.tar.gz"],
+    [
+        "spark_1.tar.gz",
+        "spark_2.tar.gz",
+        "spark_1e03e828.tar.gz",
+        "spark_021ffc9e.tar.gz",
+        "spark_91dfe040.tar.gz",
+        "spark_6d765d3f.tar.gz",
+    ],
 )
 def test_released_checkpoint_and_exports_resume(spark, tmp_path, archive):
     unpack(FIXTURES / archive, tmp_path)
@@ -42,7 +49,14 @@ def test_released_checkpoint_and_exports_resume(spark, tmp_path, archive):
 
 
 @pytest.mark.parametrize(
-    "archive", ["spark_2.tar.gz", "spark_1e03e828.tar.gz", "spark_021ffc9e.tar.gz", "spark_91dfe040.tar.gz"]
+    "archive",
+    [
+        "spark_2.tar.gz",
+        "spark_1e03e828.tar.gz",
+        "spark_021ffc9e.tar.gz",
+        "spark_91dfe040.tar.gz",
+        "spark_6d765d3f.tar.gz",
+    ],
 )
 def test_released_upsert_and_sink_resume(spark, tmp_path, archive):
     unpack(FIXTURES / archive, tmp_path)

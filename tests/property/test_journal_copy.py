@@ -62,6 +62,7 @@ async def test_copy_reads_and_continues_like_its_source(seed, is_trimmed):
         "journal_1e03e828.tar.gz",
         "journal_021ffc9e.tar.gz",
         "journal_91dfe040.tar.gz",
+        "journal_6d765d3f.tar.gz",
     ],
 )
 async def test_stored_topic_is_read_and_copied_to_another_log(tmp_path, name):

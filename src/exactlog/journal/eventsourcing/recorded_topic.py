@@ -109,7 +109,7 @@ class RecordedTopic:
         return found
 
     def aggregate_events(self, key_id: str, *, first: int, last: int | None, limit: int | None = None) -> list[Event]:
-        """Return up to `limit` events of a range, and keep them for the next load. Raises as `events`."""
+        """Return up to `limit` events of a range, and keep them for the next load. This is internal."""
         with persistence_errors():
             journal = self.journal(key_id)
             key = journal.original.key
