@@ -46,7 +46,9 @@ def slowly(batches):
 
     found = list(batches)
     marker = place / f"task-{TaskContext.get().partitionId()}-{TaskContext.get().attemptNumber()}-{os.getpid()}"
-    marker.write_text(os.getcwd())
+    unfinished = place / f"new-{marker.name}"  # the test reads a marker as soon as it exists
+    unfinished.write_text(os.getcwd())
+    unfinished.rename(marker)
     while not (place / "go").exists():
         time.sleep(0.05)
     yield from found
