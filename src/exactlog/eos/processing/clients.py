@@ -13,7 +13,7 @@ from exactlog.core.model.errors import ConfigError
 from exactlog.eos.confluent_client import MASKS_OF_FATAL_ERRORS, reported_error
 from exactlog.eos.errors import FatalError, FencedError, RetriableError, code_of
 from exactlog.eos.processing.batch import Handled, Output
-from exactlog.eos.processing.settings import Job
+from exactlog.eos.processing.settings import Job, uses_classic_protocol
 
 _logger = logging.getLogger("exactlog.eos")
 
@@ -71,7 +71,7 @@ class Clients:
     def __init__(self, job: Job) -> None:
         self._job = job
         self._settings = settings = job.settings
-        self.is_classic = str(settings.consumer.get("group.protocol", "classic")).lower() == "classic"
+        self.is_classic = uses_classic_protocol(settings.consumer)
         self._timeout_s = settings.producer["transaction.timeout.ms"] / 1000
         self.has_met_outage = False  # in `initialize`
         self._is_static = "group.instance.id" in settings.consumer

@@ -51,6 +51,7 @@ _RECORD_BYTES_MAX: Final = 100 * 2**20 - 2**16
 _NOT_FOR_ADMIN: Final = (*_CONSUMER_PREFIXES, *_PRODUCER_PREFIXES, "error_cb", "statistics.", "stats_cb")
 _BOUNDED_BY_TRANSACTION: Final = ("delivery.timeout.ms", "message.timeout.ms", "socket.timeout.ms")
 _FIRST_WITH_RECOVERY_STRATEGY: Final = 0x020A0000  # librdkafka 2.10
+_FIRST_ALWAYS_INCREMENTAL: Final = 0x020A0000  # with the consumer protocol
 
 
 class ClientSettings(NamedTuple):
@@ -96,6 +97,10 @@ def transactional_id(group: str, name: str | None) -> str:
     return f"{group}-{name or uuid4()}"
 
 
+def uses_classic_protocol(consumer: Mapping[str, Any]) -> bool:
+    return str(consumer.get("group.protocol", "classic")).lower() == "classic"
+
+
 def client_settings(config: Mapping[str, Any], *, group: str, name: str | None, librdkafka: int) -> ClientSettings:
     """Return the settings of the clients, for this version of librdkafka. Raises `ConfigError`."""
     _check(config, group)
@@ -129,14 +134,26 @@ def client_settings(config: Mapping[str, Any], *, group: str, name: str | None, 
         "isolation.level": "read_committed",
     }
     # With the consumer protocol, the broker sets the timeouts, and a static member cannot replace its predecessor.
-    if consumer.get("group.protocol", "classic") == "classic":
+    if uses_classic_protocol(consumer):
         consumer.setdefault("session.timeout.ms", min(10_000, int(consumer.get("max.poll.interval.ms", 10_000))))
         consumer.setdefault("heartbeat.interval.ms", 500)
         if name is not None:
             consumer["group.instance.id"] = name
+    elif librdkafka < _FIRST_ALWAYS_INCREMENTAL and "group.remote.assignor" not in consumer:
+        _require_incremental_rebalances(consumer)
     admin = common | {key: value for key, value in config.items() if not key.startswith(_NOT_FOR_ADMIN)}
     admin.setdefault("log_level", 5)  # librdkafka logs a harmless line at level 6 when this client closes
     return ClientSettings(producer, consumer, admin)
+
+
+def _require_incremental_rebalances(consumer: dict[str, Any]) -> None:
+    """Set the classic strategy, from which an old librdkafka derives the kind of rebalance in both protocols."""
+    strategy = consumer.setdefault("partition.assignment.strategy", "cooperative-sticky")
+    if "cooperative-sticky" not in str(strategy):
+        raise ConfigError(
+            f"a processor with group.protocol=consumer cannot run with partition.assignment.strategy={strategy}",
+            hint="Remove the strategy, or set group.remote.assignor instead.",
+        )
 
 
 def _check(config: Mapping[str, Any], group: str) -> None:
