@@ -19,6 +19,9 @@ async def send_body(message: Message, hold: Hold, *, scope: Scope, receive: Rece
     uvicorn waits before each write until the transport has room, so with copied pieces it holds at most two.
     """
     body = message.get("body", b"")
+    if len(body) <= _PIECE_BYTES and not message.get("more_body"):
+        await send(message)  # a small last part needs no pacing, and the end of the request releases the hold
+        return
     hold.release()
     hold.add(len(body))
     for start in range(0, max(len(body), 1), _PIECE_BYTES):
