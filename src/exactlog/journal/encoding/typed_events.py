@@ -298,7 +298,7 @@ def _dump_model(model: Any) -> object:  # noqa: ANN401  pydantic is optional
 
 
 class _Form(NamedTuple):
-    """What decoding needs to know of a class. Looking it up for each event would take longer than the conversion."""
+    """The cached properties of an event class. Looking them up for each event would take longer than the conversion."""
 
     tag_field: str
     tag: str | int
@@ -363,8 +363,8 @@ def _upcast_object(
 def _model_of(kind: Any, members: dict[str, object]) -> object:  # noqa: ANN401  pydantic is optional
     if not _validates_by_name(kind):
         return kind.model_validate(members)
-    # Models are stored under their field names, which pydantic ignores for a field with an alias unless it is told not
-    # to. Validating JSON text lets strict models accept the JSON form of dates, tuples and enums.
+    # Models are stored under their field names, which pydantic ignores by default for a field with an alias.
+    # Validating JSON text lets strict models accept the JSON form of dates, tuples and enums.
     return kind.model_validate_json(msgspec.json.encode(members), by_alias=True, by_name=True)
 
 

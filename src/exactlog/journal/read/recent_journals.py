@@ -1,4 +1,4 @@
-"""What this process has recently read and written of its entities, so that a command need not read that again.
+"""A cache of the entities that this process has recently read or written, so that a command need not read them again.
 
 Every load still has a read barrier and gets a new view, which decides the incarnation and the range of events. The
 events stay encoded, so no two callers share an object of the application.
