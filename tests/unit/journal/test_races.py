@@ -18,7 +18,6 @@ from exactlog.journal import (
     JournalDeleted,
     JournalInputError,
     Journals,
-    JournalSettings,
     Retriable,
 )
 from exactlog.journal.log.store_positions import StorePositions, record_snapshot_end
@@ -26,27 +25,14 @@ from exactlog.journal.replication.partition_replicator import ActionApplier
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.stores.store_url import journal_store
 from exactlog.testing import AsyncBroker
+from tests.unit.journal import rivals
 from tests.unit.journal.interleaving import after_next_call, replicate, trim
 
-NO_POLLING = JournalSettings(pointer_ms=600_000, cache_wait_ms=600_000, remembered_ms=600_000)
 ID = "order-7"
 
-
-@pytest.fixture
-async def journals(log_url, store):
-    async with Journals.open(log_url, store=store, settings=NO_POLLING) as journals:
-        yield journals
-
-
-@pytest.fixture
-async def others(log_url, store):
-    async with Journals.open(log_url, store=store, settings=JournalSettings(head_cache=False)) as journals:
-        yield journals
-
-
-@pytest.fixture
-def rival(others, topic):
-    return others[topic, ID]
+journals = rivals.journals
+others = rivals.others
+rival = rivals.rival
 
 
 def add(total, amount):

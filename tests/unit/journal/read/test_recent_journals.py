@@ -9,26 +9,12 @@ import pytest
 from exactlog.client import TopicPartition
 from exactlog.journal import Envelope, Journals, JournalSettings, SnapshotMissing
 from tests.support.waiting import async_wait_until
+from tests.unit.journal import rivals
 from tests.unit.journal.interleaving import after_next_call, replicate
 
-NO_POLLING = {"pointer_ms": 600_000, "cache_wait_ms": 600_000, "remembered_ms": 600_000}
-
-
-@pytest.fixture
-async def journals(log_url, store):
-    async with Journals.open(log_url, store=store, settings=JournalSettings(**NO_POLLING)) as journals:
-        yield journals
-
-
-@pytest.fixture
-async def others(log_url, store):
-    async with Journals.open(log_url, store=store, settings=JournalSettings(head_cache=False)) as journals:
-        yield journals
-
-
-@pytest.fixture
-def rival(others, journal):
-    return others[journal.key]
+journals = rivals.journals
+others = rivals.others
+rival = rivals.rival
 
 
 def collect(events, event):
