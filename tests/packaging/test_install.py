@@ -139,4 +139,4 @@ def test_example_suite_runs_from_a_wheel_with_only_the_kafka_extra(tmp_path, clo
     service = shutil.copytree(clone / "examples" / "billing", tmp_path / "service")
     shutil.rmtree(clone)
 
-    assert " 35 passed, 5 skipped " in run(python, "-m", "pytest", "-n", "2", cwd=service)
+    assert " 36 passed, 5 skipped " in run(python, "-m", "pytest", "-n", "2", cwd=service)
