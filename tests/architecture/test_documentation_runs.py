@@ -13,7 +13,9 @@ from demo.ports import reserve_ports
 from tests.architecture.snippets import (
     Block,
     Command,
+    blocks,
     commands,
+    missing_outputs,
     output_matches,
     page_commands,
     printed,
@@ -116,6 +118,48 @@ def test_failing_command_stops_the_script(tmp_path: Path) -> None:
     to_run = list(commands(Block(1, "sh", "false\n", "")))
 
     assert "end" not in printed(run_script(shell_script(to_run, port=9), tmp_path), port=9)
+
+
+def run_text(text: str, folder: Path) -> tuple[list[str | None], dict[str, str]]:
+    """Run a page, and return the output that it shows and the output that it prints."""
+    (folder / "page.md").write_text(text)
+    to_run = page_commands(folder / "page.md")
+    sections = printed(run_script(shell_script(to_run, port=9), folder), port=9)
+    return [command.expected for command in to_run], {name: output.strip() for name, output in sections.items()}
+
+
+def test_only_a_text_block_directly_after_a_program_is_its_output(tmp_path: Path) -> None:
+    page = "```python\nprint(1)\n```\n\n```text\n2\n```\n```python\nprint(3)\n```\nA layout:\n```text\n4\n```\n"
+
+    assert run_text(page, tmp_path) == (["2\n", None], {"0": "1", "1": "3", "end": ""})
+
+
+def test_continued_program_keeps_its_names_and_waits_for_the_blocks_between(tmp_path: Path) -> None:
+    page = (
+        "```python\na = 1\nprint(a)\n```\n"
+        "<!-- file: other.py -->\n```python\nb = 2\n```\n"
+        "<!-- continues -->\n```python\nfrom other import b\nprint(b)\n```\n```text\n2\n```\n"
+        "<!-- continues -->\n```python\nprint(a + b)\n```\n```text\n3\n```\n"
+    )
+
+    assert run_text(page, tmp_path) == ([None, None, "2\n", "3\n"], {"0": "1", "1": "", "2": "2", "3": "3", "end": ""})
+
+
+@pytest.mark.parametrize("failing", range(3))
+def test_failure_in_any_block_of_a_continued_program_stops_the_script(failing: int, tmp_path: Path) -> None:
+    page = "<!-- continues -->\n".join(f"```python\nassert {number} != {failing}\n```\n" for number in range(3))
+
+    _, sections = run_text(page, tmp_path)
+
+    assert list(sections)[-1] == str(failing)
+
+
+def test_joined_output_must_have_each_shown_output_as_whole_lines_in_order() -> None:
+    page = list(blocks("```python\n```\n```text\n1\n```\n```sh\n```\n```text\n2 …\n```\n"))
+
+    assert missing_outputs(page, "start\n1\nnoise\n2 rows\n") == []
+    assert missing_outputs(page, "2 rows\n1\n") == ["2 …\n"]
+    assert missing_outputs(page, "11\n2 rows\n") == ["1\n"]
 
 
 def test_ellipsis_matches_any_text() -> None:
