@@ -38,6 +38,7 @@ from exactlog.client.transactions import (
     TransactionPart,
 )
 from exactlog.core.codec.compression import Compression
+from exactlog.core.config.definition import ConfigValue
 from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.error_code import ErrorCode
@@ -305,12 +306,16 @@ class Admin(Protocol):
     async def create_topic(
         self,
         name: str,
+        partitions: int = -1,
+        config: Mapping[str, ConfigValue] | None = None,
         *,
-        partition_count: int = -1,
         replication_factor: int = -1,
-        configs: Mapping[str, str] | None = None,
+        partition_count: int = -1,
+        configs: Mapping[str, ConfigValue] | None = None,
     ) -> TopicListing:
         """Create a topic, and wait until each partition has a leader. -1 selects the broker's default.
+
+        `partition_count` is an alias of `partitions`, and `configs` of `config`.
 
         Logs a warning if the topic gets one replica on a multi-broker cluster. A client that may not describe the topic
         does not wait, and its result has the partition count -1 if the broker chose the count and does not report it.

@@ -3,7 +3,7 @@
     def bill(order, transaction):
         transaction.send("invoices", priced(order.value()), key=order.key())
 
-    Processor({"bootstrap.servers": address}, group="billing", topics=["orders"], handle=bill).run()
+    Processor("127.0.0.1:9092", group="billing", topics=["orders"], handle=bill).run()
 
 `transaction` and `transaction_sync` are for a loop of your own. See docs/transactions.md. A client library is imported
 only when it is used.

@@ -57,7 +57,7 @@ class Journals(OpenJournals):
         """Open the log and the store. Leaving the context closes them.
 
         Args:
-            log: `kafka://HOST:PORT`, `embedded:DIRECTORY` or `memory:`.
+            log: `HOST:PORT` or `kafka://HOST:PORT` of a broker, `embedded:DIRECTORY` or `memory:`.
             store: `sqlite:///FILE`, `postgresql://USER@HOST:PORT/DATABASE`, `cassandra://HOST:PORT/KEYSPACE`,
                 `memory:`, or an open store, which the caller closes.
             events: the classes to decode events and snapshots into, as a list or a union, or a custom codec.
@@ -152,7 +152,7 @@ class Journals(OpenJournals):
 
 def _check_open_arguments(log: object, store: object, settings: object, client_settings: object) -> None:
     for name, value, is_valid, wanted in (
-        ("log", log, isinstance(log, str), 'a URL such as "embedded:DIRECTORY"'),
+        ("log", log, isinstance(log, str), '"HOST:PORT", or a URL such as "embedded:DIRECTORY"'),
         (
             "store",
             store,

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from msgspec import Struct
 
-from exactlog.client.adapters import ClientUrlError
+from exactlog.client.adapters import ClientUrlError, names_brokers
 from exactlog.core.model.errors import DirectoryLockedError
 from exactlog.user_paths import user_path
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class AtBrokers(Struct, frozen=True):
-    """`kafka://HOST:PORT`: any Kafka-compatible brokers. `connect` validates the URL."""
+    """`HOST:PORT` or `kafka://HOST:PORT`: running brokers. `url` has the scheme, and `connect` checks it."""
 
     url: str
 
@@ -44,11 +44,12 @@ def parse_log_url(url: str, *, what: str) -> LogLocation:
             return InMemory()
         case "embedded" if rest:
             return InDirectory(str(user_path(rest)))
-        case "kafka":
-            return AtBrokers(url)
+        case _ if names_brokers(url):
+            return AtBrokers("kafka://" + url.removeprefix("kafka://"))
         case _:
             raise ClientUrlError(
-                f"{url} is not a valid URL for {what}", hint="use kafka://HOST:PORT, embedded:DIRECTORY or memory:"
+                f"{url} is not a valid URL for {what}",
+                hint="use HOST:PORT, kafka://HOST:PORT, embedded:DIRECTORY or memory:",
             )
 
 

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import force_setattr, replace
 
 from exactlog.client.adapters import bootstrap_addresses, connect
 from exactlog.client.ports import Client, ClientSettings
@@ -45,12 +45,15 @@ class Connection(Struct, frozen=True):
     """A broker's address and the client properties needed to reach it. Spark pickles it for the workers.
 
     Attributes:
-        bootstrap: comma-separated `host:port` addresses.
+        bootstrap: comma-separated `host:port` addresses. A leading `kafka://` is removed.
         properties: the security properties and `TIMEOUT_PROPERTY`, as (name, value) pairs without the prefix `kafka.`.
     """
 
     bootstrap: str
     properties: tuple[tuple[str, str], ...] = ()
+
+    def __post_init__(self) -> None:
+        force_setattr(self, "bootstrap", _addresses(self.bootstrap, "bootstrap"))
 
     @classmethod
     def of(cls, properties: Mapping[str, str]) -> "Connection":
@@ -111,9 +114,18 @@ class Connection(Struct, frozen=True):
         return f"Connection({self.bootstrap!r})"
 
 
-def connection_to(bootstrap: str | Connection) -> Connection:
-    """Convert the `bootstrap` argument of a job."""
-    return bootstrap if isinstance(bootstrap, Connection) else Connection(bootstrap.removeprefix(_SCHEME))
+def connection_to(bootstrap: str | Connection, *, argument: str = "bootstrap") -> Connection:
+    """Convert the argument of a job that names a broker. Raises `InvalidOptionError` for another type."""
+    return bootstrap if isinstance(bootstrap, Connection) else Connection(_addresses(bootstrap, argument))
+
+
+def _addresses(value: object, argument: str) -> str:
+    if not isinstance(value, str):
+        raise InvalidOptionError(
+            f'{argument} must be a str such as "HOST:PORT,HOST:PORT", not {type(value).__name__}',
+            hint="To add a client's properties, pass Connection.of(properties).",
+        )
+    return value.removeprefix(_SCHEME)
 
 
 def split_client_options(options: Mapping[str, str]) -> tuple[tuple[tuple[str, str], ...], dict[str, str]]:

@@ -13,6 +13,7 @@ from exactlog.broker.faults.response_faults import EXEMPT_CLIENT_ID
 from exactlog.broker.handling.topic_creation import check_is_not_internal, config_of_new_topic, create_topic
 from exactlog.broker.services import BrokerServices
 from exactlog.client.adapters import connect
+from exactlog.client.arguments import check_new_topic
 from exactlog.client.host_process import blocked_loop_advice
 from exactlog.client.ports import ACKS_LEADER, Client, ClientSettings
 from exactlog.core.config.broker_configs import BrokerConfig
@@ -270,14 +271,14 @@ class Broker:
         Raises:
             KafkaError: CreateTopics failed, for example with TOPIC_ALREADY_EXISTS or INVALID_CONFIG.
         """
-        configs = {key: format_config_value(value) for key, value in (config or {}).items()}
+        configs = check_new_topic(name, partitions, config)
 
         async def create() -> None:
             if self._config.listeners or self._config.acl_enabled:  # a client would need credentials and ACLs
                 await _create_directly(self._running_node().services, name, partitions, configs)
                 return
             async with connect(f"kafka://{self.bootstrap_servers}") as client:
-                await client.create_topic(name, partition_count=partitions, configs=configs)
+                await client.create_topic(name, partitions, configs)
 
         self._call(create)
 

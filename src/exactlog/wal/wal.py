@@ -111,8 +111,8 @@ class Wal(Generic[Payload]):
         """Return the WAL of a namespace. It connects when its context is entered.
 
         Args:
-            where: `kafka://HOST:PORT` for any Kafka-compatible cluster, `embedded:DIRECTORY` for a broker in this
-                process, or `memory:`. A backend object is also accepted, and is not closed with the WAL.
+            where: `HOST:PORT` or `kafka://HOST:PORT` for any Kafka-compatible cluster, `embedded:DIRECTORY` for a
+                broker in this process, or `memory:`. A backend object is also accepted, and is not closed with the WAL.
             namespace: the prefix of the topic names.
             codec: converts payloads that are not bytes.
             clean_interval_s: the time between background clean-ups of each open region. None disables them.
@@ -296,7 +296,8 @@ class Wal(Generic[Payload]):
 def _check_options(where: object, codec: object, clean_interval_s: object, settings: object) -> None:
     if not isinstance(where, str) and not hasattr(where, "list_topics"):
         raise ConfigError(
-            f"the WAL needs a URL, not {type(where).__name__}", hint='for a directory, pass "embedded:DIR"'
+            f"where must be an address or a URL, not {type(where).__name__}",
+            hint='pass "HOST:PORT" for a broker, or "embedded:DIR" for a directory',
         )
     if not all(callable(getattr(codec, name, None)) for name in ("encode", "decode")):
         raise ConfigError(f"codec must be an object with the methods encode and decode, not {codec!r:.80}")

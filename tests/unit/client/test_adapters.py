@@ -26,7 +26,10 @@ def test_kafka_url_is_parsed_into_addresses(url, addresses):
 @pytest.mark.parametrize(
     ("url", "message"),
     [
-        ("localhost:9092", "broker URL"),
+        ("localhost", "broker URL"),
+        ("a:1,b", "broker URL"),
+        ("a:99999", "65535"),
+        ("embedded:9092", "embedded URLs"),
         ("kafka:localhost:9092", "broker URL"),
         ("http://localhost:9092", "broker URL"),
         ("", "broker URL"),

@@ -7,7 +7,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from exactlog.client.arguments import check_offsets
+from exactlog.client.arguments import check_new_topic, check_offsets, either
 from exactlog.client.ports import (
     BrokerAddress,
     ClientSettings,
@@ -28,6 +28,7 @@ from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.leaders import ask_leaders
 from exactlog.client.wire.rejections import as_error_code, check, rejection, single_result
 from exactlog.client.wire.retries import retry
+from exactlog.core.config.definition import ConfigValue
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError, NotFoundError, UnavailableError
@@ -189,20 +190,24 @@ class WireAdmin:
     async def create_topic(
         self,
         name: str,
+        partitions: int = -1,
+        config: Mapping[str, ConfigValue] | None = None,
         *,
-        partition_count: int = -1,
         replication_factor: int = -1,
-        configs: Mapping[str, str] | None = None,
+        partition_count: int = -1,
+        configs: Mapping[str, ConfigValue] | None = None,
     ) -> TopicListing:
         """See `Admin`."""
+        partitions = either(-1, partitions=partitions, partition_count=partition_count)
+        texts = check_new_topic(name, partitions, either(None, config=config, configs=configs))
         what = f"create topic {name}"
         topic = CreatableTopic(
             name=name,
-            num_partitions=partition_count,
+            num_partitions=partitions,
             replication_factor=replication_factor,
-            configs=tuple(CreatableTopicConfig(name=key, value=value) for key, value in (configs or {}).items()),
+            configs=tuple(CreatableTopicConfig(name=key, value=value) for key, value in texts.items()),
         )
-        needs_defaults = -1 in {partition_count, replication_factor}
+        needs_defaults = -1 in {partitions, replication_factor}
 
         async def attempt() -> CreatableTopicResult:
             connection = await self._cluster.controller_connection()
@@ -221,7 +226,7 @@ class WireAdmin:
             if error.kafka_error is not ErrorCode.TOPIC_AUTHORIZATION_FAILED:
                 raise
             # CREATE does not imply DESCRIBE. The topic exists, but its count of partitions may be unknown (-1).
-            count = max(result.num_partitions, partition_count)
+            count = max(result.num_partitions, partitions)
             return TopicListing(name, _id_or_none(result.topic_id), count, is_internal=False)
         warn_of_single_replica(name, created.partitions, broker_count=self._cluster.broker_count)
         return _listing(created)

@@ -42,7 +42,7 @@ class Processor:
     restarts and commits with an unknown outcome. Run several with the same group to share the partitions.
 
     Args:
-        config: confluent-kafka's settings, for the producer and the consumer together.
+        config: the broker's `HOST:PORT`, or confluent-kafka's settings for the producer and the consumer together.
         group: the consumer group, whose offsets record the progress. A new group starts at the oldest records.
         topics: the input topics. A name that starts with `^` is a regular expression.
         handle: a plain or async function of a record and a `ProcessorTransaction`. It may be called again for the same
@@ -63,7 +63,7 @@ class Processor:
 
     def __init__(
         self,
-        config: Mapping[str, Any],
+        config: str | Mapping[str, Any],
         *,
         group: str,
         topics: Iterable[str],

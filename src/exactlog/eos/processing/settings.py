@@ -7,6 +7,7 @@ from time import sleep
 from typing import Any, Final, NamedTuple, TypeAlias
 from uuid import uuid4
 
+from exactlog.client.adapters import ClientUrlError, broker_addresses
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.processing.batch import ProcessorTransaction
 from exactlog.eos.processing.status import Waits
@@ -101,8 +102,11 @@ def uses_classic_protocol(consumer: Mapping[str, Any]) -> bool:
     return str(consumer.get("group.protocol", "classic")).lower() == "classic"
 
 
-def client_settings(config: Mapping[str, Any], *, group: str, name: str | None, librdkafka: int) -> ClientSettings:
+def client_settings(
+    config: str | Mapping[str, Any], *, group: str, name: str | None, librdkafka: int
+) -> ClientSettings:
     """Return the settings of the clients, for this version of librdkafka. Raises `ConfigError`."""
+    config = _as_settings(config)
     _check(config, group)
     common: dict[str, Any] = {"reconnect.backoff.max.ms": max(1_000, int(config.get("reconnect.backoff.ms", 0)))}
     if librdkafka >= _FIRST_WITH_RECOVERY_STRATEGY:
@@ -144,6 +148,30 @@ def client_settings(config: Mapping[str, Any], *, group: str, name: str | None, 
     admin = common | {key: value for key, value in config.items() if not key.startswith(_NOT_FOR_ADMIN)}
     admin.setdefault("log_level", 5)  # librdkafka logs a harmless line at level 6 when this client closes
     return ClientSettings(producer, consumer, admin)
+
+
+def _as_settings(config: object) -> Mapping[str, Any]:
+    """Convert the argument `config` to settings whose addresses librdkafka can read."""
+    if isinstance(config, str):
+        return {"bootstrap.servers": _servers(config)}
+    if not hasattr(config, "items"):
+        raise ConfigError(f'config must be "HOST:PORT" or a dict of settings, not {type(config).__name__}')
+    settings = dict(config.items())
+    servers = settings.get("bootstrap.servers")
+    if isinstance(servers, list | tuple | set):
+        raise ConfigError(
+            f'bootstrap.servers must be a str such as "HOST:PORT,HOST:PORT", not {type(servers).__name__}'
+        )
+    if str(servers).startswith("kafka://"):
+        settings["bootstrap.servers"] = _servers(str(servers))
+    return settings
+
+
+def _servers(url: str) -> str:
+    try:
+        return ",".join(map(str, broker_addresses(url)))
+    except ClientUrlError as error:
+        raise ConfigError(f"config does not name a broker: {error}", hint=error.hint) from None
 
 
 def _require_incremental_rebalances(consumer: dict[str, Any]) -> None:

@@ -262,6 +262,8 @@ class LogReference:
             else:
                 if isinstance(location, InDirectory):
                     url = f"embedded:{Path(location.directory).resolve()}"
+                else:
+                    url = location.url
                 with _lock:
                     shared = _shared.setdefault(
                         (url, store_url, client_settings), _Shared(url, store_url, client_settings)

@@ -1,17 +1,27 @@
 """The transaction that the handler of a projection without a database writes to."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from typing import Any, TypeVar, Unpack
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from typing import Any, TypeAlias, TypeVar, Unpack
 from uuid import UUID
 
+from exactlog.client.arguments import INT32_MAX
 from exactlog.client.blocking_loop import BlockingWrapper
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.events import NO_HEADERS
 from exactlog.core.journal.expectation import ANY, Expectation
 from exactlog.core.journal.keys import JournalKey
-from exactlog.core.journal.validation import check_function, check_headers, check_text, check_topic
+from exactlog.core.journal.validation import (
+    check_function,
+    check_headers,
+    check_integer,
+    check_items,
+    check_text,
+    check_topic,
+)
+from exactlog.core.model.awaitables import DONE
 from exactlog.core.model.flags import check_flags
+from exactlog.core.model.ids import NO_TIMESTAMP, TimestampMs
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.journal.append.appender import AppendOptions
 from exactlog.journal.commit.transactor import PendingAppend
@@ -22,6 +32,7 @@ from exactlog.journal.update import UpdateOptions, decide_here
 
 State = TypeVar("State")
 Result = TypeVar("Result")
+Data: TypeAlias = bytes | str | None
 
 
 class ProjectionTransaction(JournalTransaction):
@@ -81,23 +92,38 @@ class ProjectionTransaction(JournalTransaction):
             queue(decide_here(decide, entity.state))
         return entity
 
-    def produce(
+    def send(
         self,
         topic: str,
-        value: bytes | str | None,
+        value: Data = None,
         *,
-        key: bytes | str | None = None,
-        headers: Mapping[str, str] = NO_HEADERS,
-    ) -> None:
-        """Queue a plain Kafka record. Its key selects the partition, and text is encoded as UTF-8.
+        key: Data = None,
+        headers: Mapping[str, Data] | Iterable[tuple[str, Data]] | None = None,
+        partition: int | None = None,
+        timestamp_ms: int | None = None,
+    ) -> Awaitable[None]:
+        """Queue a plain Kafka record, as a processor's handler does. It never blocks, so `await` is optional.
+
+        Text is encoded as UTF-8. Without `partition`, the key selects the partition.
 
         Raises:
             JournalInputError: an argument is invalid, or the handler has already returned.
         """
         self._check_open()
-        encoded = tuple((name, text.encode()) for name, text in check_headers(headers).items())
-        record = NewRecord(_bytes_of(value, what="value"), _bytes_of(key, what="key"), encoded)
-        self.records.setdefault((check_topic(topic), None), []).append(record)
+        if partition is not None:
+            partition = check_integer("partition", partition, highest=INT32_MAX)
+        record = NewRecord(
+            _bytes_of(value, what="value"),
+            _bytes_of(key, what="key"),
+            _encoded_headers(headers),
+            TimestampMs(check_integer("timestamp_ms", timestamp_ms)) if timestamp_ms else NO_TIMESTAMP,
+        )
+        self.records.setdefault((check_topic(topic), partition), []).append(record)
+        return DONE
+
+    def produce(self, topic: str, value: Data, *, key: Data = None, headers: Mapping[str, str] = NO_HEADERS) -> None:
+        """Call `send`. This is its earlier name."""
+        self.send(topic, value, key=key, headers=headers)
 
     def note_repeat(self, key: JournalKey, idempotency_key: str | None) -> None:
         """Allow other writes without keys, because the position shows that they are new. This is internal."""
@@ -119,6 +145,20 @@ def _running_loop() -> asyncio.AbstractEventLoop | None:
 
 def _unwrapped(journal: Journal | BlockingWrapper[Journal]) -> Journal:
     return journal.original if isinstance(journal, BlockingWrapper) else journal
+
+
+def _encoded_headers(headers: object) -> tuple[tuple[str, bytes | None], ...]:
+    if headers is None:
+        return ()
+    encoded = []
+    for header in headers.items() if isinstance(headers, Mapping) else check_items(headers, what="headers"):
+        match header:
+            case (str() as name, value):
+                check_headers({name: ""})  # rejects the name that would make the record an action of a journal
+                encoded.append((name, _bytes_of(value, what=f"header {name!r}")))
+            case _:
+                raise JournalInputError(f"headers must hold (name, value) pairs, not {header!r:.80}")
+    return tuple(encoded)
 
 
 def _bytes_of(value: object, *, what: str) -> bytes | None:

@@ -130,11 +130,12 @@ def copy_topics(
         ExactlogError: any other failure, as `explain` reports it.
     """
     check_flags(keep_partitions=keep_partitions, follow=follow)
+    to = connection_to(to, argument="to")
     read = options_of_log(path, bootstrap, topics) | {"failOnDataLoss": str(fail_on_data_loss)}
     require_broker(parse_read_options(read), connector)
     found = _reject_loop(read, to, target_topic)
     sink = exactly_once_sink(bootstrap=to, topic=target_topic, txn_app_id=txn_app_id, consecutive=is_connect(spark))
-    targets = TargetCreator(parse_read_options(read), connection_to(to), target_topic)
+    targets = TargetCreator(parse_read_options(read), to, target_topic)
 
     def write(batch: "DataFrame", batch_id: int) -> None:
         if is_stopping():

@@ -67,7 +67,7 @@ class TopicView:
         return journals.projection(self.name, topic, handle or self.handle, **({"forget": self.forget} | options))
 
     def handle(self, event, transaction):
-        transaction.produce(self.name, json.dumps([event.record.seq_nr, str(event.record.event)]), key=event.key_id)
+        transaction.send(self.name, json.dumps([event.record.seq_nr, str(event.record.event)]), key=event.key_id)
 
     def forget(self, event, transaction):
         transaction.produce(self.name, None, key=event.key_id)
