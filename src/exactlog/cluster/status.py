@@ -16,6 +16,7 @@ from exactlog.core.cluster.cluster_state_format import ClusterState, MemberEntry
 from exactlog.core.cluster.link_format import StatusRequest, StatusResponse
 from exactlog.core.config.broker_configs import parse_host_port
 from exactlog.core.model.errors import DecodeError
+from exactlog.type_preparation import prepared
 
 _TIMEOUT_S: Final = 2.0
 _RESPONSE_BYTES_MAX: Final = 1024 * 1024
@@ -182,6 +183,6 @@ def _ask(member: MemberEntry, history: str, tls: ClusterTls | None) -> ClusterSt
 
 def _decode(content: bytes) -> ClusterStatus:
     try:
-        return msgspec.json.decode(content, type=ClusterStatus)
+        return msgspec.json.decode(content, type=prepared(ClusterStatus))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise DecodeError(f"the status of a member is malformed: {error}") from error

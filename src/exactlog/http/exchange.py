@@ -21,6 +21,7 @@ from exactlog.http.pacing import Pacer
 from exactlog.http.problems import MEDIA_TYPE, RETRY_AFTER_S, ProblemError, invalid, unavailable
 from exactlog.http.record_json import too_deep
 from exactlog.http.trends import Trends
+from exactlog.type_preparation import prepared
 
 T = TypeVar("T")
 
@@ -87,7 +88,7 @@ class Exchange(msgspec.Struct):
         text = _json_text(await self.body())
         check_item_counts(text)
         try:
-            return msgspec.json.decode(text, type=kind)
+            return msgspec.json.decode(text, type=prepared(kind))
         except msgspec.ValidationError as error:
             is_content = re.search(r"\.(key|value|headers)\b[^`]*`$", str(error))
             hint = _CONTENT_HINT if is_content else "/openapi.json describes the request."
@@ -147,7 +148,7 @@ Handler = Callable[[Exchange], Awaitable[Response | None]]
 def convert(value: object, kind: Any, what: str) -> Any:  # noqa: ANN401  `kind` may be an annotated type
     """Validate text from a URL, header or form, and convert it to numbers where `kind` has them."""
     try:
-        return msgspec.convert(value, kind, strict=False)
+        return msgspec.convert(value, prepared(kind), strict=False)
     except msgspec.ValidationError as error:
         raise invalid(f"invalid {what}: {error}") from error
 

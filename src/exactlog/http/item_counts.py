@@ -11,6 +11,7 @@ from msgspec import Raw, Struct
 
 from exactlog.http.limits import HEADERS_PER_REQUEST_MAX, RECORDS_PER_REQUEST_MAX
 from exactlog.http.problems import ProblemError, invalid
+from exactlog.type_preparation import prepared
 
 
 def check_item_counts(text: str) -> None:
@@ -37,7 +38,7 @@ def check_item_counts(text: str) -> None:
 
     outline = msgspec.defstruct("Outline", [("records", list[Record], []), ("offsets", list[Offset], [])])
     with suppress(msgspec.DecodeError, RecursionError):
-        msgspec.json.decode(text, type=outline)
+        msgspec.json.decode(text, type=prepared(outline))
 
 
 def _too_many(items: str, limit: int) -> ProblemError:

@@ -12,6 +12,7 @@ from exactlog.core.model.ids import NO_TIMESTAMP, TimestampMs
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_encoding import Headers
 from exactlog.core.text.decoding import InputError
+from exactlog.type_preparation import prepared
 
 if TYPE_CHECKING:
     from exactlog.inputs.avro import RecordEncoding
@@ -48,8 +49,8 @@ class _RecordDocument(Struct, frozen=True, forbid_unknown_fields=True):
 
 RECORD_FIELDS: Final = _RecordDocument.__struct_fields__
 
-_decoder: Final = msgspec.json.Decoder(_RecordDocument)
-_fields_decoder: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
+_decoder: Final = msgspec.json.Decoder(prepared(_RecordDocument))
+_fields_decoder: Final = msgspec.json.Decoder(prepared(dict[str, msgspec.Raw]))
 
 
 class ProducibleRecord(Struct, frozen=True):
@@ -158,7 +159,7 @@ def key_in_field(value: bytes, name: str, *, number: int, role: str = "key") -> 
         raise missing_field(name, fields, number=number, role=role)
     written = bytes(fields[name])
     if written.startswith(b'"'):
-        return msgspec.json.decode(written, type=str).encode()
+        return msgspec.json.decode(written, type=prepared(str)).encode()
     return None if written == b"null" else written
 
 

@@ -17,6 +17,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from exactlog.core.model.errors import ExactlogError
+from exactlog.type_preparation import prepared
 
 FORMAT: Final = 1
 """The only format version that is written and read."""
@@ -306,7 +307,7 @@ OUTCOMES: Final[dict[type[Request], type[Outcome]]] = {
 """The outcome type of each successful request."""
 
 _encoder = msgspec.json.Encoder()
-_decoder = msgspec.json.Decoder(Header | Event)
+_decoder = msgspec.json.Decoder(prepared(Header | Event))
 
 
 def encode_event(event: Header | Event) -> bytes:

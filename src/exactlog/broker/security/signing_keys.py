@@ -19,6 +19,7 @@ from exactlog.broker.timers import Timers
 from exactlog.client.identity_provider import TIMEOUT_S
 from exactlog.core.model.errors import ConfigError, UnavailableError
 from exactlog.storage.rate_limited_log import RateLimitedLog
+from exactlog.type_preparation import prepared
 
 _logger = logging.getLogger(__name__)
 
@@ -146,7 +147,8 @@ class SigningKeys:
 def _read_keys(server: KeyServer) -> list[SigningKey]:
     content = server.read()
     try:
-        entries = msgspec.convert(json.loads(content), _KeySet).keys  # json also reads UTF-16 and byte order marks
+        document = json.loads(content)  # json also reads UTF-16 and byte order marks
+        entries = msgspec.convert(document, prepared(_KeySet)).keys
     except (ValueError, msgspec.ValidationError) as error:
         raise OSError(f"it is not a JSON Web Key Set: {error}") from error
     keys = [key for entry in entries if (key := _signing_key(entry)) is not None]

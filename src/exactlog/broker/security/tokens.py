@@ -13,6 +13,7 @@ from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.clock import Clock
 from exactlog.core.security.bearer_tokens import TOKEN_BYTES_MAX, Bearer, ClaimRules, InvalidTokenError
 from exactlog.storage.guarded_clock import possible_times_ms
+from exactlog.type_preparation import prepared
 
 _MALFORMED: Final = (JoseError, msgspec.DecodeError, ValueError, TypeError, AttributeError, RecursionError)
 """joserfc raises built-in errors for a header whose JSON has unexpected types."""
@@ -47,7 +48,7 @@ class Tokens:
         try:
             signed = jws.extract_compact(token, registry=_Registry())
             key_id = signed.headers().get("kid")
-            claims = msgspec.json.decode(signed.payload, type=dict[str, object])
+            claims = msgspec.json.decode(signed.payload, type=prepared(dict[str, object]))
         except _MALFORMED:
             raise InvalidTokenError("the token is not a signed JWT") from None
         keys = await self.keys.find(key_id)

@@ -22,6 +22,7 @@ from exactlog.core.schemas.limits import SOURCE_BYTES_MAX
 from exactlog.core.schemas.schema_text import detect_type, differences, laid_out
 from exactlog.core.schemas.schemas_format import LEVELS, POLICIES, Reference, Schema
 from exactlog.core.text.decoding import decode_text
+from exactlog.type_preparation import prepared
 
 _LOGIN_HINT: Final = f"Set {LOGIN_VARIABLE}=USER:PASSWORD for --registry. For --to, write https://USER:PASSWORD@HOST."
 _REFERENCE: Final = re.compile(r"([^=]+)=(.+?)(?::([0-9]{1,10}|latest))?")
@@ -293,7 +294,7 @@ def _type_of(text: str, suffix: str) -> str:
 
 
 def _schema_of(found: dict[str, Any]) -> Schema:
-    references = msgspec.convert(found.get("references") or (), tuple[Reference, ...])
+    references = msgspec.convert(found.get("references") or (), prepared(tuple[Reference, ...]))
     return Schema(found["schema"], found.get("schemaType") or "AVRO", references)
 
 

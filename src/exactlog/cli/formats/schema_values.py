@@ -14,6 +14,7 @@ from exactlog.core.schemas.framing import id_header
 from exactlog.schemas.values.lookup import HttpLookup
 from exactlog.schemas.values.resolver import Resolver, has_schema_id
 from exactlog.schemas.values.writers import decode_to_json
+from exactlog.type_preparation import prepared
 
 _WARNINGS_MAX: Final = 10
 
@@ -36,7 +37,7 @@ class RecordDecoding:
             try:
                 framed, payload = self._resolver.open(content, header)
                 text = decode_to_json(framed.writer, payload)
-                parts[part] = msgspec.json.decode(text, type=str).encode() if text.startswith(b'"') else text
+                parts[part] = msgspec.json.decode(text, type=prepared(str)).encode() if text.startswith(b'"') else text
             except DecodeError as error:
                 self._failure_count += 1
                 if self._failure_count <= _WARNINGS_MAX:

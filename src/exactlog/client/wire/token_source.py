@@ -18,6 +18,7 @@ from exactlog.client.ports import AuthenticationError
 from exactlog.core.model.errors import ConfigError, UnavailableError
 from exactlog.core.security.bearer_tokens import TOKEN_SYNTAX
 from exactlog.core.security.client_properties import CLIENT_ID, CLIENT_SECRET, PROXY, SCOPE, TOKEN_URL, ClientProperties
+from exactlog.type_preparation import prepared
 
 _log = logging.getLogger(__name__)
 
@@ -94,7 +95,7 @@ class TokenSource:
         if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status == HTTPStatus.TOO_MANY_REQUESTS:
             raise UnavailableError(f"cannot get a token from {self._url}: status {status}")
         try:
-            grant = msgspec.json.decode(content, type=_Grant, strict=False)
+            grant = msgspec.json.decode(content, type=prepared(_Grant), strict=False)
         except (msgspec.DecodeError, UnicodeDecodeError):
             grant = _Grant("")
         if status != HTTPStatus.OK or not re.fullmatch(TOKEN_SYNTAX, grant.access_token):

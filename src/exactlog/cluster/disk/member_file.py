@@ -10,6 +10,7 @@ from exactlog.core.model.errors import DamageError
 from exactlog.storage.fs.atomic_write import replace
 from exactlog.storage.fs.directory_lock import MEMBER_FILE
 from exactlog.storage.fs.filesystem import Filesystem
+from exactlog.type_preparation import prepared
 
 CLUSTER_DIRECTORY, _, _NAME = MEMBER_FILE.partition("/")
 SNAPSHOTS: Final = f"{CLUSTER_DIRECTORY}/snapshots"
@@ -57,7 +58,7 @@ def read_member_file(filesystem: Filesystem, root: str) -> MemberFile | None:
     """
     path = f"{root}/{MEMBER_FILE}"
     try:
-        found = msgspec.json.decode(filesystem.read_file(path), type=MemberFile)
+        found = msgspec.json.decode(filesystem.read_file(path), type=prepared(MemberFile))
     except FileNotFoundError:
         return None
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

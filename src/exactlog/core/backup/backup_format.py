@@ -29,6 +29,7 @@ from exactlog.core.deltalog.commit_times import TimedRange
 from exactlog.core.deltalog.log_path import BACKUP_LABEL_NAME, DELTA_LOG_DIRECTORY, print_partition_directory_name
 from exactlog.core.deltalog.wrong_times import TimeRange
 from exactlog.core.model.errors import DecodeError
+from exactlog.type_preparation import prepared
 
 T = TypeVar("T")
 
@@ -259,7 +260,7 @@ def encode_document(document: Struct) -> bytes:
 def decode_document(content: bytes, kind: type[T]) -> T:
     """Decode the result of `encode_document`. Raises `DecodeError`."""
     try:
-        return msgspec.json.decode(_decompress(content), type=kind)
+        return msgspec.json.decode(_decompress(content), type=prepared(kind))
     except msgspec.DecodeError as error:
         raise DecodeError(f"it is not a valid {kind.__name__}: {error}") from error
 
@@ -272,7 +273,8 @@ def encode_commit_run(documents: list[bytes]) -> bytes:
 def decode_commit_run(content: bytes, run: CommitRun) -> dict[int, bytes]:
     """Return the commit files of a run by version. Raises `DecodeError`."""
     try:
-        return dict(zip(run.versions, msgspec.msgpack.decode(_decompress(content), type=list[bytes]), strict=True))
+        documents = msgspec.msgpack.decode(_decompress(content), type=prepared(list[bytes]))
+        return dict(zip(run.versions, documents, strict=True))
     except (msgspec.DecodeError, ValueError) as error:
         raise DecodeError(f"it does not hold versions {run.first_version} to {run.last_version}: {error}") from error
 

@@ -7,6 +7,7 @@ from msgspec import Struct
 
 from exactlog.core.model.cluster_formats import ClusterFormat
 from exactlog.core.model.errors import DecodeError
+from exactlog.type_preparation import prepared
 
 FORMAT_VERSION: Final = max(ClusterFormat).value
 """The newest format. Releases that know only an older one cannot be members of a cluster that has this one."""
@@ -123,7 +124,7 @@ def decode_state(content: bytes) -> ClusterState:
         DecodeError: it is malformed, or has an unknown format version.
     """
     try:
-        cluster = msgspec.json.decode(content, type=ClusterState)
+        cluster = msgspec.json.decode(content, type=prepared(ClusterState))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise DecodeError(f"the cluster state is malformed: {error}") from error
     if not 1 <= cluster.format <= FORMAT_VERSION:

@@ -11,6 +11,7 @@ from exactlog.core.cluster.manifest_format import Row
 from exactlog.core.cluster.member import Tail
 from exactlog.core.cluster.replication_log_format import Entry, check_path
 from exactlog.core.model.errors import DecodeError
+from exactlog.type_preparation import prepared
 
 LINK_VERSION: Final = 2
 MANIFEST_SINCE_VERSION: Final = 2
@@ -187,7 +188,7 @@ LinkMessage: TypeAlias = (
     | KafkaFrame
 )
 
-_MESSAGES: Final[msgspec.msgpack.Decoder[LinkMessage]] = msgspec.msgpack.Decoder(LinkMessage)
+_MESSAGES: Final[msgspec.msgpack.Decoder[LinkMessage]] = msgspec.msgpack.Decoder(prepared(LinkMessage))
 
 
 def encode_message(message: LinkMessage) -> bytes:

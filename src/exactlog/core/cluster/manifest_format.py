@@ -9,6 +9,7 @@ import msgspec
 from msgspec import Struct
 
 from exactlog.core.model.errors import DamageError
+from exactlog.type_preparation import prepared
 
 FORMAT_VERSION: Final = 1
 BLOCK_BYTES: Final = 64 * 1024
@@ -34,7 +35,7 @@ class Row(Struct, frozen=True, array_like=True, gc=False):
     first_block: int = 0
 
 
-_SECTION: Final = msgspec.msgpack.Decoder(tuple[int, list[Row]])
+_SECTION: Final = msgspec.msgpack.Decoder(prepared(tuple[int, list[Row]]))
 
 
 def encode_section(sequence: int, rows: Iterable[Row]) -> bytes:

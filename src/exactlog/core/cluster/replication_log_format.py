@@ -13,6 +13,7 @@ import msgspec
 from msgspec import Struct
 
 from exactlog.core.model.errors import DamageError, DecodeError
+from exactlog.type_preparation import prepared
 
 FORMAT_VERSION: Final = 1
 SALT_BYTES: Final = 8
@@ -80,7 +81,7 @@ class Rename(_Change, frozen=True, tag="rename"):
 
 Change: TypeAlias = Create | Write | Truncate | Put | Remove | MakeDirectory | RemoveDirectory | Rename
 
-_CHANGES: Final = msgspec.msgpack.Decoder(list[Change])
+_CHANGES: Final = msgspec.msgpack.Decoder(prepared(list[Change]))
 
 
 class Entry(Struct, frozen=True, array_like=True, gc=False):

@@ -19,6 +19,7 @@ from crc32c import crc32c
 from msgspec import UNSET, UnsetType
 
 from exactlog.core.model.errors import DamageError
+from exactlog.type_preparation import prepared
 
 # A placeholder key that holds the unknown keys during encoding and decoding. It is never written to disk.
 _UNKNOWN_KEY: Final = "*unknown*"
@@ -109,7 +110,7 @@ def _decode_non_canonical(document: bytes, layout: type[_Document], *, path_hint
         raise DamageError(f"{path_hint}: the crc key is missing")
     stated_crc = found.pop("crc")
     try:
-        value = msgspec.convert(_extract_unknown(found, layout), layout)
+        value = msgspec.convert(_extract_unknown(found, layout), prepared(layout))
     except msgspec.ValidationError as error:
         raise DamageError(f"{path_hint}: {error}") from error
     crc = print_crc(compute_crc(value))

@@ -33,6 +33,7 @@ from exactlog.core.deltalog.log_path import (
 )
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import Offset, ProducerEpoch, ProducerId, TimestampMs
+from exactlog.type_preparation import prepared
 
 _TimestampField = Annotated[TimestampMs, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 _ProducerIdField = Annotated[ProducerId, msgspec.Meta(ge=0, le=2**63 - 1)]
@@ -251,4 +252,4 @@ def _find_contradiction(checkpoint: Checkpoint) -> str | None:
     return None
 
 
-_decoder: Final = msgspec.json.Decoder(Checkpoint)
+_decoder: Final = msgspec.json.Decoder(prepared(Checkpoint))

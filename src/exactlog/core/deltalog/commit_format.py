@@ -29,6 +29,7 @@ from exactlog.core.deltalog.log_path import CommitName, parse_delta_log_name
 from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.core.model.ids import BrokerId, DeltaVersion, LeaderEpoch, Offset, TimestampMs
+from exactlog.type_preparation import prepared
 
 FORMAT_VERSION: Final = 2
 """Format 2 adds compressed packs and checkpoints, and lets compaction rewrite the last segment."""
@@ -306,4 +307,4 @@ class _LogicalCommit(JsonObject, frozen=True, gc=False):
     times: tuple[int, ...] | UnsetType
 
 
-_decoder: Final = msgspec.json.Decoder(DeltaCommit)
+_decoder: Final = msgspec.json.Decoder(prepared(DeltaCommit))

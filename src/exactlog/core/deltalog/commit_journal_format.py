@@ -34,6 +34,7 @@ from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.deltalog.commit_times import TimedRange
 from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
+from exactlog.type_preparation import prepared
 
 JOURNAL_DIRECTORY: Final = "journal"
 HEADER_BYTES: Final = 32
@@ -143,7 +144,7 @@ class FoundRound(msgspec.Struct, frozen=True):
 
 _JOINED_BYTES_MAX: Final = 256 * 1024  # up to here, a copy is cheaper than a checksum call for each part
 _encode_head = msgspec.msgpack.Encoder().encode
-_decode_head = msgspec.msgpack.Decoder(JournaledRound).decode
+_decode_head = msgspec.msgpack.Decoder(prepared(JournaledRound)).decode
 
 
 def print_journal_name(number: int) -> str:

@@ -19,6 +19,7 @@ from crc32c import crc32c
 
 from exactlog.core.deltalog.commit_times import TimedRange
 from exactlog.core.model.errors import DecodeError
+from exactlog.type_preparation import prepared
 
 COMMIT_TIMES_NAME: Final = "commit.times"
 _MAGIC: Final = b"exlt"
@@ -30,7 +31,7 @@ TimeRow: TypeAlias = tuple[str, str, TimedRange]
 """A partition's directory name, its topic id, and its part of one group commit."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(tuple[int, list[TimeRow]]).decode
+_decode: Final = msgspec.msgpack.Decoder(prepared(tuple[int, list[TimeRow]])).decode
 
 
 class StoredTimes(msgspec.Struct):

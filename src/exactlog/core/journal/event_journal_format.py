@@ -41,6 +41,7 @@ from exactlog.core.model.ids import NO_TIMESTAMP, TimestampMs, TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_encoding import Headers
 from exactlog.core.record.record_format import Record
+from exactlog.type_preparation import prepared
 
 ACTION_HEADER: Final = "journal.action"
 
@@ -118,8 +119,8 @@ class _RowMetadata(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 _encode: Final = msgspec.json.Encoder().encode
-_decode_header: Final = msgspec.json.Decoder(_ActionHeader).decode
-_decode_row_metadata: Final = msgspec.json.Decoder(_RowMetadata).decode
+_decode_header: Final = msgspec.json.Decoder(prepared(_ActionHeader)).decode
+_decode_row_metadata: Final = msgspec.json.Decoder(prepared(_RowMetadata)).decode
 
 
 # --- records ----------------------------------------------------------------------------------------------------------

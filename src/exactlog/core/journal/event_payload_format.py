@@ -39,6 +39,7 @@ from exactlog.core.journal.json_text import data_of, raw_data, raw_json, text_of
 from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, SeqNr
 from exactlog.core.journal.payload import BinaryPayload, JsonPayload, Payload, TextPayload
 from exactlog.core.model.errors import DecodeError
+from exactlog.type_preparation import prepared
 
 VERSION: Final = 1
 _LENGTH_MAX: Final = 2**31 - 1
@@ -92,9 +93,9 @@ class _ReadPayload(msgspec.Struct, frozen=True):
 
 
 _encode: Final = msgspec.json.Encoder().encode
-_decode_payload: Final = msgspec.json.Decoder(_ReadPayload).decode
-_decode_metadata: Final = msgspec.json.Decoder(_Metadata).decode
-_decode_text: Final = msgspec.json.Decoder(str).decode
+_decode_payload: Final = msgspec.json.Decoder(prepared(_ReadPayload)).decode
+_decode_metadata: Final = msgspec.json.Decoder(prepared(_Metadata)).decode
+_decode_text: Final = msgspec.json.Decoder(prepared(str)).decode
 
 
 def encode_payload(payload: AppendPayload) -> tuple[PayloadType, bytes]:

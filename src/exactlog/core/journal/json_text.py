@@ -6,8 +6,9 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from exactlog.core.journal.errors import JournalInputError
+from exactlog.type_preparation import prepared
 
-_validate: Final = msgspec.json.Decoder(msgspec.Raw).decode
+_validate: Final = msgspec.json.Decoder(prepared(msgspec.Raw)).decode
 
 
 def raw_json(text: str, *, what: str) -> msgspec.Raw:

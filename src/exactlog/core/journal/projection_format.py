@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from exactlog.core.log.positions import ReadPosition
 from exactlog.core.model.errors import DecodeError
+from exactlog.type_preparation import prepared
 
 VERSION: Final = 2
 TOPIC_PREFIX: Final = "__projection-"
@@ -154,7 +155,7 @@ def decode_set_aside(entries: Mapping[str, str]) -> list[FailedEvent]:
 
 def _decode(text: str, kind: type[Entry]) -> Entry:
     try:
-        return msgspec.json.decode(text, type=kind)
+        return msgspec.json.decode(text, type=prepared(kind))
     except msgspec.DecodeError as error:
         raise DecodeError(
             f"the projection's stored state is malformed: {error}", hint="restore it, or use a new name"

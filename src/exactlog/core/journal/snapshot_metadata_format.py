@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from exactlog.core.journal.json_text import data_of, raw_data
 from exactlog.core.model.errors import DecodeError
+from exactlog.type_preparation import prepared
 
 VERSION: Final = 1
 _VERSION_FIELD: Final = "exactlog.snapshot"
@@ -71,7 +72,7 @@ def decode_snapshot_metadata(text: str | None) -> SnapshotMetadata:
     if text is None or not text.startswith(f'{{"{_VERSION_FIELD}":'):
         return SnapshotMetadata(is_checked=False, data=text)
     try:
-        stored = msgspec.json.decode(text, type=_Stored)
+        stored = msgspec.json.decode(text, type=prepared(_Stored))
     except msgspec.DecodeError as error:
         raise DecodeError(f"the metadata of a snapshot is malformed: {error}") from None
     if stored.version != VERSION:

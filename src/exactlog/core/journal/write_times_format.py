@@ -16,6 +16,7 @@ import msgspec
 from msgspec import Struct
 
 from exactlog.core.model.errors import DecodeError
+from exactlog.type_preparation import prepared
 
 VERSION: Final = 1
 RUNS_MAX: Final = 32
@@ -65,7 +66,7 @@ def encode_write_times(times: WriteTimes) -> str:
 def decode_write_times(text: str | None) -> WriteTimes:
     """Parse the setting, which is None at first. Raises `DecodeError` if it is malformed or has a newer version."""
     try:
-        times = WriteTimes() if text is None else msgspec.json.decode(text, type=WriteTimes)
+        times = WriteTimes() if text is None else msgspec.json.decode(text, type=prepared(WriteTimes))
     except msgspec.DecodeError as error:
         raise DecodeError(f"the write times of a partition are malformed: {error}") from None
     if times.version != VERSION:

@@ -10,6 +10,7 @@ from msgspec import Meta, Struct
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.topic_name import SCHEMAS_TOPIC as SCHEMAS_TOPIC  # noqa: PLC0414  for the readers of the topic
 from exactlog.core.schemas.limits import ID_MAX
+from exactlog.type_preparation import prepared
 
 T = TypeVar("T")
 
@@ -215,6 +216,6 @@ def _subject_key(kind: str, subject: str | None) -> bytes:
 
 def _decode(content: bytes, kind: type[T]) -> T:
     try:
-        return msgspec.json.decode(content, type=kind)
+        return msgspec.json.decode(content, type=prepared(kind))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise DecodeError(f"it is not a record of a schema registry: {error}") from error

@@ -14,6 +14,7 @@ from exactlog.core.schemas.limits import SUBJECT_LENGTH_MAX
 from exactlog.core.schemas.rejections import Code, RejectedError
 from exactlog.core.schemas.schemas_format import Schema
 from exactlog.core.schemas.state import RegistryState
+from exactlog.type_preparation import prepared
 
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 PROTO_PROSE: Final = re.compile(r"""//[^\n]*|/\*.*?(?:\*/|\Z)|"(?:[^"\\]|\\.)*+"?|'(?:[^'\\]|\\.)*+'?""", re.DOTALL)
@@ -92,7 +93,7 @@ class SubjectRule(msgspec.Struct, frozen=True):
 def _record_name(schema: Schema) -> str:
     named: _Named | str = _Named()
     with suppress(msgspec.DecodeError, RecursionError):  # a union has no name
-        named = msgspec.json.decode(schema.text, type=_Named | str)
+        named = msgspec.json.decode(schema.text, type=prepared(_Named | str))
     if isinstance(named, str):
         return named
     if schema.type == "JSON":

@@ -17,6 +17,7 @@ from exactlog.core.model.errors import DamageError, KafkaError
 from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
 from exactlog.core.security.acls import Acl
 from exactlog.core.security.credentials import ITERATIONS_MIN, SALT_BYTES, Credential, ScramMechanism
+from exactlog.type_preparation import prepared
 
 SECRET_BYTES: Final = 32
 USERS_MAX: Final = 20_000
@@ -97,7 +98,7 @@ def encode_security_state(state: SecurityState) -> str:
 def decode_security_state(text: str) -> SecurityState:
     """Decode the state, or raise `DamageError`."""
     try:
-        state = msgspec.json.decode(text, type=SecurityState)
+        state = msgspec.json.decode(text, type=prepared(SecurityState))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         hint = RESTORE_WHOLE_BACKUP
         raise DamageError(

@@ -12,6 +12,7 @@ import msgspec
 from exactlog.core.log.positions import ORIGIN_PATTERN, ReadPosition, parse_origin, print_origin
 from exactlog.core.model.errors import DecodeError
 from exactlog.eos.processing.batch import Output
+from exactlog.type_preparation import prepared
 
 _VERSION: Final = 1
 _METADATA: Final = re.compile(
@@ -96,7 +97,7 @@ def decode_progress(text: str) -> Progress:
     """Decode a row's value. Raises `DecodeError`."""
     hint = "Upgrade exactlog if a newer release has used this database."
     try:
-        row = msgspec.json.decode(text, type=_Row)
+        row = msgspec.json.decode(text, type=prepared(_Row))
         if row.version != _VERSION:
             raise DecodeError(f"the processor's progress in the database has version {row.version}", hint=hint)
         unsent = [

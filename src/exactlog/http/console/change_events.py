@@ -5,6 +5,8 @@ from typing import Final
 import msgspec
 from msgspec import Raw
 
+from exactlog.type_preparation import prepared
+
 _BYTES_MAX: Final = 256 * 1024  # a page parses up to 100 keys and values on the event loop
 _OPERATIONS: Final = {
     b'"c"': b"insert",
@@ -33,6 +35,8 @@ def summary(content: bytes | None) -> bytes | None:
 def _fields(content: bytes) -> dict[str, bytes]:
     """Return the fields of a JSON object as they are spelled, and none for any other content."""
     try:
-        return {name: bytes(value) for name, value in msgspec.json.decode(content, type=dict[str, Raw]).items()}
+        return {
+            name: bytes(value) for name, value in msgspec.json.decode(content, type=prepared(dict[str, Raw])).items()
+        }
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return {}

@@ -10,6 +10,7 @@ from exactlog.core.model.ids import TimestampMs
 from exactlog.core.text.json_depth import is_too_deep
 from exactlog.http.limits import JSON_DEPTH_MAX, MIB
 from exactlog.http.models import Decoded
+from exactlog.type_preparation import prepared
 
 MISSING: Final = "\N{EN DASH}"
 _SHOWN_BYTES_MAX: Final = 300
@@ -90,7 +91,7 @@ def readable(stored: bytes | None, decoded: Decoded | msgspec.UnsetType) -> byte
     if decoded is msgspec.UNSET or decoded.error:
         return stored
     with suppress(msgspec.DecodeError):  # one string is shown without quotes, as the form takes it
-        return msgspec.json.decode(decoded.json, type=str).encode()
+        return msgspec.json.decode(decoded.json, type=prepared(str)).encode()
     return bytes(decoded.json)
 
 

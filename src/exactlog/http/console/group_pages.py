@@ -39,6 +39,7 @@ from exactlog.http.operations import groups
 from exactlog.http.operations.listing import name_matches
 from exactlog.http.problems import invalid
 from exactlog.http.times import parse_typed_time
+from exactlog.type_preparation import prepared
 
 _COUNTED_ORDERS: Final[Mapping[str, Callable[[GroupDetail], int]]] = {
     "members": lambda group: len(group.members),
@@ -152,7 +153,7 @@ def _wanted(query: _ResetQuery, group: GroupDetail, now_ms: int) -> list[NewOffs
 async def _reset(exchange: Exchange) -> Response:
     group_id, form = exchange.query(IdQuery).id, await exchange.form(_ResetForm)
     try:
-        offsets = msgspec.json.decode(form.offsets, type=list[NewOffset])
+        offsets = msgspec.json.decode(form.offsets, type=prepared(list[NewOffset]))
     except msgspec.DecodeError as error:
         raise invalid(f"invalid offsets: {error}") from error
     await groups.reset_group(exchange.caller, group_id, offsets, is_applied=True)

@@ -6,6 +6,7 @@ from exactlog import __version__
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.http.caller import Caller
 from exactlog.http.models import BrokerAddress, Cluster, ClusterMember
+from exactlog.type_preparation import prepared
 
 
 def describe_cluster(caller: Caller) -> Cluster:
@@ -28,5 +29,5 @@ def describe_cluster(caller: Caller) -> Cluster:
         in_sync=[services.node_id] if status is None else [each.node_id for each in status.members if each.in_sync],
         members=[]
         if status is None or not sees_members
-        else [msgspec.convert(each, ClusterMember, from_attributes=True) for each in status.members],
+        else [msgspec.convert(each, prepared(ClusterMember), from_attributes=True) for each in status.members],
     )

@@ -25,6 +25,7 @@ from exactlog.http.operations.receipt_offsets import ReceiptOffsets
 from exactlog.http.problems import unavailable
 from exactlog.storage.guarded_clock import deletion_time_ms
 from exactlog.storage.partition.partition_log import PartitionLog
+from exactlog.type_preparation import prepared
 
 KEYS_TOPIC: Final = "__http_idempotency_keys"
 _FORMAT_VERSION: Final = 2
@@ -117,7 +118,7 @@ def valid_receipt(caller: Caller, found: Found) -> Receipt | None:
         return None
     where = f"the receipt at offset {found.record.offset} of {KEYS_TOPIC}"
     try:
-        receipt = msgspec.json.decode(found.record.value or b"", type=Receipt)
+        receipt = msgspec.json.decode(found.record.value or b"", type=prepared(Receipt))
     except msgspec.DecodeError as error:
         raise DamageError(f"{where} is malformed: {error}", hint="Only the broker may write to this topic.") from error
     if not 1 <= receipt.format_version <= _FORMAT_VERSION:

@@ -19,6 +19,7 @@ from exactlog.http.limits import MIB
 from exactlog.http.models import Count, Isolation, Order, PartitionIndex
 from exactlog.http.operations.record_decoding import RecordDecoder
 from exactlog.http.problems import invalid
+from exactlog.type_preparation import prepared
 
 _CURSOR_VERSION: Final = 1
 _CURSOR_BYTES_MAX: Final = MIB  # after decompression
@@ -192,6 +193,6 @@ def parse_cursor(text: str) -> Cursor:
         content = inflater.decompress(base64.urlsafe_b64decode(text + "=="), _CURSOR_BYTES_MAX)
         if not inflater.eof:
             raise ValueError("it is incomplete")
-        return msgspec.msgpack.decode(content, type=Cursor)
+        return msgspec.msgpack.decode(content, type=prepared(Cursor))
     except (ValueError, RecursionError, zlib.error, msgspec.DecodeError) as error:
         raise invalid("the cursor is not valid", "Pass the next_cursor of a response unchanged.") from error

@@ -23,6 +23,7 @@ from exactlog.core.schemas.subjects import checked_subject
 from exactlog.http.caller import Caller
 from exactlog.http.problems import invalid
 from exactlog.http.schema_permissions import Permissions
+from exactlog.type_preparation import prepared
 
 T = TypeVar("T")
 
@@ -123,7 +124,7 @@ class Call(Struct, frozen=True):
         """Parse the body. `code` is the error of a well-formed body with a wrong value."""
         try:
             text = self.body.decode(json.detect_encoding(self.body))
-            return msgspec.json.decode(text, type=kind, strict=False)
+            return msgspec.json.decode(text, type=prepared(kind), strict=False)
         except msgspec.ValidationError as error:
             hint = " The field `schema` holds the schema as a string." if str(error).endswith("$.schema`") else ""
             raise RejectedError(code, f"Invalid request: {error}.{hint}") from error

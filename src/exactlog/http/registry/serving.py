@@ -26,6 +26,7 @@ from exactlog.http.problems import ProblemError, invalid
 from exactlog.http.registry.calls import Call
 from exactlog.http.registry.routes import ROUTES
 from exactlog.http.schema_permissions import Permissions
+from exactlog.type_preparation import prepared
 
 _logger = logging.getLogger(__name__)
 
@@ -88,7 +89,7 @@ async def change(caller: Caller, method: str, path: str, body: object = None, *,
 
 async def serve_relayed(caller: Caller, relayed: Relayed) -> bytes:
     """Execute a request that a follower has passed on. `caller` has the client's address."""
-    request = msgspec.msgpack.decode(relayed.content, type=_Request)
+    request = msgspec.msgpack.decode(relayed.content, type=prepared(_Request))
     return msgspec.msgpack.encode(await _execute(replace(caller, identity=Identity(relayed.principal)), request))
 
 
@@ -160,7 +161,7 @@ async def _forward(caller: Caller, request: _Request) -> _Reply:
     relayed = Relayed(identity.principal, caller.peer.host, content, account, is_repeatable)
     was_sent, response = await services.schemas.relay.send(relayed)
     if response is not None:
-        return msgspec.msgpack.decode(response, type=_Reply)
+        return msgspec.msgpack.decode(response, type=prepared(_Reply))
     if was_sent:
         return _rejection(
             RejectedError(Code.FORWARDING_FAILED, "The leader did not respond, so the outcome is unknown.")

@@ -39,6 +39,7 @@ from exactlog.journal.encoding.stored_fields import (
     unset_fields,
 )
 from exactlog.journal.encoding.upcasting import REVISION_FIELD, UPCASTER_HINT, check_upcasters, revision_of, upcast
+from exactlog.type_preparation import prepared
 
 
 class EventCodec(Protocol):
@@ -274,7 +275,7 @@ def _with_type(event: Any) -> object:  # noqa: ANN401  any user value
         tagged = JsonPayload.of(event).content
         if not tagged.startswith("{"):
             raise JournalInputError(f"cannot encode {kind.__name__}: a struct with a revision must not be array_like")
-        return msgspec.json.decode(tagged, type=dict[str, msgspec.Raw]) | revision
+        return msgspec.json.decode(tagged, type=prepared(dict[str, msgspec.Raw])) | revision
     try:
         members = _dump_model(event) if is_model(kind) else msgspec.to_builtins(event)
     except (TypeError, ValueError, RecursionError) as error:
@@ -323,9 +324,9 @@ def _object_of(kind: type, members: dict[str, object]) -> object:
     if form.is_tagged:
         members[form.tag_field] = form.tag  # it may have been stored under a former name
     try:
-        event = _model_of(kind, members) if form.is_model else msgspec.convert(members, kind, str_keys=True)
+        event = _model_of(kind, members) if form.is_model else msgspec.convert(members, prepared(kind), str_keys=True)
         if unset is not None:
-            restore_unset_fields(event, members, msgspec.convert(unset, dict[str, list[str]]))
+            restore_unset_fields(event, members, msgspec.convert(unset, prepared(dict[str, list[str]])))
     except Exception as error:  # the class's own validators run here, and may raise anything
         if is_old:
             raise DecodeError(

@@ -17,6 +17,7 @@ import msgspec
 from msgspec import Struct
 
 from exactlog.core.model.errors import DecodeError
+from exactlog.type_preparation import prepared
 
 
 class NotifiedEvent(Struct, frozen=True, array_like=True):
@@ -34,7 +35,7 @@ class NotifiedEvent(Struct, frozen=True, array_like=True):
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(NotifiedEvent).decode
+_decode: Final = msgspec.msgpack.Decoder(prepared(NotifiedEvent)).decode
 
 
 def encode_notification(originator_id: UUID | str, originator_version: int, state: bytes) -> bytes:

@@ -33,6 +33,7 @@ from exactlog.journal.stores.event_journal_store_format import (
     SNAPSHOT_ENDS_SETTING,
     TOPIC_ID_SETTING,
 )
+from exactlog.type_preparation import prepared
 
 Value = TypeVar("Value")
 
@@ -191,7 +192,7 @@ async def _update_setting(
 
 def _decoded(key: str, text: str, kind: type[Value]) -> Value:
     try:
-        return msgspec.json.decode(text, type=kind)
+        return msgspec.json.decode(text, type=prepared(kind))
     except msgspec.DecodeError as error:
         raise DecodeError(f"the store's setting {key} is malformed: {error}", hint="use a new store") from error
 

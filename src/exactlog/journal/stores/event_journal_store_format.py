@@ -22,6 +22,7 @@ import msgspec
 from exactlog.core.journal.payload import BinaryPayload, JsonPayload, Payload, TextPayload
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import ZERO_UUID
+from exactlog.type_preparation import prepared
 
 STORE_ID_SETTING: Final = "exactlog-store-id"
 TOPIC_ID_SETTING: Final = "exactlog-topic-id:{topic}"
@@ -36,9 +37,9 @@ _RESET: Final = "reset"
 _TRUE: Final = "true"
 
 _encode: Final = msgspec.json.Encoder().encode
-_decode_tags: Final = msgspec.json.Decoder(frozenset[str]).decode
-_decode_purges: Final = msgspec.json.Decoder(dict[str, int]).decode
-_decode_headers: Final = msgspec.json.Decoder(dict[str, str]).decode
+_decode_tags: Final = msgspec.json.Decoder(prepared(frozenset[str])).decode
+_decode_purges: Final = msgspec.json.Decoder(prepared(dict[str, int])).decode
+_decode_headers: Final = msgspec.json.Decoder(prepared(dict[str, str])).decode
 
 
 class PayloadColumns(NamedTuple):

@@ -24,6 +24,7 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.stream_offsets import OtherLogError, parse_offset
 from exactlog.pipeline.write.checkpoint_files import checkpoint_at
+from exactlog.type_preparation import prepared
 from exactlog.user_paths import user_path
 
 if TYPE_CHECKING:
@@ -86,7 +87,7 @@ class JournalCheckpoint:
             self._write_state()
             return
         try:
-            state = msgspec.json.decode(text, type=_JobState)
+            state = msgspec.json.decode(text, type=prepared(_JobState))
         except msgspec.DecodeError as error:
             raise OtherQueryError(
                 f"{self.location}/{STATE_FILE_NAME} is not a state file of this job: {error}", hint=START_AGAIN
@@ -154,7 +155,7 @@ class JournalCheckpoint:
         of_source = text.rstrip("\n").rpartition("\n")[2]
         try:
             if self._source == KAFKA_SOURCE:
-                decoded = msgspec.json.decode(of_source, type=dict[str, dict[int, int]])
+                decoded = msgspec.json.decode(of_source, type=prepared(dict[str, dict[int, int]]))
                 return {TopicPartition(topic, at): end for topic, ends in decoded.items() for at, end in ends.items()}
             offset = parse_offset(msgspec.json.decode(of_source))
         except msgspec.DecodeError as error:

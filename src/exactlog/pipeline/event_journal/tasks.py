@@ -20,6 +20,7 @@ from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.store_ports import JournalStore
 from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.event_journal.store_cache import StoreAddress, store_of_worker
+from exactlog.type_preparation import prepared
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -186,7 +187,7 @@ def replicate_rows(batches: "Iterable[pa.RecordBatch]", *, assignment: BatchAssi
 
 
 def decode_outcome(text: str) -> PartitionOutcome:
-    return msgspec.json.decode(text, type=PartitionOutcome)
+    return msgspec.json.decode(text, type=prepared(PartitionOutcome))
 
 
 async def _replicate(

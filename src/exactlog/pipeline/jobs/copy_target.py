@@ -12,6 +12,7 @@ from msgspec import Struct
 from exactlog.core.model.errors import DamageError
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.write.checkpoint_files import CheckpointFiles
+from exactlog.type_preparation import prepared
 
 _NAME: Final = "exactlog-copy.json"
 
@@ -26,7 +27,7 @@ def check_target(files: CheckpointFiles | None, target_topic: str | None) -> Non
     if text is None:
         return
     try:
-        earlier = msgspec.json.decode(text, type=_State).target_topic
+        earlier = msgspec.json.decode(text, type=prepared(_State)).target_topic
     except msgspec.DecodeError as error:
         hint = "Use the version of exactlog that wrote it, or delete the file to continue without its check."
         raise DamageError(f"{_NAME} in the checkpoint is malformed: {error}", hint=hint) from error

@@ -17,6 +17,7 @@ from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.read.stream_offsets import Position, rejection
 from exactlog.pipeline.write.checkpoint_files import CheckpointFiles
+from exactlog.type_preparation import prepared
 
 _log = logging.getLogger("exactlog.pipeline")
 
@@ -35,12 +36,12 @@ def checked_batch(files: CheckpointFiles, options: ReadOptions, batch_id: int) -
         OtherLogError, StreamRecordsRemovedError: the source has changed, and the loss is not accepted or cannot be.
     """
     try:
-        stored = msgspec.json.decode(files.read(_NAME) or '{"positions": {}}', type=_State).positions
+        stored = msgspec.json.decode(files.read(_NAME) or '{"positions": {}}', type=prepared(_State)).positions
     except msgspec.DecodeError as error:
         hint = "Use the version of exactlog that wrote it, or delete the file to continue without its check."
         raise DamageError(f"{_NAME} in the checkpoint is malformed: {error}", hint=hint) from error
     last_line = (files.read(f"offsets/{batch_id}") or "{}").rstrip("\n").rpartition("\n")[2]
-    ends = msgspec.json.decode(last_line, type=dict[str, dict[int, int]])
+    ends = msgspec.json.decode(last_line, type=prepared(dict[str, dict[int, int]]))
     with closing(open_source(options)) as source:
         extents = source.extents()
         histories = source.histories(extents)

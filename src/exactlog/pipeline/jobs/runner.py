@@ -15,6 +15,7 @@ from exactlog.client.blocking_loop import BlockingLoop
 from exactlog.core.model.errors import ExactlogError, InvariantError
 from exactlog.pipeline.capabilities import parallelism
 from exactlog.pipeline.errors import explain, preserve_hints
+from exactlog.type_preparation import prepared
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -82,7 +83,7 @@ def _run_wave(
         raise
     except Exception as error:
         raise explain(error) from error
-    decoder = msgspec.json.Decoder(tuple[int, result_type])  # type: ignore[valid-type]
+    decoder = msgspec.json.Decoder(prepared(tuple[int, result_type]))  # type: ignore[valid-type]
     by_index: dict[int, Result] = dict(decoder.decode(row["result"]) for row in rows)
     return [by_index[index] for index in range(len(pieces))]
 

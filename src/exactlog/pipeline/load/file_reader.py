@@ -30,6 +30,7 @@ from exactlog.pipeline.typed.registry.avro_rows import avro_schema_of, with_avro
 from exactlog.pipeline.typed.types_header_format import header_column, types_header
 from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
 from exactlog.schemas.values.registration import Encoder
+from exactlog.type_preparation import prepared
 
 _Options = TypeVar("_Options", bound=msgspec.Struct)
 
@@ -43,7 +44,7 @@ _RECORDS: Final = pa.schema(
     ]
 )
 _EARLIER_OPTIONS_MAX: Final = 64
-_members_of: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_members_of: Final = msgspec.json.Decoder(prepared(dict[str, msgspec.Raw])).decode
 
 
 class Progress(Protocol):

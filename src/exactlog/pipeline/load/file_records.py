@@ -20,6 +20,7 @@ from exactlog.core.group.limits import SINK_PREFIX
 from exactlog.core.model.errors import DamageError
 from exactlog.pipeline.load.fingerprints import Fingerprints
 from exactlog.pipeline.write.batch_record import INPUTS_MAX, METADATA_LENGTH_MAX, InputChangedError
+from exactlog.type_preparation import prepared
 
 FOLDERS_MAX: Final = 8
 """The number of directories above a file whose hashes 0.3.0 recorded."""
@@ -124,7 +125,7 @@ def decode_loads(metadata: str, *, group_id: str) -> list[Loaded]:
         return []
     hint = "Use the version of exactlog that wrote it. If you delete the group, the file is loaded again."
     try:
-        decoded = msgspec.convert(json.loads(metadata), _Metadata, str_keys=True)
+        decoded = msgspec.convert(json.loads(metadata), prepared(_Metadata), str_keys=True)
     except ValueError as error:
         raise DamageError(f"the load record in group {group_id} is malformed: {error}", hint=hint) from error
     if decoded.v != _FORMAT_VERSION:

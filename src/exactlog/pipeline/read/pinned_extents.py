@@ -15,6 +15,7 @@ import msgspec
 
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.source import Extent
+from exactlog.type_preparation import prepared
 
 T = TypeVar("T")
 
@@ -37,4 +38,4 @@ def pinned(name: str, load: Callable[[], T], kind: type[T], *, folder: Path | No
             temporary.write(msgspec.json.encode(load()))
             temporary.flush()
             path.hardlink_to(temporary.name)
-    return msgspec.json.decode(path.read_bytes(), type=kind)
+    return msgspec.json.decode(path.read_bytes(), type=prepared(kind))

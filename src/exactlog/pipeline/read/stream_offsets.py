@@ -27,6 +27,7 @@ from exactlog.core.log.positions import LogChange, ReadPosition
 from exactlog.core.model.errors import DataLossError, ExactlogError, LogChangedError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.lost_records import ACCEPT_LOSS
+from exactlog.type_preparation import prepared
 
 LAYOUT_VERSION: Final = 2
 """Format 1 has no `epoch`, `compacted` and `stable`."""
@@ -202,7 +203,7 @@ def parse_offset(document: object) -> StreamOffset:
             hint="use the version of exactlog that wrote it, or a later one",
         )
     try:
-        read = msgspec.convert(document, _Document)
+        read = msgspec.convert(document, prepared(_Document))
     except msgspec.ValidationError as error:
         raise _malformed(str(error)) from error
     if read.v < 1:

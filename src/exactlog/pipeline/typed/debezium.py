@@ -20,6 +20,7 @@ import pyarrow as pa
 
 from exactlog.pipeline.typed.cells import EPOCH
 from exactlog.pipeline.typed.shapes import DECIMAL_DIGITS_MAX
+from exactlog.type_preparation import prepared
 
 _Convert: TypeAlias = Callable[[Any], object]
 
@@ -127,7 +128,7 @@ class _RowType(NamedTuple):
     is_plain: bool = False
 
 
-_decode_envelope: Final = msgspec.json.Decoder(_Envelope, float_hook=Decimal).decode
+_decode_envelope: Final = msgspec.json.Decoder(prepared(_Envelope), float_hook=Decimal).decode
 _decode: Final = msgspec.json.Decoder(float_hook=Decimal).decode
 _encode: Final = msgspec.json.Encoder(decimal_format="number").encode
 

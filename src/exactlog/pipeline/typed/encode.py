@@ -16,6 +16,7 @@ import pyarrow.compute as pc
 
 from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.typed.text_columns import content_of
+from exactlog.type_preparation import prepared
 
 _NON_FINITE: Final = {"nan": '"NaN"', "inf": '"Infinity"', "-inf": '"-Infinity"'}
 _ESCAPED: Final = b'\\"' + bytes(range(0x20))
@@ -62,7 +63,8 @@ def _variants(column: pa.Array, name: str) -> pa.Array:
     try:
         texts = [None if parts is None else VariantVal(**parts).toJson() for parts in column.to_pylist()]
         for text in filter(None, texts):
-            msgspec.json.decode(text, type=msgspec.Raw)  # PySpark prints NaN and the infinities without quotes.
+            # PySpark prints NaN and the infinities without quotes.
+            msgspec.json.decode(text, type=prepared(msgspec.Raw))
     except (ValueError, OverflowError) as error:
         raise UnencodableTypeError(
             f"column {name} has a VARIANT that cannot be written as JSON: {error}", hint="Convert it with to_json."

@@ -15,6 +15,7 @@ from exactlog.pipeline.typed.encode import has_variant
 from exactlog.pipeline.typed.infer import DEPTH_MAX
 from exactlog.pipeline.typed.json_objects import leaves
 from exactlog.pipeline.typed.shapes import DECIMAL_DIGITS_MAX, Fields, MapOf, Shape, shape_of_ddl
+from exactlog.type_preparation import prepared
 
 HEADER_NAME: Final = "exactlog.types"
 
@@ -59,7 +60,7 @@ def declarations_in(headers: pa.Array) -> pa.Array:
 def parse_declaration(declaration: bytes) -> Fields:
     """Decode a header's value, which the caller must not change. A field with an unknown type is left to inference."""
     try:
-        types = msgspec.json.decode(declaration, type=dict[str, object])
+        types = msgspec.json.decode(declaration, type=prepared(dict[str, object]))
     except (msgspec.DecodeError, RecursionError, UnicodeError):
         return {}
     if isinstance(version := types.get("v"), int):  # In the short form, a field named v has a type, never a number.

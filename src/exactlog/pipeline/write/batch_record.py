@@ -16,6 +16,7 @@ from exactlog.core.model.errors import ExactlogError, LogChangedError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.write.version_runs import ONLY_NEWEST, is_written, with_version
 from exactlog.pipeline.write.write_options import WriteOptions
+from exactlog.type_preparation import prepared
 
 METADATA_LENGTH_MAX: Final = 4096
 """The default of the broker's `offset.metadata.max.bytes`."""
@@ -126,7 +127,7 @@ def parse_records(offsets: Mapping[TopicPartition, CommittedOffset]) -> dict[str
         if committed.offset < 1:
             continue
         try:
-            metadata = msgspec.json.decode(committed.metadata, type=_Metadata)
+            metadata = msgspec.json.decode(committed.metadata, type=prepared(_Metadata))
         except msgspec.DecodeError:  # An operator has set the offset. The batch number still applies.
             metadata = _Metadata(None)
         records[topic_partition.topic] = Recorded(

@@ -17,6 +17,7 @@ from pyspark import SparkFiles, TaskContext
 from exactlog.pipeline.tasks import BATCH_PROPERTY
 from exactlog.pipeline.write.micro_batch_frames import second_frame_error
 from exactlog.pipeline.write.write_options import WriteOptions
+from exactlog.type_preparation import prepared
 
 _RUN_ID: Final = re.compile(r"[0-9a-f-]{36}")
 
@@ -45,7 +46,7 @@ class MicroBatchWrites:
         self._options = options
         self._claims = _Claims(execution, set())
         if self._file.exists():
-            stored = msgspec.json.decode(self._file.read_bytes(), type=_Claims)
+            stored = msgspec.json.decode(self._file.read_bytes(), type=prepared(_Claims))
             if stored.execution == execution:
                 self._claims = stored
 

@@ -38,6 +38,7 @@ from exactlog.pipeline.write.record_input import record_columns, with_registered
 from exactlog.pipeline.write.sink_transaction import SinkTransaction, abort, begin, commit, driver_client
 from exactlog.pipeline.write.target_positions import TargetPositions
 from exactlog.pipeline.write.task_writer import TaskContextMissingError, run_task
+from exactlog.type_preparation import prepared
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -121,6 +122,6 @@ class StreamWriter(DataSourceStreamArrowWriter):
     def _read_transaction(self) -> SinkTransaction | None:
         """Read the current micro-batch's transaction from its file, or return None if none has begun."""
         try:
-            return msgspec.json.decode(self._transaction_file().read_bytes(), type=SinkTransaction)
+            return msgspec.json.decode(self._transaction_file().read_bytes(), type=prepared(SinkTransaction))
         except FileNotFoundError:
             return None

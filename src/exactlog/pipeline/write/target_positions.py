@@ -23,6 +23,7 @@ from exactlog.pipeline.write.checkpoint_files import CheckpointFiles
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.sink_transaction import CONTACT_SETTINGS, reusing
 from exactlog.pipeline.write.write_options import WriteOptions
+from exactlog.type_preparation import prepared
 
 _FORMAT_VERSION: Final = 1
 
@@ -95,7 +96,7 @@ class TargetPositions:
             return {}
         hint = "Use the version of exactlog that wrote it, or delete the file to continue without its check."
         try:
-            state = msgspec.json.decode(text, type=_State)
+            state = msgspec.json.decode(text, type=prepared(_State))
         except msgspec.DecodeError as error:
             raise DamageError(f"{self._name} in the checkpoint is malformed: {error}", hint=hint) from error
         if state.v != _FORMAT_VERSION:

@@ -19,10 +19,11 @@ from exactlog.core.schemas.limits import CHECK_CPU_S_MAX
 from exactlog.core.schemas.rejections import Code, RejectedError, too_large
 from exactlog.core.schemas.state import Source
 from exactlog.schemas.checks import jobs
+from exactlog.type_preparation import prepared
 
 Result = TypeVar("Result", jobs.Parsed, jobs.Compared, jobs.Described)
 
-_RESULTS: Final = msgspec.msgpack.Decoder(jobs.Result)
+_RESULTS: Final = msgspec.msgpack.Decoder(prepared(jobs.Result))
 
 
 class SchemaChecker:

@@ -14,6 +14,7 @@ from exactlog.core.schemas.rejections import Code, RejectedError, too_large
 from exactlog.core.schemas.state import Source
 from exactlog.schemas.checks import jobs
 from exactlog.schemas.checks.roles import Roles
+from exactlog.type_preparation import prepared
 
 _MODULES: Final = {"AVRO": "avro_rules", "JSON": "json_rules", "PROTOBUF": "protobuf_rules"}
 _RECURSION_MAX: Final = 3_000
@@ -74,7 +75,7 @@ def main() -> None:
     """Execute the jobs on standard input."""
     sys.setrecursionlimit(_RECURSION_MAX)
     results, sys.stdout = sys.stdout.buffer, sys.stderr
-    decoder = msgspec.msgpack.Decoder(jobs.Job)
+    decoder = msgspec.msgpack.Decoder(prepared(jobs.Job))
     while (content := jobs.receive(sys.stdin.buffer)) is not None:
         jobs.send(results, _result_of(decoder.decode(content)))
 

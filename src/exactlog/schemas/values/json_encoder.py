@@ -11,6 +11,7 @@ from exactlog.core.schemas.framing import id_prefix
 from exactlog.core.schemas.rejections import RejectedError
 from exactlog.schemas.values.json_form import BAD_VALUE
 from exactlog.schemas.values.value_types import NUMBERS, STRING, Record, Scalar, ValueType
+from exactlog.type_preparation import prepared
 
 _QUOTED_LITERAL: Final = re.compile(rb'"(|true|false|-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:e[-+]?[0-9]+)?)"')
 
@@ -48,7 +49,7 @@ class JsonEncoder:
 
     def _unquoted(self, payload: bytes) -> bytes:
         """Convert the strings of a CSV row where the schema has a number or a boolean. An empty one becomes null."""
-        members = msgspec.json.decode(payload, type=dict[str, msgspec.Raw])
+        members = msgspec.json.decode(payload, type=prepared(dict[str, msgspec.Raw]))
         for name in self._literals & members.keys():
             if found := _QUOTED_LITERAL.fullmatch(bytes(members[name]).lower()):
                 members[name] = msgspec.Raw(found[1] or b"null")

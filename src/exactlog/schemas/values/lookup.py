@@ -14,6 +14,7 @@ from exactlog.core.schemas.limits import ID_MAX, REFERENCES_MAX
 from exactlog.core.schemas.schemas_format import Reference, Schema, SchemaType
 from exactlog.core.schemas.state import RegistryState, Source
 from exactlog.schemas.values.value_types import UnsupportedSchemaError
+from exactlog.type_preparation import prepared
 
 VERSIONS_MAX: Final = 100
 """How many of a subject's newest versions are listed."""
@@ -87,7 +88,7 @@ class HttpLookup:
 
     def _get(self, path: str) -> Schema:
         try:
-            found = msgspec.convert(self._client.request("GET", path), _Response)
+            found = msgspec.convert(self._client.request("GET", path), prepared(_Response))
         except msgspec.ValidationError as error:
             raise RegistryError(f"the response of {self._client.url}{path} is not a schema: {error}") from error
         return Schema(found.schema, found.schema_type or "AVRO", found.references or ())

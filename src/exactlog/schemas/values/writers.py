@@ -9,8 +9,9 @@ from exactlog.core.model.errors import DecodeError
 from exactlog.schemas.values.avro_schema import DEPTH_MAX, AvroSchema
 from exactlog.schemas.values.json_form import BAD_VALUE, display_text
 from exactlog.schemas.values.value_types import ValueType
+from exactlog.type_preparation import prepared
 
-_check_json: Final = msgspec.json.Decoder(msgspec.Raw).decode
+_check_json: Final = msgspec.json.Decoder(prepared(msgspec.Raw)).decode
 
 
 class Writer(Protocol):

@@ -11,6 +11,7 @@ import msgspec
 
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.type_preparation import prepared
 
 _PREFIX: Final = "exactlog.redrive/"
 _VERSION_1: Final = _PREFIX + "1 "
@@ -54,7 +55,7 @@ def decode_redrive_progress(offset: int, metadata: str) -> RedriveProgress:
     if not metadata.startswith(_PREFIX):
         return RedriveProgress(offset)
     try:
-        topics = msgspec.json.decode(metadata.removeprefix(_VERSION_1), type=dict[str, dict[int, int]])
+        topics = msgspec.json.decode(metadata.removeprefix(_VERSION_1), type=prepared(dict[str, dict[int, int]]))
     except msgspec.DecodeError:
         hint = "Use the release of exactlog that ran the last redrive."
         raise DecodeError(f"the progress of redrives has an unknown format: {metadata!r}", hint=hint) from None

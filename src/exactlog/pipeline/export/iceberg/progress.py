@@ -19,6 +19,7 @@ from exactlog.pipeline.export.plan import ExportedUpTo
 from exactlog.pipeline.export.table.checksum import MODULUS, hash_of_offsets
 from exactlog.pipeline.export.table.files import LogNames
 from exactlog.pipeline.export.table.target import TargetRestoredError
+from exactlog.type_preparation import prepared
 
 PROGRESS: Final = "exactlog.progress"
 _FORMAT_VERSION: Final = 1
@@ -114,7 +115,7 @@ def _has_row(table: Table, names: LogNames, row: tuple[str, int, int]) -> bool:
 
 def _decoded(text: str | None, shown: str) -> IcebergProgress:
     try:
-        progress = IcebergProgress() if text is None else msgspec.json.decode(text, type=IcebergProgress)
+        progress = IcebergProgress() if text is None else msgspec.json.decode(text, type=prepared(IcebergProgress))
     except msgspec.MsgspecError:
         progress = None
     if progress is None or progress.v not in {_FORMAT_VERSION, _UPSERT_VERSION}:

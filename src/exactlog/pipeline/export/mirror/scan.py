@@ -22,6 +22,7 @@ from exactlog.pipeline.read.source import Slice, Source
 from exactlog.pipeline.typed.debezium import MALFORMED, source_time_ms
 from exactlog.pipeline.typed.registry.columns import row_type
 from exactlog.pipeline.typed.value_schema import is_from_registry
+from exactlog.type_preparation import prepared
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -72,7 +73,7 @@ class _Envelope(Struct):
     schema: msgspec.Raw
 
 
-_decode_envelope: Final = msgspec.json.Decoder(_Envelope).decode
+_decode_envelope: Final = msgspec.json.Decoder(prepared(_Envelope)).decode
 _connect_declaration: Final = lru_cache(maxsize=64)(connect_declaration)
 
 

@@ -17,6 +17,7 @@ from exactlog.pipeline.export.table.files import sync_files
 from exactlog.pipeline.export.table.snapshot_marks import Position, SnapshotMark
 from exactlog.pipeline.export.table.target import make_directory
 from exactlog.pipeline.locations import Location
+from exactlog.type_preparation import prepared
 
 _FOLDER: Final = "_exactlog/mirror"
 _FORMAT_VERSION: Final = 1
@@ -62,7 +63,7 @@ def read_mirror_state(table: Location, state_id: int) -> MirrorState:
     """Read the file that a commit names. Raises `DamageError` or `StorageError`."""
     file = table.child(f"{_FOLDER}/{state_id}.json")
     try:
-        state = msgspec.json.decode(file.read() or b"", type=MirrorState)
+        state = msgspec.json.decode(file.read() or b"", type=prepared(MirrorState))
     except msgspec.MsgspecError:
         state = None
     if state is None or state.v != _FORMAT_VERSION:

@@ -53,6 +53,7 @@ from exactlog.pipeline.export.table.target import (
 from exactlog.pipeline.locations import Location
 from exactlog.pipeline.tasks import Tasks
 from exactlog.storage.fs.directory_lock import DirectoryLock
+from exactlog.type_preparation import prepared
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
@@ -280,7 +281,7 @@ class ParquetTarget:
         if self._last is not None:
             self._finish(self._last)
             self._reached = {
-                (each.topic_id, each.partition): msgspec.convert(each, ExportedUpTo, from_attributes=True)
+                (each.topic_id, each.partition): msgspec.convert(each, prepared(ExportedUpTo), from_attributes=True)
                 for each in self._last.reached
             }
         for left in (*self._state.glob(f"{_STAGING}*"), *self._state.glob(f"{_READY}*")):
@@ -296,7 +297,7 @@ class ParquetTarget:
     def _read(self, number: int) -> _Manifest:
         path = _manifest_path(self._state, number)
         try:
-            manifest = msgspec.json.decode(path.read_bytes(), type=_Manifest)
+            manifest = msgspec.json.decode(path.read_bytes(), type=prepared(_Manifest))
         except msgspec.MsgspecError as error:
             raise DamageError(
                 f"{path} is not a valid export manifest: {error}", hint="Export into another directory."

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import msgspec
 
 from exactlog.core.model.errors import DecodeError
+from exactlog.type_preparation import prepared
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -82,7 +83,7 @@ class KeyIdentity(msgspec.Struct, frozen=True, dict=True):
 
     def stated_bounds(self, path: str, footer: dict[bytes, bytes]) -> list[Bounds] | None:
         text = footer.get(self._footer_key(path)) if self.is_by_value else None
-        return None if text is None else msgspec.json.decode(text, type=list[Bounds])
+        return None if text is None else msgspec.json.decode(text, type=prepared(list[Bounds]))
 
     def _footer_key(self, path: str) -> bytes:
         """Include the file's name, because another program may copy the metadata to a file with other rows."""

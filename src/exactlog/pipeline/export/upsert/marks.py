@@ -29,6 +29,7 @@ from exactlog.pipeline.export.table.target import make_directory
 from exactlog.pipeline.export.upsert.order import as_ranks, highest_ranks
 from exactlog.pipeline.locations import Location
 from exactlog.pipeline.tasks import Tasks
+from exactlog.type_preparation import prepared
 
 _FOLDER: Final = "_exactlog/marks"
 _FORMAT_VERSION: Final = 2
@@ -95,7 +96,7 @@ class Marks:
         location = self.folder.child(f"{manifest_id}.json")
         content = location.read()
         try:
-            manifest = None if content is None else msgspec.json.decode(content, type=_Manifest)
+            manifest = None if content is None else msgspec.json.decode(content, type=prepared(_Manifest))
         except msgspec.MsgspecError:
             manifest = None
         if manifest is None or not 1 <= manifest.v <= _FORMAT_VERSION:
