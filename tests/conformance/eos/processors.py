@@ -1,6 +1,7 @@
 """Five orders, and processors that bill them."""
 
 from concurrent.futures import ThreadPoolExecutor
+from threading import Event
 
 import pytest
 
@@ -80,3 +81,26 @@ def group_offsets(broker, topic="orders"):
 
 def configure(broker, topic, configs):
     with_client(broker.bootstrap_servers, lambda client: client.alter_topic_configs(topic, configs))
+
+
+def add_partition(broker, topic="orders"):
+    with_client(broker.bootstrap_servers, lambda client: client.create_partitions(topic, 2))
+
+
+class HeldHandler:
+    """A handler whose calls wait until the `with` block ends."""
+
+    def __init__(self):
+        self.calls = []
+        self._released = Event()
+
+    def __call__(self, order, transaction):
+        self.calls.append(order.value())
+        assert self._released.wait(TIMEOUT_S)
+        copy(order, transaction)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self._released.set()

@@ -72,6 +72,9 @@ class Clients:
         self._job = job
         self._settings = settings = job.settings
         self.is_classic = uses_classic_protocol(settings.consumer)
+        strategies = str(settings.consumer.get("partition.assignment.strategy", ""))
+        self.is_eager = self.is_classic and "cooperative-sticky" not in strategies
+        self._assigned_membership: object = None
         self._timeout_s = settings.producer["transaction.timeout.ms"] / 1000
         self.has_met_outage = False  # in `initialize`
         self._is_static = "group.instance.id" in settings.consumer
@@ -125,10 +128,28 @@ class Clients:
     def serve_callbacks(self) -> None:
         self._producer.poll(0)
 
+    def note_membership(self) -> None:
+        """Remember the generation that an assignment belongs to. Call this first in `on_assign`.
+
+        The coordinator checks the generation of a commit, but not whether the member owns the partitions. With an
+        eager strategy, librdkafka can join the next generation in the background, without a revocation. A commit with
+        that generation would be accepted even for a partition that another member now reads.
+
+        The incremental protocols revoke a partition before they move it, so they commit with the current generation.
+        """
+        self._assigned_membership = self._current_membership()
+
+    def _current_membership(self) -> object:
+        """Return the group metadata, or None if the consumer is not a member.
+
+        An expelled consumer forgets its member id, and a coordinator does not check offsets that come without one.
+        """
+        membership = self.consumer.consumer_group_metadata()
+        return membership if self.consumer.memberid() else None
+
     def assign(self, partitions: list[TopicPartition]) -> None:
         """Accept the partitions of a rebalance. librdkafka allows no mix of cooperative and eager strategies."""
-        strategies = str(self._settings.consumer.get("partition.assignment.strategy", ""))
-        if self.is_classic and "cooperative-sticky" not in strategies:
+        if self.is_eager:
             self.consumer.assign(partitions)
         else:
             self.consumer.incremental_assign(partitions)
@@ -140,9 +161,10 @@ class Clients:
 
     def commit(self, batch: Sequence[Handled], offsets: list[TopicPartition]) -> None:
         """Commit a batch's output and offsets in one transaction. Raises `AbortedError` or `KafkaException`."""
-        membership = self.consumer.consumer_group_metadata()
-        # An expelled consumer forgets its member id, and a coordinator does not check offsets that come without one.
-        if not self.consumer.memberid():
+        membership = self._current_membership()
+        if membership is not None and self.is_eager:
+            membership = self._assigned_membership
+        if membership is None:
             raise AbortedError("the consumer was removed from its group")
         self._reports.undelivered = None
         self._producer.begin_transaction()

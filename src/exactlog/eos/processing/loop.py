@@ -138,6 +138,9 @@ class Loop:
         """Give each partition an explicit offset, so that librdkafka never chooses one."""
         if not self._is_polling:
             return
+        self._clients.note_membership()
+        if self._clients.is_eager:  # it replaces the previous assignment, which librdkafka has not always revoked
+            self._discard(_consumer, self._clients.consumer.assignment())
         partitions = [(each.topic, each.partition) for each in assigned]
         began = monotonic()
         offsets = self._start(partitions)

@@ -1,0 +1,56 @@
+"""Rebalances in an unusual order.
+
+If a topic gains a partition while `on_assign` runs, librdkafka rejoins the group in the background. With an eager
+strategy, it then calls `on_assign` again without a revocation. A delayed ListOffsets keeps the first call running.
+"""
+
+import pytest
+
+from exactlog.eos import FatalError
+from tests.conformance.eos import processors, test_processor_database
+from tests.conformance.eos.processors import ORDERS, HeldHandler, add_partition, final_invoices
+from tests.support.waiting import TIMEOUT_S, wait_until
+
+broker = processors.broker
+start = processors.start
+books = test_processor_database.books
+
+WATCHFUL = {"topic.metadata.refresh.interval.ms": 100, "metadata.max.age.ms": 60_000}
+
+
+def hold(broker, api):
+    return broker.faults.delay(api, TIMEOUT_S * 1000)
+
+
+def test_second_assignment_does_not_load_the_stored_output_twice(broker, start, books):
+    with broker.faults.fail("Produce", "TOPIC_AUTHORIZATION_FAILED"), pytest.raises(FatalError):
+        books.run(broker)
+
+    with hold(broker, "ListOffsets") as assigning:
+        start(books.bill, WATCHFUL, database=books.url)
+        assigning.wait_for_hits(timeout_s=TIMEOUT_S)
+        rejoined = broker.faults.delay("SyncGroup", 0)
+        add_partition(broker)
+        rejoined.wait_for_hits(timeout_s=TIMEOUT_S)
+    broker.produce("orders", "5", partition=0)
+
+    assert final_invoices(broker) == [*ORDERS, b"5"]
+    assert books.rows() == [0, 1, 2, 3, 4, 5]
+
+
+def test_output_of_a_partition_that_moved_without_a_revocation_is_not_committed(broker, start):
+    with HeldHandler() as held:
+        with hold(broker, "ListOffsets") as assigning:
+            start(held, WATCHFUL, name="b")
+            assigning.wait_for_hits(timeout_s=TIMEOUT_S)
+            joins = hold(broker, "JoinGroup")
+            start(config=WATCHFUL, name="a")  # the first name gets the first partition
+            joins.wait_for_hits(1, timeout_s=TIMEOUT_S)
+            add_partition(broker)
+            joins.wait_for_hits(2, timeout_s=TIMEOUT_S)
+        wait_until(lambda: held.calls)
+        joins.remove()
+        assert final_invoices(broker) == ORDERS
+    broker.produce("orders", "5", partition=1)
+
+    assert final_invoices(broker) == [*ORDERS, b"5"]
