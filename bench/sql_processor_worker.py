@@ -11,7 +11,7 @@ from confluent_kafka import Consumer, KafkaException, Producer
 
 from bench.processor_worker import BATCH_RECORDS, SETTINGS, TIMEOUT_S, report
 from exactlog.eos import Processor
-from exactlog.eos.processing.loop import BATCH_DURATION_S_MAX
+from exactlog.eos.processing.batch import BATCH_DURATION_S_MAX
 from exactlog.sql.sqlite_database import PRAGMAS
 
 _CUSTOMERS: Final = 1_000

@@ -13,7 +13,7 @@ import pytest
 from confluent_kafka import Producer
 
 from exactlog.eos import FatalError, FencedError, RecordFailedError, transaction_sync
-from exactlog.eos.processing import backlog, clients, loop
+from exactlog.eos.processing import backlog, clients, run_state
 from exactlog.errors import ConfigError
 from exactlog.testing import Broker
 from tests.conformance.eos import processors
@@ -255,7 +255,7 @@ def test_named_processor_outlasts_a_timeout_but_yields_to_a_successor(broker, st
 
 
 def test_cooperative_rebalance_keeps_the_batch_of_the_remaining_partition(broker, start, monkeypatch):
-    monkeypatch.setattr(loop, "retry_pause_s", lambda _: 0.1)
+    monkeypatch.setattr(run_state, "retry_pause_s", lambda _: 0.1)
     broker.create_topic("wide", partitions=2)
     for partition in (0, 1):
         broker.produce("wide", str(partition), partition=partition)

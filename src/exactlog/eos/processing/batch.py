@@ -15,6 +15,7 @@ Output: TypeAlias = tuple[str, Data, Data, int, int, list[tuple[str, Data]] | No
 """A topic, value, key, partition, timestamp and headers. It is a plain tuple, because one is built for each record."""
 
 BATCH_BYTES_MAX: Final = 8 * 2**20
+BATCH_DURATION_S_MAX: Final = 0.1
 ANY_PARTITION: Final = -1
 CURRENT_TIME: Final = 0
 _DATA_TYPES: Final[tuple[type, ...]] = (bytes, str, type(None))

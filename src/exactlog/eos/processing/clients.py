@@ -12,7 +12,8 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Produ
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.confluent_client import MASKS_OF_FATAL_ERRORS, reported_error
 from exactlog.eos.errors import FatalError, FencedError, RetriableError, code_of
-from exactlog.eos.processing.batch import Handled, Output
+from exactlog.eos.processing.batch import Output
+from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError
 from exactlog.eos.processing.settings import Job, uses_classic_protocol
 
 _logger = logging.getLogger("exactlog.eos")
@@ -42,27 +43,6 @@ _PERMANENT: Final = frozenset(
         *("TOPIC_EXCEPTION", "_BAD_COMPRESSION", "_BAD_MSG", "_NOT_IMPLEMENTED"),
     }
 )
-
-
-class AbortedError(Exception):
-    """The transaction is certainly not committed, so the same output may be sent again."""
-
-
-class OutputRejectedError(AbortedError):
-    """The client or the broker rejected a record of the output."""
-
-
-class DatabaseOutageError(Exception):
-    """The processor's database is unavailable. The last transaction there may or may not be committed."""
-
-
-class PositionsChangedError(KafkaException):
-    """The database has other positions than this worker last saw, so it has called no handler."""
-
-
-def restart(reason: str, kind: type[KafkaException] = KafkaException) -> KafkaException:
-    """Return the exception that makes a run replace its clients, and continue from the stored positions."""
-    return kind(KafkaError(KafkaError._FAIL, reason))  # noqa: SLF001  a public client-side code
 
 
 class Clients:
@@ -159,7 +139,7 @@ class Clients:
         if self._is_static and previous_id and previous_id != self._member_id:
             self._check_producer()  # a static member that rejoins without its id displaces even its successor
 
-    def commit(self, batch: Sequence[Handled], offsets: list[TopicPartition]) -> None:
+    def commit(self, outputs: Sequence[Output], offsets: list[TopicPartition]) -> None:
         """Commit a batch's output and offsets in one transaction. Raises `AbortedError` or `KafkaException`."""
         membership = self._current_membership()
         if membership is not None and self.is_eager:
@@ -170,14 +150,14 @@ class Clients:
         self._producer.begin_transaction()
         self._transaction_expires_at = monotonic() + self._timeout_s
         try:
-            self._produce(batch)
+            self._produce(outputs)
             self._producer.send_offsets_to_transaction(offsets, membership, self._timeout_s)
             self._flush()
         except KafkaException as error:
             if error.args[0].retriable():
                 raise  # the call timed out and is still in progress, so librdkafka would reject an abort
             self._producer.abort_transaction(self._timeout_s)
-            raise self._reason_for_abort(error.args[0], batch) from error
+            raise self._reason_for_abort(error.args[0], outputs) from error
         # No error of the commit is taken as an abort, because an earlier attempt of it may have succeeded.
         self._producer.commit_transaction(self._timeout_s)
 
@@ -189,21 +169,18 @@ class Clients:
         if self._reports.undelivered is not None:
             raise KafkaException(self._reports.undelivered[1])
 
-    def _produce(self, batch: Sequence[Handled]) -> None:
+    def _produce(self, outputs: Sequence[Output]) -> None:
         # No local variable refers to the producer, because a traceback would then keep it connected after `close`.
-        for _, outputs in batch:
-            for topic, value, key, partition, timestamp_ms, headers in outputs:
-                while True:
-                    try:
-                        if headers or timestamp_ms:
-                            self._producer.produce(
-                                topic, value, key, partition, timestamp=timestamp_ms, headers=headers
-                            )
-                        else:
-                            self._producer.produce(topic, value, key, partition)  # keyword arguments are slow to parse
-                        break
-                    except (BufferError, KafkaException, TypeError, ValueError, OverflowError) as error:
-                        self._wait_for_room(topic, error)
+        for topic, value, key, partition, timestamp_ms, headers in outputs:
+            while True:
+                try:
+                    if headers or timestamp_ms:
+                        self._producer.produce(topic, value, key, partition, timestamp=timestamp_ms, headers=headers)
+                    else:
+                        self._producer.produce(topic, value, key, partition)  # keyword arguments are slow to parse
+                    break
+                except (BufferError, KafkaException, TypeError, ValueError, OverflowError) as error:
+                    self._wait_for_room(topic, error)
 
     def _wait_for_room(self, topic: str, error: Exception) -> None:
         """Return if `produce` failed only because the queue was full. Otherwise raise a `KafkaException`."""
@@ -216,7 +193,7 @@ class Clients:
         self._reports.note(topic, reported)
         raise KafkaException(reported) from error
 
-    def _reason_for_abort(self, error: KafkaError, batch: Sequence[Handled]) -> Exception:
+    def _reason_for_abort(self, error: KafkaError, outputs: Sequence[Output]) -> Exception:
         if error.name() == "INVALID_PRODUCER_ID_MAPPING":  # an idle id has expired, and librdkafka requests no new one
             self._replace_producer()
         if self._reports.undelivered is None or self._reports.undelivered[1].name().startswith("_PURGE"):
@@ -224,7 +201,7 @@ class Clients:
             return AbortedError(error.str())
         topic, error = self._reports.undelivered
         problem = f"cannot send to {topic}: {error.str()}"
-        if error.name() in _TOO_LARGE and self._shrink_batches(topic, batch):
+        if error.name() in _TOO_LARGE and self._shrink_batches(topic, outputs):
             return AbortedError(f"{problem}; the producer now sends smaller batches")
         if error.name() == "_UNKNOWN_PARTITION":
             self._producer.list_topics(topic, self._timeout_s)  # the retry then knows a partition that was just added
@@ -235,14 +212,14 @@ class Clients:
         raise_if_permanent(error, f"cannot send to {topic}")
         return AbortedError(problem)
 
-    def _shrink_batches(self, topic: str | None, batch: Sequence[Handled]) -> bool:
+    def _shrink_batches(self, topic: str | None, outputs: Sequence[Output]) -> bool:
         """Replace the producer with one that has a lower `batch.size`, unless that cannot help.
 
         A topic's limit applies to a record batch, and librdkafka does not split one. Once no batch can be larger than
         the largest record, that record is the cause. This needs no permission to read the topic's settings.
         """
         settings = self._settings.producer
-        sizes = [_payload_bytes(output) for _, outputs in batch for output in outputs if output[0] == topic]
+        sizes = [_payload_bytes(output) for output in outputs if output[0] == topic]
         limit = int(settings.get("batch.size", _BATCH_BYTES_DEFAULT))
         if len(sizes) <= 1 or limit <= max(*sizes, 1):
             return False

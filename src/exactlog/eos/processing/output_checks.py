@@ -11,7 +11,7 @@ from confluent_kafka import KafkaException
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.eos.processing.admin import Admin
 from exactlog.eos.processing.batch import ANY_PARTITION, Data, Output
-from exactlog.eos.processing.clients import OutputRejectedError
+from exactlog.eos.processing.interruptions import OutputRejectedError
 from exactlog.eos.processing.settings import NAME, Job
 
 _RULES_AGE_S_MAX: Final = 60.0

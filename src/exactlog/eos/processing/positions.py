@@ -1,19 +1,30 @@
-"""Keeps a processor's positions, and checks them against the log at each assignment and while it runs."""
+"""Keeps a processor's positions, and checks them against the log at each assignment and while it runs.
+
+An offset alone does not identify a record. After a topic is recreated or a backup is restored, other records get the
+same offsets, and librdkafka continues at its old number without an error. It would skip the new records below that
+number. A position therefore also has the topic's id and the leader epoch, and is compared with the partition's history.
+
+A restore also rolls the group's offsets back, so that they fit the restored log. Only the run's own memory shows that
+it had come further. That is why the positions that were reached outlast both an assignment and the clients.
+"""
 
 import logging
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from time import monotonic, sleep
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from confluent_kafka import KafkaException, TopicPartition
 
 from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_tombstones
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.admin import TIMEOUT_S, Admin
-from exactlog.eos.processing.batch import Handled, last_records, position_after
-from exactlog.eos.processing.clients import POLL_S, restart
+from exactlog.eos.processing.assignment import Assignment
+from exactlog.eos.processing.batch import Handled, position_after
+from exactlog.eos.processing.clients import POLL_S
 from exactlog.eos.processing.gaps import gaps_between, group_offsets
 from exactlog.eos.processing.histories import Histories
+from exactlog.eos.processing.interruptions import RestartNeededError
+from exactlog.eos.processing.partition import PartitionState, PendingRecord
 from exactlog.eos.processing.processor_format import GroupOffset, decode_metadata, encode_metadata
 from exactlog.eos.processing.settings import Job
 from exactlog.eos.processing.stable_offsets import stable_offsets
@@ -32,15 +43,19 @@ _SAVE_DELAY_S: Final = 1.0
 _CHECK_TIME_SHARE_MAX: Final = 0.1
 
 
-class Positions:
-    """The positions of one run. They outlast its clients, because a restore rolls the group's offsets back too.
+class StartPoint(NamedTuple):
+    """Where an assigned partition starts. `unsent` is stored output, and `unsaved` a start that the group lacks."""
 
-    Attributes:
-        unsaved: positions that the next transaction commits without a record: a start, or an end after markers.
-    """
+    offset: int
+    history: PartitionHistory
+    unsent: list[Handled]
+    unsaved: ReadPosition | None
+
+
+class Positions:
+    """The positions of one run."""
 
     def __init__(self, job: Job, admin: Admin, histories: Histories, sql: "SqlProgress | None") -> None:
-        self.unsaved: dict[PartitionKey, ReadPosition] = {}
         self._job = job
         self._source = histories
         self._admin = admin
@@ -48,7 +63,6 @@ class Positions:
         self._checked_outage_count = 0
         self._cluster_id = ""
         self._reached: dict[PartitionKey, ReadPosition] = {}  # also of revoked partitions
-        self._histories: dict[PartitionKey, PartitionHistory] = {}  # of the partitions that are being read
         self._reported_tombstones: dict[PartitionKey, int] = {}
         self._save_at = 0.0
         self._checked_at = monotonic()
@@ -64,8 +78,8 @@ class Positions:
         self._cluster_id = consumer.list_topics(topic, 2 * TIMEOUT_S).cluster_id or ""
         return self._cluster_id
 
-    def start(self, consumer: Any, partitions: Collection[PartitionKey]) -> dict[PartitionKey, int]:
-        """Return the offsets at which to start, except for unavailable partitions. Raises `DatabaseOutageError`."""
+    def start(self, consumer: Any, partitions: Collection[PartitionKey]) -> dict[PartitionKey, StartPoint]:
+        """Return where to start, except for unavailable partitions. Raises `DatabaseOutageError`."""
         groups = self._group_offsets(consumer, partitions)
         if groups is None:
             return {}
@@ -73,8 +87,9 @@ class Positions:
         if self._sql is not None:
             self._check_database(self._sql)  # first, because the table that `load` creates would obstruct a restore
             stored = self._sql.load(partitions)
+            # The offsets and the rows are compared below, so they must describe the same moment.
             if groups != self._group_offsets(consumer, partitions):
-                raise restart("another worker has committed offsets of its partitions")
+                raise RestartNeededError("another worker has committed offsets of its partitions")
         histories = self._fetch(partitions, wait="start")
         starts = {each: Start(self._job, each, history) for each, history in histories.items()}
         for partition in starts.keys() & self._reached.keys():
@@ -89,16 +104,21 @@ class Positions:
             self._sql.warn_if_renamed({topic for topic, _ in starts.keys() - groups.keys() - stored.keys()})
             self._sql.save(progress)
             positions = {each: progress[each].position for each in starts}
+        points = {}
         for partition, position in positions.items():
             self._reached[partition] = position
-            self._note_history(partition, histories[partition])
-            if groups.get(partition) != self._as_offset(position):
-                self.unsaved[partition] = position
+            self._warn_of_tombstones(partition, histories[partition])
+            unsent = [] if self._sql is None else self._sql.unsent(partition)
+            # The start lies after the stored output. If it committed first, a crash would lose that output.
+            needs_save = not unsent and groups.get(partition) != self._as_offset(position)
+            points[partition] = StartPoint(
+                position.offset, histories[partition], unsent, position if needs_save else None
+            )
         self._checked_at = monotonic()
         # The starts need no transaction of their own if a batch follows.
         has_backlog = any(position.offset < histories[each].end_offset for each, position in positions.items())
         self._save_at = monotonic() + _SAVE_DELAY_S if has_backlog else 0.0
-        return {each: position.offset for each, position in positions.items()}
+        return points
 
     def check_database_after_outage(self) -> None:
         """Notice a failover that has lost only the rows of other workers. Raises `DatabaseOutageError`."""
@@ -133,47 +153,49 @@ class Positions:
             if each.offset >= 0
         }
 
-    def discard(self, partitions: Collection[PartitionKey] | None = None) -> None:
-        """Stop reading some partitions, or all."""
-        for partition in list(self._histories) if partitions is None else partitions:
-            self._histories.pop(partition, None)
-            self.unsaved.pop(partition, None)
-            if self._sql is not None:
-                self._sql.discard(partition)
+    def discard(self, partitions: Iterable[PartitionState]) -> None:
+        """Stop writing the database's positions of these partitions."""
+        if self._sql is not None:
+            for partition in partitions:
+                self._sql.discard(partition.key)
 
-    def is_check_due(self, *, is_idle: bool, ends: Mapping[PartitionKey, int]) -> bool:
+    def is_check_due(self, assignment: Assignment, *, is_idle: bool) -> bool:
         age_s = monotonic() - self._checked_at
         rest_s = self._check_duration_s / _CHECK_TIME_SHARE_MAX  # a check is slow while one partition is offline
         if not is_idle:
             return age_s >= max(CHECK_INTERVAL_S, rest_s)
         has_new_end = any(
-            end > max(self._reached[each].offset, self._histories[each].end_offset)
-            for each, end in ends.items()
-            if each in self._histories
+            each.end_offset > max(self._reached[each.key].offset, each.history.end_offset)
+            for each in assignment
+            if each.end_offset is not None and each.history is not None
         )
         return age_s >= (self._check_duration_s if has_new_end else max(IDLE_CHECK_INTERVAL_S, rest_s))
 
-    def check_all(self) -> None:
+    def check_all(self, assignment: Assignment) -> None:
         """Check the assigned partitions, and report an outage or a missing topic even if none is assigned."""
         began = monotonic()
-        assigned = {topic for topic, _ in self._histories}
+        started = [each.key for each in assignment if each.history is not None]
+        assigned = {topic for topic, _ in started}
         others = [(topic, 0) for topic in self._job.topics if topic not in assigned and not topic.startswith("^")]
-        is_reachable = self.check([*self._histories, *others] or list(self._reached)[-1:], wait="check")
+        is_reachable = self.check(assignment, [*started, *others] or list(self._reached)[-1:], wait="check")
         self._checked_at = monotonic()
         self._check_duration_s = self._checked_at - began if is_reachable else 0.0  # a restore may end an outage
 
-    def check(self, partitions: Collection[PartitionKey], *, wait: str = "") -> bool:
+    def check(self, assignment: Assignment, partitions: Collection[PartitionKey], *, wait: str = "") -> bool:
         """Check that no log was recreated or restored, and return whether any was available.
 
         The consumer itself reports deleted records.
         """
         histories = self._fetch(partitions, wait=wait)
-        for partition in histories.keys() & self._histories.keys():
-            history = histories[partition]
-            if not Start(self._job, partition, history).check_same_log(self._reached[partition]):
-                del self._reached[partition]
-                raise restart("the log has changed")
-            self._note_history(partition, history)
+        for key, history in histories.items():
+            partition = assignment.partitions.get(key)
+            if partition is None or partition.history is None:
+                continue
+            if not Start(self._job, key, history).check_same_log(self._reached[key]):
+                del self._reached[key]
+                raise RestartNeededError("the log has changed")
+            partition.history = history
+            self._warn_of_tombstones(key, history)
         return bool(histories)
 
     def _fetch(self, partitions: Collection[PartitionKey], *, wait: str) -> dict[PartitionKey, PartitionHistory]:
@@ -188,38 +210,40 @@ class Positions:
             self._job.waits.end(wait)
         return {each: result for each, result in results.items() if not isinstance(result, str)}
 
-    def _note_history(self, partition: PartitionKey, history: PartitionHistory) -> None:
-        self._histories[partition] = history
+    def _warn_of_tombstones(self, partition: PartitionKey, history: PartitionHistory) -> None:
         change = check_tombstones(self._reached[partition], history)
         if change is not None and self._reported_tombstones.get(partition) != history.removed_tombstones_end:
             self._reported_tombstones[partition] = history.removed_tombstones_end
             _logger.warning("Group %s continues in %s-%d, but %s.", self._job.group, *partition, change.reason)
 
-    def reach_ends(self, ends: Mapping[PartitionKey, int]) -> list[PartitionKey]:
-        """Move past markers and aborted records, so that the lag becomes zero. Return the partitions at their end.
+    def reach_ends(self, partitions: Collection[PartitionState]) -> None:
+        """Move past the markers and aborted records at the end of each partition, so that the lag becomes zero.
 
-        All records before these ends must be committed. An end has to wait for a history that has its epoch.
+        The partitions must have no pending record. A position needs the leader epoch of its offset, so an end that is
+        newer than the partition's history waits for the next check.
         """
         moved = {
-            each: self._histories[each].advance(self._reached[each], end)
-            for each, end in ends.items()
-            if self._reached[each].offset < end <= self._histories[each].end_offset
+            each: each.history.advance(self._reached[each.key], each.end_offset)
+            for each in partitions
+            if each.end_offset is not None and each.history is not None
+            if self._reached[each.key].offset < each.end_offset <= each.history.end_offset
         }
-        if moved:
-            if self._sql is not None:
-                self._sql.move(moved)
-            self._reached |= moved
-            self.unsaved |= moved
+        if moved and self._sql is not None:
+            self._sql.move({each.key: position for each, position in moved.items()})
+        for partition, position in moved.items():
+            self._reached[partition.key] = partition.unsaved = position
             self._save_at = 0.0
-        return [each for each, end in ends.items() if end <= self._reached[each].offset]
 
-    def is_save_due(self) -> bool:
-        return monotonic() >= self._save_at
+    def is_save_due(self, assignment: Assignment) -> bool:
+        """Return whether an unsaved position needs a transaction of its own."""
+        is_due = monotonic() >= self._save_at or self._job.is_stopping
+        return is_due and any(each.unsaved is not None for each in assignment)
 
-    def after(self, batch: Sequence[Handled]) -> dict[PartitionKey, ReadPosition]:
+    def after(self, assignment: Assignment, batch: Sequence[PendingRecord]) -> dict[PartitionKey, ReadPosition]:
         """Return the positions to commit with a batch."""
-        records = last_records(batch)
-        return self.unsaved | {each: position_after(record, self._reached[each]) for each, record in records.items()}
+        unsaved = {each.key: each.unsaved for each in assignment if each.unsaved is not None}
+        last = {each.partition: each.record for each in batch}
+        return unsaved | {each.key: position_after(record, self._reached[each.key]) for each, record in last.items()}
 
     def as_offsets(self, positions: Mapping[PartitionKey, ReadPosition]) -> list[TopicPartition]:
         return [
@@ -227,9 +251,10 @@ class Positions:
             for each, at in positions.items()
         ]
 
-    def note_committed(self, positions: Mapping[PartitionKey, ReadPosition]) -> None:
+    def note_committed(self, assignment: Assignment, positions: Mapping[PartitionKey, ReadPosition]) -> None:
         self._reached |= positions
-        self.unsaved.clear()
+        for key in positions:
+            assignment.partitions[key].unsaved = None
         if self._sql is not None:
             self._sql.note_committed(positions)
 

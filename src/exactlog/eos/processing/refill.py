@@ -14,9 +14,9 @@ from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_co
 from exactlog.core.model.errors import DataLossError, LogChangedError
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.admin import Admin
-from exactlog.eos.processing.clients import DatabaseOutageError, PositionsChangedError, restart
 from exactlog.eos.processing.gaps import Gap, gaps_between, group_offsets
 from exactlog.eos.processing.histories import Histories
+from exactlog.eos.processing.interruptions import DatabaseOutageError, PositionsChangedError, RestartNeededError
 from exactlog.eos.processing.processor_format import Progress
 from exactlog.eos.processing.refill_batches import ACCEPT_LOSS, Batches
 from exactlog.eos.processing.refill_letters import Letters
@@ -34,7 +34,7 @@ _PAUSE_S: Final = 1.0
 
 
 class Refill:
-    """Plans a refill, and checks that the log has what it needs. It raises `KafkaException` to be run again."""
+    """Plans a refill, and checks that the log has what it needs. `RestartNeededError` has it run again."""
 
     def __init__(self, job: Job, sql: "SqlCalls", admin: Admin, histories: Histories) -> None:
         self._job = job
@@ -142,7 +142,7 @@ class Refill:
         for partition, history in self._fetch(gaps).items():
             is_compacted = history.compacted_end > planned[partition].compacted_end
             if is_compacted or check_continuity(gaps[partition].end, history):
-                raise restart("the log has changed during the refill")
+                raise RestartNeededError("the log has changed during the refill")
 
     def _read_letters(self, ranges: Mapping[PartitionKey, range]) -> Letters:
         """Read up to the high watermarks, which follow every letter that was committed with the group's offsets."""
@@ -156,9 +156,9 @@ class Refill:
         with closing(RangeReader(job, whole)) as reader:
             while reader.unfinished and not job.is_stopping:
                 reader.poll()
-                for message in reader.inbox.ready:
-                    letters.add(message)
-                reader.inbox.ready.clear()
+                for pending in reader.assignment.ready():
+                    letters.add(pending.record)
+                    reader.assignment.finish(pending, [])
                 reader.take_finished()
         return letters
 
@@ -168,6 +168,6 @@ class Refill:
         for topic, index in partitions:
             result = results.get((topic, index), "the processor is stopping")
             if isinstance(result, str):
-                raise restart(f"the refill cannot read {topic}-{index}: {result}")
+                raise RestartNeededError(f"the refill cannot read {topic}-{index}: {result}")
             histories[topic, index] = result
         return histories

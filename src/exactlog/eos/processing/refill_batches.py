@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from exactlog.core.model.errors import DataLossError
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing import failures
-from exactlog.eos.processing.batch import Handled, partition_of
-from exactlog.eos.processing.loop import BATCH_DURATION_S_MAX
+from exactlog.eos.processing import failures, inbox
+from exactlog.eos.processing.batch import BATCH_DURATION_S_MAX, Handled, partition_of
+from exactlog.eos.processing.partition import PendingRecord
 from exactlog.eos.processing.refill_letters import Letters
 from exactlog.eos.processing.refill_reader import RangeReader
 from exactlog.eos.processing.settings import Job
@@ -32,28 +32,27 @@ class Batches:
         self._job = job
         self._sql = sql
         self._reader = reader
-        self._inbox = reader.inbox
+        self._assignment = reader.assignment
         self._letters = letters
         self._begun: set[PartitionKey] = set()
         self._failures: Counter[PartitionKey] = Counter()  # of each partition's first record, since the last new rows
 
     def handle_ready(self) -> None:
-        ready = self._inbox.ready
         has_letter = self._letters.has_one_for
-        for record in ready:
-            if partition_of(record) not in self._begun:
-                self._check_letters(record)
-        while ready and not self._job.is_stopping:
-            if failed := list(takewhile(has_letter, ready)):
+        for pending in self._assignment.ready():
+            if pending.partition.key not in self._begun:
+                self._check_letters(pending.record)
+        while (ready := self._assignment.ready()) and not self._job.is_stopping:
+            if failed := list(takewhile(lambda each: has_letter(each.record), ready)):
                 self._skip(failed)
                 continue
-            records = list(takewhile(lambda each: not has_letter(each), ready[: self._job.batch_records_max]))
-            handled, error = self._sql.handle(records, BATCH_DURATION_S_MAX)
-            self._inbox.remove(handled)
+            batch = takewhile(lambda each: not has_letter(each.record), ready[: self._job.batch_records_max])
+            handled, error = self._sql.handle([each.record for each in batch], BATCH_DURATION_S_MAX)
+            inbox.finish_first(self._assignment, ready, handled)
             if handled:
                 self._failures.clear()
             if error is not None and not self._job.is_stopping:
-                self._handle_failure(ready[0], error)
+                self._handle_failure(ready[len(handled)], error)
 
     def _check_letters(self, first: Any) -> None:
         self._begun.add(partition_of(first))
@@ -68,18 +67,20 @@ class Batches:
                 DataLossError,
             )
 
-    def _handle_failure(self, record: Any, error: BaseException) -> None:
+    def _handle_failure(self, pending: PendingRecord, error: BaseException) -> None:
         """Retry while another partition can advance, because the record may need rows that it once found there."""
         job = self._job
-        partition = partition_of(record)
+        record = pending.record
+        partition = pending.partition.key
         is_awaited = failures.is_awaited(job, error)
         self._failures[partition] += not is_awaited
         if self._failures[partition] <= job.retries or self._reader.unfinished - self._failures.keys():
-            self._inbox.delay(partition, f"a retry of {failures.describe(record)}: {failures.reason_of(error)}")
+            reason = f"a retry of {failures.describe(record)}: {failures.reason_of(error)}"
+            inbox.hold_for_retry(self._assignment, pending, reason)
         elif job.accepts_loss:
             _logger.error("The refill leaves out the rows of %s.", failures.describe(record), exc_info=error)
             del self._failures[partition]
-            self._skip([record])
+            self._skip([pending])
         else:  # its output is committed, so the redrive of a letter would send that again
             hint = (
                 "Apply any migrations that the restored database lacks, or fix the handler, and run the refill again. "
@@ -87,7 +88,7 @@ class Batches:
             )
             raise failures.record_failed(record, error, hint) from error
 
-    def _skip(self, records: list[Any]) -> None:
-        skipped: list[Handled] = [(each, []) for each in records]
+    def _skip(self, records: list[PendingRecord]) -> None:
+        skipped: list[Handled] = [(each.record, []) for each in records]
         self._sql.progress.save(self._sql.progress.after(skipped))
-        self._inbox.remove(skipped)
+        inbox.finish_first(self._assignment, records, skipped)

@@ -6,15 +6,17 @@ from typing import Any
 from confluent_kafka import Consumer, KafkaException, TopicPartition
 
 from exactlog.eos.consumer_state import PartitionKey
+from exactlog.eos.processing import inbox
+from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import partition_of
-from exactlog.eos.processing.inbox import Inbox
 from exactlog.eos.processing.settings import Job
 
 
 class RangeReader:
-    """Puts the committed records of the ranges into an inbox. It waits for a transaction that is open in a range.
+    """Reads the committed records of the ranges. It waits for a transaction that is open in a range.
 
     Attributes:
+        assignment: holds the records that were read.
         unfinished: the partitions that `take_finished` has yet to return.
     """
 
@@ -24,24 +26,32 @@ class RangeReader:
         self._consumer.assign([TopicPartition(*each, offsets.start) for each, offsets in ranges.items() if offsets])
         self._fully_read = {each for each, offsets in ranges.items() if not offsets}
         self.unfinished = set(ranges)
-        self.inbox = Inbox(job, self._consumer)
+        self._records_max = job.batch_records_max
+        self.assignment = Assignment(self._consumer, job.waits, self._handle_event)
+        for key in ranges:
+            self.assignment.begin(key)
 
     def poll(self) -> None:
-        self.inbox.poll(self._handle_event)
-        ready = self.inbox.ready
-        if passed := {partition_of(each) for each in ready if self._is_at_end(each)}:
-            self._fully_read |= passed
-            self._consumer.pause([TopicPartition(*each) for each in passed])
-            ready[:] = [each for each in ready if not self._is_at_end(each)]
+        inbox.poll_batch(self.assignment, self._records_max)
+        for partition in self.assignment:
+            partition.handled.clear()  # a refill commits nothing to the log
+            unhandled = partition.unhandled
+            if unhandled and self._is_at_end(unhandled[-1].record):
+                self._fully_read.add(partition.key)
+                self._consumer.pause([TopicPartition(*partition.key)])
+            while unhandled and self._is_at_end(unhandled[-1].record):
+                unhandled.pop()
 
     def take_finished(self) -> set[PartitionKey]:
-        """Return the partitions whose last record has left the inbox since the previous call."""
-        finished = self.inbox.drained(self._fully_read & self.unfinished)
+        """Return the partitions whose last record has been handled since the previous call."""
+        partitions = self.assignment.partitions
+        finished = {each for each in self._fully_read & self.unfinished if not partitions[each].unhandled}
         self.unfinished -= finished
         return finished
 
     def close(self) -> None:
-        self.inbox.discard(self._ranges)
+        for partition in list(self.assignment):
+            self.assignment.end(partition)
         self._consumer.close()
 
     def _handle_event(self, event: Any) -> None:  # noqa: ANN401  a Message

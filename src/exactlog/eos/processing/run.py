@@ -14,9 +14,11 @@ from exactlog.eos.processing.backlog import Backlog
 from exactlog.eos.processing.calls import Calls
 from exactlog.eos.processing.clients import Clients, raise_if_permanent
 from exactlog.eos.processing.histories import Histories
-from exactlog.eos.processing.loop import Loop, RunState
+from exactlog.eos.processing.interruptions import RestartNeededError
+from exactlog.eos.processing.loop import Loop
 from exactlog.eos.processing.positions import Positions
 from exactlog.eos.processing.refill import Refill
+from exactlog.eos.processing.run_state import RunState
 from exactlog.eos.processing.settings import Job, Wait
 
 _logger = logging.getLogger("exactlog.eos")
@@ -65,13 +67,15 @@ def _run_loops(state: RunState, admin: Admin, refill: Refill | None, *, follow: 
                 if refill is not None:
                     refill.run(cluster_id)
                 Loop(state, clients).run()
+            except RestartNeededError as request:
+                _log_restart(job, str(request))
             except (Exception, KafkaError) as error:  # type: ignore[misc]  # its stub lacks the base class
                 if (reported := clients.reported_error(error)) is None:
                     raise
                 _check_can_restart(job, clients, reported)
+                _log_restart(job, reported.str())
             else:
                 return
-        state.positions.discard()
         state.back_off()
 
 
@@ -100,4 +104,7 @@ def _check_can_restart(job: Job, clients: Clients, error: KafkaError) -> None:
     raise_if_permanent(error, f"group {job.group} cannot process {', '.join(job.topics)}")
     if job.is_named:
         clients.check_not_replaced(error)
-    _logger.warning("The processor restarts from the offsets of group %s: %s", job.group, error.str())
+
+
+def _log_restart(job: Job, reason: str) -> None:
+    _logger.warning("The processor restarts from the offsets of group %s: %s", job.group, reason)

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from exactlog.eos.processing.admin import Admin
 from exactlog.eos.processing.batch import Output, partition_of
 from exactlog.eos.processing.calls import Calls, Outcome
-from exactlog.eos.processing.clients import DatabaseOutageError, OutputRejectedError
 from exactlog.eos.processing.failures import LETTER_HINT, record_failed
+from exactlog.eos.processing.interruptions import DatabaseOutageError, OutputRejectedError
 from exactlog.eos.processing.output_checks import OutputChecks
 from exactlog.eos.processing.settings import Job, Wait
 from exactlog.eos.processing.sql_progress import SqlProgress

@@ -16,7 +16,8 @@ from exactlog.core.journal.errors import Retriable
 from exactlog.core.log.positions import ReadPosition
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.batch import Handled, StoredRecord, last_records, position_after
-from exactlog.eos.processing.clients import POLL_S, DatabaseOutageError, PositionsChangedError, restart
+from exactlog.eos.processing.clients import POLL_S
+from exactlog.eos.processing.interruptions import DatabaseOutageError, PositionsChangedError
 from exactlog.eos.processing.processor_format import Progress, decode_progress, encode_progress
 from exactlog.eos.processing.settings import Job
 from exactlog.sql.database import Database
@@ -91,7 +92,7 @@ class SqlProgress:
         with self._database.transaction(self._name):
             table = self._table
             if not table.exists() or any(table.get_in_batch(_key(each)) != self._rows[each] for each in partitions):
-                raise restart(f"its positions in {self.label} have changed", PositionsChangedError)
+                raise PositionsChangedError(f"its positions in {self.label} have changed")
             yield changes
             rows = {each: encode_progress(progress) for each, progress in changes.items()}
             with in_original_scope(self._database):

@@ -6,8 +6,8 @@ import shlex
 from exactlog.core.log.positions import LogChange, PartitionHistory, ReadPosition, check_continuity, check_position
 from exactlog.core.model.errors import DataLossError, ExactlogError, LogChangedError
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.clients import restart
 from exactlog.eos.processing.gaps import Gap, gap_between
+from exactlog.eos.processing.interruptions import RestartNeededError
 from exactlog.eos.processing.processor_format import GroupOffset, Progress, Unsent, print_group_offset
 from exactlog.eos.processing.settings import Job
 
@@ -121,7 +121,7 @@ def report_gap(job: Job, partition: PartitionKey, gap: Gap, label: str, *, has_p
     else:
         reason = f"the database went back: {committed}, but {label} is at offset {gap.start.offset}"
     if job.may_refill:
-        raise restart(reason)
+        raise RestartNeededError(reason)
     restore = (
         "After a restore or a failover," if has_positions else "Restore a backup from after the group's first run, and"
     )

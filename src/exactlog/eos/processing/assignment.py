@@ -1,0 +1,136 @@
+"""The partitions that one consumer reads. This is the only owner of their state.
+
+Each assignment of a partition restarts the consumer at the group's offset, so the consumer delivers every uncommitted
+record again. A record or an output that survived from an earlier assignment would then be committed twice. So `begin`
+creates a partition's state, `end` drops it whole, and no other object keeps records from one poll to the next.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, count
+from operator import attrgetter
+from time import monotonic
+from typing import Any, Final
+
+from confluent_kafka import TopicPartition
+
+from exactlog.eos.blocks import retry_pause_s
+from exactlog.eos.consumer_state import PartitionKey
+from exactlog.eos.processing.batch import Handled, Output
+from exactlog.eos.processing.partition import PartitionState, PendingRecord
+from exactlog.eos.processing.status import Waits
+
+# ruff: noqa: ANN401  a Message's accessors are typed as optional
+
+_RANK: Final = attrgetter("rank")
+
+
+class Assignment:
+    """The partitions of one consumer. `on_event` receives each polled message that is not a record.
+
+    Attributes:
+        is_caught_up: whether the last poll took every message that the consumer had.
+    """
+
+    def __init__(self, consumer: Any, waits: Waits, on_event: Callable[[Any], None]) -> None:
+        self.partitions: dict[PartitionKey, PartitionState] = {}
+        self.is_caught_up = False
+        self._consumer = consumer
+        self._waits = waits
+        self._on_event = on_event
+        self._ranks = count()
+
+    def __iter__(self) -> Iterator[PartitionState]:
+        return iter(self.partitions.values())
+
+    def begin(self, key: PartitionKey, unsent: Iterable[Handled] = ()) -> PartitionState:
+        """Create a partition's state. `unsent` is output that an earlier owner has left in the database."""
+        partition = self.partitions[key] = PartitionState(key)
+        for record, outputs in unsent:
+            partition.handled.append(PendingRecord(record, partition, next(self._ranks), outputs))
+        return partition
+
+    def end(self, partition: PartitionState) -> None:
+        del self.partitions[partition.key]
+        self._waits.end(partition.key)
+        self.resume(partition)  # librdkafka would keep the pause for the next assignment
+
+    # --- receiving ----------------------------------------------------------------------------------------------------
+
+    def poll(self, timeout_s: float, messages_max: int) -> Iterator[PendingRecord]:
+        """Add the records that have arrived to their partitions, and yield those that are not held.
+
+        Each poll takes one message, because `consume` can return records from both sides of a rebalance.
+        """
+        poll = self._consumer.poll
+        partitions = self.partitions
+        ranks = self._ranks
+        self.is_caught_up = False
+        for _ in range(messages_max):
+            if (record := poll(timeout_s)) is None:
+                self.is_caught_up = True
+                return
+            timeout_s = 0
+            if record.error() is not None:
+                self._on_event(record)
+            elif (partition := partitions.get((record.topic(), record.partition()))) is not None:
+                pending = PendingRecord(record, partition, next(ranks))
+                partition.unhandled.append(pending)
+                if partition.is_held:
+                    self.pause(partition)  # not earlier, because a pause discards the records that were fetched ahead
+                else:
+                    yield pending
+
+    def pause(self, partition: PartitionState) -> None:
+        if not partition.is_paused:
+            partition.is_paused = True
+            self._consumer.pause([TopicPartition(*partition.key)])
+
+    def resume(self, partition: PartitionState) -> None:
+        if partition.is_paused:
+            partition.is_paused = False
+            self._consumer.resume([TopicPartition(*partition.key)])
+
+    # --- handling -----------------------------------------------------------------------------------------------------
+
+    def ready(self) -> list[PendingRecord]:
+        """Return the unhandled records of the partitions that are not held, in the order in which they became ready."""
+        return sorted(chain.from_iterable(each.unhandled for each in self if not each.is_held), key=_RANK)
+
+    def is_idle(self) -> bool:
+        return not any(each.unhandled and not each.is_held for each in self)
+
+    def release(self, partition: PartitionState) -> None:
+        """End a hold. The records queue behind the ready ones, so that slow retries cannot starve other partitions."""
+        partition.is_held = False
+        for pending in partition.unhandled:
+            pending.rank = next(self._ranks)
+
+    def schedule_retry(self, pending: PendingRecord, reason: str, *, is_logged: bool = True) -> None:
+        retry = pending.partition.retry_of(pending)
+        retry.delays += 1
+        retry.due = monotonic() + retry_pause_s(retry.delays)
+        self._waits.begin(pending.partition.key, reason, is_logged=is_logged)
+
+    def finish(self, pending: PendingRecord, outputs: list[Output]) -> None:
+        """Give a record its output. It counts as handled once every earlier record of its partition has one too."""
+        pending.outputs = outputs
+        partition = pending.partition
+        unhandled = partition.unhandled
+        while unhandled and unhandled[0].outputs is not None:
+            first = unhandled.popleft()
+            first.rank = next(self._ranks)
+            partition.handled.append(first)
+        if partition.retries:
+            partition.retries.pop(pending, None)
+            if not partition.retries:
+                self._waits.end(partition.key)
+
+    def batch(self) -> list[PendingRecord]:
+        """Return the handled records of all partitions, in the order in which they were handled.
+
+        A handler may send a running total over several partitions, and the newest total must be the last in the log.
+        """
+        return sorted(chain.from_iterable(each.handled for each in self), key=_RANK)
+
+    def handled_count(self) -> int:
+        return sum(len(each.handled) for each in self)

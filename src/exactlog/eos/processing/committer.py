@@ -1,0 +1,90 @@
+"""Commits the output and the offsets of the handled records.
+
+A transaction ends in one of three ways:
+
+1. It commits, and its records leave their partitions.
+2. It is certainly aborted. Its records stay, and the same output is sent again without another call of the handler.
+3. Its outcome is unknown. Sending the output again could double it, and dropping it could lose it. So the error ends
+   the loop, and new clients start at the group's offsets, which show whether the transaction has committed.
+
+If the broker rejects one record, the whole transaction aborts, and the error does not say whose output it was. Each
+abort therefore halves the next transaction, until a single input record fails alone.
+"""
+
+import logging
+
+from exactlog.eos.processing import failures
+from exactlog.eos.processing.assignment import Assignment
+from exactlog.eos.processing.clients import Clients
+from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError
+from exactlog.eos.processing.partition import PendingRecord
+from exactlog.eos.processing.retries import give_up
+from exactlog.eos.processing.run_state import RunState
+
+_logger = logging.getLogger("exactlog.eos")
+
+
+class BatchCommitter:
+    """Commits with one pair of clients."""
+
+    def __init__(self, run: RunState, clients: Clients, assignment: Assignment) -> None:
+        self._run = run
+        self._job = run.job
+        self._positions = run.positions
+        self._clients = clients
+        self._assignment = assignment
+        self._records_per_transaction = run.job.batch_records_max
+
+    def commit(self) -> bool:
+        """Commit all handled records, and return False if an abort has left some of them."""
+        if late_sends := self._run.calls.late_sends:
+            raise late_sends[0]  # the handler loses output, and its own thread may have swallowed the error
+        batch = self._assignment.batch()
+        while batch or self._positions.is_save_due(self._assignment):
+            part = batch[: self._records_per_transaction]
+            try:
+                self._commit_part(part)
+            except AbortedError as error:
+                _logger.warning("A transaction of group %s was aborted, and is retried: %s", self._job.group, error)
+                self._records_per_transaction = max(len(part) // 2, 1)
+                if not isinstance(error, OutputRejectedError):
+                    self._job.waits.begin("commit", f"the retry of an aborted transaction: {error}", is_logged=False)
+                    return False
+                if len(part) == 1:
+                    self._count_rejection(part[0], error)
+            else:
+                del batch[: len(part)]
+                self._records_per_transaction = min(2 * self._records_per_transaction, self._job.batch_records_max)
+        self._job.waits.end("commit")
+        return True
+
+    def _commit_part(self, part: list[PendingRecord]) -> None:
+        positions = self._positions.after(self._assignment, part)
+        outputs = [output for each in part for output in each.outputs or ()]
+        self._clients.commit(outputs, self._positions.as_offsets(positions))
+        self._positions.note_committed(self._assignment, positions)
+        for each in part:
+            each.partition.handled.popleft()
+        if part:
+            self._run.failures = self._run.poll_overruns = 0
+
+    def _count_rejection(self, pending: PendingRecord, error: OutputRejectedError) -> None:
+        """Replace a record's output once it has used its retries."""
+        pending.rejections += 1
+        if pending.rejections <= max(self._job.retries, 1):
+            return
+        pending.rejections = 0
+        record = pending.record
+        if self._run.sql is None:
+            if isinstance(pending.outputs, failures.DeadLetterOutput):
+                raise failures.record_failed(record, error, failures.LETTER_HINT) from error
+            pending.outputs = give_up(self._run, record, error)
+        elif self._job.accepts_loss:
+            _logger.error("The processor drops the output of %s: %s", failures.describe(record), error)
+            pending.outputs = []
+        else:  # a redrive of a dead letter would write the rows again
+            hint = (
+                "Its rows are committed, and its output is stored. Make the topic accept the output and run again, or "
+                "run once with accept_loss=True to drop it."
+            )
+            raise failures.record_failed(record, error, hint) from error

@@ -1,0 +1,83 @@
+"""The state of one assigned partition.
+
+The consumer never seeks, so it delivers each record once. A partition's state therefore holds every record between the
+group's offset and the consumer's position, in the order of their offsets:
+
+    group's offset                                  consumer's position
+          |  handled: has its output  |  unhandled  |
+
+A record moves only from the front of `unhandled` to the back of `handled`, and leaves the front of `handled` only when
+its transaction commits. A commit stores the offset after its last record. If a record could overtake another, that
+offset would pass a record without output, and a crash would lose it.
+"""
+
+from collections import deque
+from dataclasses import dataclass, field
+from typing import Any
+
+from msgspec import Struct
+
+from exactlog.core.log.positions import PartitionHistory, ReadPosition
+from exactlog.eos.consumer_state import PartitionKey
+from exactlog.eos.processing.batch import Output
+
+
+class PendingRecord(Struct, eq=False):
+    """An input record whose offset is not yet committed.
+
+    Attributes:
+        record: the consumed message, or a `StoredRecord`.
+        rank: orders the records of different partitions. Unhandled records rank by the time at which they became
+            ready, and handled ones by the time at which they were handled.
+        outputs: the output of its successful call, or its dead letter. It is None until then.
+        rejections: how often a transaction with only this output was rejected.
+    """
+
+    record: Any
+    partition: "PartitionState"
+    rank: int = 0
+    outputs: list[Output] | None = None
+    rejections: int = 0
+
+
+@dataclass
+class Retry:
+    """The attempts of a record that has failed. `delays` includes the waits for an outage, and `failures` does not."""
+
+    failures: int = 0
+    delays: int = 0
+    due: float = 0.0
+
+
+@dataclass(eq=False)
+class PartitionState:
+    """Everything that a worker keeps about a partition for the duration of one assignment.
+
+    Attributes:
+        retries: the unhandled records that have failed.
+        history: the log at the last check. It is None if the partition could not be started, because its broker or
+            the database was unavailable.
+        unsaved: a position that the next transaction commits without a record: the start, or an end after markers.
+        end_offset: where the consumer last reached the end of the log.
+        is_out_of_range: whether the log no longer has the consumer's position.
+        is_held: whether none of its records may be handled now.
+        is_paused: whether the consumer has stopped fetching it.
+    """
+
+    key: PartitionKey
+    unhandled: deque[PendingRecord] = field(default_factory=deque)
+    handled: deque[PendingRecord] = field(default_factory=deque)
+    retries: dict[PendingRecord, Retry] = field(default_factory=dict)
+    history: PartitionHistory | None = None
+    unsaved: ReadPosition | None = None
+    end_offset: int | None = None
+    is_out_of_range: bool = False
+    is_held: bool = False
+    is_paused: bool = False
+
+    @property
+    def has_pending(self) -> bool:
+        return bool(self.unhandled or self.handled)
+
+    def retry_of(self, pending: PendingRecord) -> Retry:
+        return self.retries.setdefault(pending, Retry())

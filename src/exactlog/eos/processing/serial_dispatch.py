@@ -1,0 +1,48 @@
+"""Calls the handler for one record at a time, on the thread of the loop."""
+
+from time import monotonic
+
+from exactlog.eos.processing import inbox
+from exactlog.eos.processing.assignment import Assignment
+from exactlog.eos.processing.batch import BATCH_DURATION_S_MAX
+from exactlog.eos.processing.interruptions import DatabaseOutageError
+from exactlog.eos.processing.partition import PendingRecord
+from exactlog.eos.processing.retries import give_up, retry_later
+from exactlog.eos.processing.run_state import RunState
+
+
+class SerialDispatcher:
+    """Turns polled records into handled ones. With a database, a handled record's rows are already committed."""
+
+    def __init__(self, run: RunState, assignment: Assignment) -> None:
+        self._run = run
+        self._job = run.job
+        self._assignment = assignment
+
+    def poll(self) -> None:
+        inbox.poll_batch(self._assignment, self._job.batch_records_max)
+
+    def dispatch(self, *, is_after_abort: bool) -> None:
+        """Handle ready records until the batch is full or old. Raises `RecordFailedError`."""
+        assignment = self._assignment
+        deadline = 0.0 if is_after_abort else monotonic() + BATCH_DURATION_S_MAX
+        try:
+            while (ready := assignment.ready()) and not self._job.is_stopping:
+                self._run.positions.check_database_after_outage()
+                room = max(self._job.batch_records_max - assignment.handled_count(), 1)
+                handled, error = self._run.calls.handle([each.record for each in ready[:room]], deadline - monotonic())
+                inbox.finish_first(assignment, ready, handled)
+                if error is not None:
+                    self._handle_failure(ready[len(handled)], error)
+                if error is None or monotonic() >= deadline:
+                    return
+        except DatabaseOutageError as outage:
+            for partition in assignment:
+                if partition.unhandled and not partition.is_held:
+                    inbox.hold_for_retry(assignment, partition.unhandled[0], str(outage))
+
+    def _handle_failure(self, pending: PendingRecord, error: BaseException) -> None:
+        if retry_later(self._job, self._assignment, pending, error):
+            pending.partition.is_held = True
+        else:
+            self._assignment.finish(pending, give_up(self._run, pending.record, error))
