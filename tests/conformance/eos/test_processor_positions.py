@@ -150,7 +150,7 @@ def test_run_that_gets_no_partition_still_ends(broker, start, protocol):
 
 @pytest.mark.slow
 def test_contract_fails_if_a_processor_ignores_losses(tmp_path, monkeypatch):
-    monkeypatch.setattr(starts.Start, "_report", lambda *_: None)
+    monkeypatch.setattr(starts.StartResolver, "_report", lambda *_: None)
 
     with (
         running_scene({"processor": PROGRAMS["processor"]}, tmp_path) as scene,

@@ -23,7 +23,7 @@ _CREATE_TIMEOUT_S: Final = 30.0
 _KEEP_EVERYTHING: Final = {"retention.ms": "-1", "retention.bytes": "-1", "cleanup.policy": "delete"}
 
 
-class Admin:
+class TopicAdmin:
     """A client that connects on first use, and again after `close`. Its requests raise `KafkaException`."""
 
     def __init__(self, settings: Mapping[str, Any]) -> None:

@@ -17,7 +17,7 @@ from exactlog.eos.blocks import retry_pause_s
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.batch import Handled, Output
 from exactlog.eos.processing.partition import PartitionState, PendingRecord
-from exactlog.eos.processing.status import Waits
+from exactlog.eos.processing.status import WaitReasons
 
 # ruff: noqa: ANN401  a Message's accessors are typed as optional
 
@@ -31,7 +31,7 @@ class Assignment:
         is_caught_up: whether the last poll took every message that the consumer had.
     """
 
-    def __init__(self, consumer: Any, waits: Waits, on_event: Callable[[Any], None]) -> None:
+    def __init__(self, consumer: Any, waits: WaitReasons, on_event: Callable[[Any], None]) -> None:
         self.partitions: dict[PartitionKey, PartitionState] = {}
         self.is_caught_up = False
         self._consumer = consumer

@@ -15,7 +15,7 @@ _REQUEST_TIMEOUT_S: Final = 10.0
 _CHECK_INTERVAL_S: Final = 1.0
 
 
-class Backlog:
+class InitialBacklog:
     """The records that the topics had when the run began. Any member of the group may commit them."""
 
     def __init__(self, consumer: Consumer, topics: Sequence[str]) -> None:

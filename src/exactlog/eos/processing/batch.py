@@ -1,10 +1,11 @@
 """The handled records that wait for their transaction, and their output."""
 
-from collections.abc import Awaitable, Generator, Iterable, Mapping
+from collections.abc import Awaitable, Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
 from exactlog.core.group.share.dead_letter_format import without_redrive_header
 from exactlog.core.log.positions import ReadPosition
+from exactlog.core.model.awaitables import DONE
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.consumer_state import PartitionKey
 
@@ -19,14 +20,6 @@ BATCH_DURATION_S_MAX: Final = 0.1
 ANY_PARTITION: Final = -1
 CURRENT_TIME: Final = 0
 _DATA_TYPES: Final[tuple[type, ...]] = (bytes, str, type(None))
-
-
-class _Done:
-    def __await__(self) -> Generator[None, None, None]:
-        yield from ()
-
-
-SENT: Final = _Done()
 
 
 class ProcessorTransaction:
@@ -86,7 +79,7 @@ class ProcessorTransaction:
         self._outputs.append((topic, value, key, partition, timestamp_ms or CURRENT_TIME, pairs))
         if value:
             self._size_bytes += len(value)
-        return SENT
+        return DONE
 
 
 def _late_use(action: str, errors: list[ConfigError]) -> ConfigError:

@@ -8,30 +8,31 @@ from time import monotonic
 from typing import Any, NamedTuple
 
 from exactlog.core.group.share.dead_letter_format import is_redriven_for_another_group
+from exactlog.core.model.awaitables import DONE
 from exactlog.core.model.errors import ConfigError
-from exactlog.eos.processing.batch import BATCH_BYTES_MAX, SENT, Handled, Output, ProcessorTransaction, headers_of
+from exactlog.eos.processing.batch import BATCH_BYTES_MAX, Handled, Output, ProcessorTransaction, headers_of
 from exactlog.eos.processing.crash_point import crash_if_requested
 from exactlog.eos.processing.handler_tasks import complete
-from exactlog.eos.processing.settings import Job, Wait
+from exactlog.eos.processing.settings import ProcessorJob, RunCoroutine
 
 # ruff: noqa: SLF001  the transaction's fields are hidden from users
 
 
-class Outcome(NamedTuple):
+class CallResults(NamedTuple):
     """The first records of a list with their output, and the error of the next record if it failed."""
 
     handled: list[Handled]
     error: BaseException | None = None
 
 
-class Calls:
+class HandlerCaller:
     """The handler calls of one run.
 
     Attributes:
         late_sends: the errors of transactions that were used after a successful call.
     """
 
-    def __init__(self, job: Job, wait: Wait) -> None:
+    def __init__(self, job: ProcessorJob, wait: RunCoroutine) -> None:
         self.late_sends: list[ConfigError] = []
         self._job = job
         self._wait = wait
@@ -42,7 +43,7 @@ class Calls:
         seconds: float,
         db: object = None,
         after_each: Callable[[list[Output]], None] | None = None,
-    ) -> Outcome:
+    ) -> CallResults:
         """Handle at least one record, and more until one fails, the time is up or the output is large."""
         try:
             outcome = self._handle(records, seconds, db, after_each)
@@ -54,7 +55,7 @@ class Calls:
 
     def _handle(
         self, records: Sequence[Any], seconds: float, db: object, after_each: Callable[[list[Output]], None] | None
-    ) -> Outcome:
+    ) -> CallResults:
         job = self._job
         now = monotonic()
         deadline = now + seconds
@@ -71,7 +72,7 @@ class Calls:
             job.call = (record, now)
             try:
                 result = job.handle(record, transaction)
-                if result is None or result is SENT or not inspect.isawaitable(result):
+                if result is None or result is DONE or not inspect.isawaitable(result):
                     size_bytes += transaction._size_bytes
                     transaction._late_sends = self.late_sends
                 else:
@@ -87,12 +88,12 @@ class Calls:
             except (Exception, CancelledError) as error:  # noqa: BLE001  the user's code
                 if transaction is not None:
                     transaction._late_sends = []  # nothing is lost, because this call's output is discarded
-                return Outcome(handled, error)
+                return CallResults(handled, error)
             handled.append((record, outputs))
             now = monotonic()
             if size_bytes >= BATCH_BYTES_MAX or job.is_stopping or now >= deadline:
                 break
-        return Outcome(handled)
+        return CallResults(handled)
 
     def _finish(self, result: Awaitable[object], reference: Callable[[], ProcessorTransaction | None]) -> None:
         late_sends: list[ConfigError] = []

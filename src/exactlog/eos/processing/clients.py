@@ -14,7 +14,7 @@ from exactlog.eos.confluent_client import MASKS_OF_FATAL_ERRORS, reported_error
 from exactlog.eos.errors import FatalError, FencedError, RetriableError, code_of
 from exactlog.eos.processing.batch import Output
 from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError
-from exactlog.eos.processing.settings import Job, uses_classic_protocol
+from exactlog.eos.processing.settings import ProcessorJob, uses_classic_protocol
 
 _logger = logging.getLogger("exactlog.eos")
 
@@ -45,10 +45,10 @@ _PERMANENT: Final = frozenset(
 )
 
 
-class Clients:
+class ClientPair:
     """A producer and a consumer. After a `KafkaException`, only the group's offsets show which input is committed."""
 
-    def __init__(self, job: Job) -> None:
+    def __init__(self, job: ProcessorJob) -> None:
         self._job = job
         self._settings = settings = job.settings
         self.is_classic = uses_classic_protocol(settings.consumer)
@@ -61,7 +61,7 @@ class Clients:
         self._member_id: str | None = None  # at the last assignment
         self._input_topic = job.topics[0]
         self._transaction_expires_at = inf
-        self._reports = _Reports(settings.producer.get("error_cb"))
+        self._reports = _ProducerCallbacks(settings.producer.get("error_cb"))
         self._callbacks = {"error_cb": self._reports.on_error, "on_delivery": self._reports.on_delivery}
         try:
             self._producer: Any = Producer(settings.producer | self._callbacks)
@@ -308,7 +308,7 @@ class Clients:
         self.consumer.close()
 
 
-class _Reports:
+class _ProducerCallbacks:
     """Receives the producer's callbacks. It does not refer to the producer, which is closed by its last reference."""
 
     def __init__(self, users_callback: Callable[[KafkaError], object] | None) -> None:

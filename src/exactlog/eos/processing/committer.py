@@ -15,7 +15,7 @@ import logging
 
 from exactlog.eos.processing import failures
 from exactlog.eos.processing.assignment import Assignment
-from exactlog.eos.processing.clients import Clients
+from exactlog.eos.processing.clients import ClientPair
 from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError
 from exactlog.eos.processing.partition import PendingRecord
 from exactlog.eos.processing.retries import give_up
@@ -27,7 +27,7 @@ _logger = logging.getLogger("exactlog.eos")
 class BatchCommitter:
     """Commits with one pair of clients."""
 
-    def __init__(self, run: RunState, clients: Clients, assignment: Assignment) -> None:
+    def __init__(self, run: RunState, clients: ClientPair, assignment: Assignment) -> None:
         self._run = run
         self._job = run.job
         self._positions = run.positions

@@ -5,7 +5,7 @@ from typing import Any, Final
 from exactlog.core.group.share.dead_letter_format import processor_letter_headers
 from exactlog.eos.errors import RecordFailedError
 from exactlog.eos.processing.batch import ANY_PARTITION, CURRENT_TIME, Output
-from exactlog.eos.processing.settings import Job
+from exactlog.eos.processing.settings import ProcessorJob
 
 # ruff: noqa: ANN401  a Message's accessors are typed as optional
 
@@ -17,7 +17,7 @@ class DeadLetterOutput(list[Output]):
     """The output of a record that failed."""
 
 
-def dead_letter(job: Job, record: Any, error: BaseException) -> DeadLetterOutput:
+def dead_letter(job: ProcessorJob, record: Any, error: BaseException) -> DeadLetterOutput:
     """Return a failed record's letter. Raises `RecordFailedError` if the processor has no dead-letter topic."""
     if job.dead_letter_topic is None:
         raise record_failed(record, error, "Fix the handler, or pass dead_letter_topic= to continue.") from error
@@ -34,7 +34,7 @@ def dead_letter(job: Job, record: Any, error: BaseException) -> DeadLetterOutput
     )
 
 
-def is_awaited(job: Job, error: BaseException) -> bool:
+def is_awaited(job: ProcessorJob, error: BaseException) -> bool:
     """Return whether `wait_on` covers an error, or any error in a group."""
     if isinstance(error, BaseExceptionGroup):
         return error.subgroup(job.wait_on) is not None

@@ -5,37 +5,37 @@ from typing import NamedTuple
 
 from exactlog.core.log.positions import ReadPosition
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.admin import Admin
+from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.processor_format import GroupOffset, Progress, decode_metadata, print_group_offset
-from exactlog.eos.processing.settings import Job, selects
+from exactlog.eos.processing.settings import ProcessorJob, selects
 
 
-class Gap(NamedTuple):
+class RowGap(NamedTuple):
     """The database's position, if it has one, and the group's."""
 
     start: ReadPosition | None
     end: ReadPosition
 
 
-def gap_between(stored: Progress | None, group: GroupOffset | None) -> Gap | None:
+def gap_between(stored: Progress | None, group: GroupOffset | None) -> RowGap | None:
     """Return a partition's gap, if it has one. Read `group` before `stored`, because the database commits first."""
     if group is None or not group.has_database:
         return None
     if stored is None:
-        return Gap(None, group.position)
+        return RowGap(None, group.position)
     if stored.replaces == print_group_offset(group):
         return None
     is_behind = stored.position.offset < group.position.offset or stored.position.topic_id != group.position.topic_id
-    return Gap(stored.position, group.position) if is_behind else None
+    return RowGap(stored.position, group.position) if is_behind else None
 
 
 def gaps_between(
     stored: Mapping[PartitionKey, Progress], groups: Mapping[PartitionKey, GroupOffset]
-) -> dict[PartitionKey, Gap]:
+) -> dict[PartitionKey, RowGap]:
     return {each: gap for each in sorted(groups) if (gap := gap_between(stored.get(each), groups[each]))}
 
 
-def group_offsets(job: Job, admin: Admin, cluster_id: str) -> dict[PartitionKey, GroupOffset]:
+def group_offsets(job: ProcessorJob, admin: TopicAdmin, cluster_id: str) -> dict[PartitionKey, GroupOffset]:
     """Return the offsets in all of a job's topics. They are not stable ones, so no other worker can delay this."""
     return {
         (each.topic, each.partition): decode_metadata(each.offset, each.metadata, cluster_id=cluster_id)

@@ -18,7 +18,7 @@ from time import monotonic
 from types import CellType, CoroutineType, FunctionType, ModuleType, TracebackType
 from typing import Any, Final
 
-from exactlog.eos.processing.settings import Job
+from exactlog.eos.processing.settings import ProcessorJob
 
 # ruff: noqa: ANN401  a task factory passes on whichever arguments this version of Python has
 
@@ -34,7 +34,7 @@ _new_tasks: Final[ContextVar[list[list[asyncio.Task[Any]]]]] = ContextVar("exact
 """Holds the task list of the running call. The holder is emptied afterwards, because tasks have inherited it."""
 
 
-async def complete(result: Awaitable[object], transaction: Callable[[], object], job: Job) -> None:
+async def complete(result: Awaitable[object], transaction: Callable[[], object], job: ProcessorJob) -> None:
     """Await a handler's result and its tasks. `transaction` is a weak reference."""
     with _recording_tasks() as tasks:
         await result
@@ -45,7 +45,9 @@ async def complete(result: Awaitable[object], transaction: Callable[[], object],
                 job.waits.end(_new_tasks)
 
 
-async def _wait_for_senders(tasks: list[asyncio.Task[Any]], transaction: Callable[[], object], job: Job) -> None:
+async def _wait_for_senders(
+    tasks: list[asyncio.Task[Any]], transaction: Callable[[], object], job: ProcessorJob
+) -> None:
     deadline = monotonic() + GRACE_S
     senders: list[asyncio.Task[Any]] = []
     while transaction() is not None and (pending := [each for each in tasks if not (each.done() or each.cancelling())]):

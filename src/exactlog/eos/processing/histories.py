@@ -20,19 +20,19 @@ from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.errors import ConfigError, KafkaError, NotFoundError, UnavailableError, UnsupportedError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.admin import TIMEOUT_S, Admin
+from exactlog.eos.processing.admin import TIMEOUT_S, TopicAdmin
 from exactlog.eos.processing.clients import POLL_S
-from exactlog.eos.processing.settings import Job
+from exactlog.eos.processing.settings import ProcessorJob
 
 _logger = logging.getLogger("exactlog.eos")
 
 _Results: TypeAlias = Mapping[PartitionKey, PartitionHistory | str]
 
 
-class Histories:
+class HistoryFetcher:
     """The source of histories for one run."""
 
-    def __init__(self, job: Job, admin: Admin) -> None:
+    def __init__(self, job: ProcessorJob, admin: TopicAdmin) -> None:
         self._job = job
         self._admin = admin
         self._loop = BlockingLoop("exactlog-processor-checks", closed=RuntimeError)

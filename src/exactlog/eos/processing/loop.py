@@ -28,7 +28,7 @@ from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.errors import RecordFailedError
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import partition_of
-from exactlog.eos.processing.clients import Clients
+from exactlog.eos.processing.clients import ClientPair
 from exactlog.eos.processing.committer import BatchCommitter
 from exactlog.eos.processing.interruptions import DatabaseOutageError, RestartNeededError
 from exactlog.eos.processing.partition import PartitionState
@@ -56,10 +56,10 @@ class LoopState(Enum):
     """The loop has ended. Closing the consumer can still run the callbacks, which then do nothing."""
 
 
-class Loop:
+class ProcessingLoop:
     """Processes records with one pair of clients. `RestartNeededError` or a client's error has them replaced."""
 
-    def __init__(self, run: RunState, clients: Clients) -> None:
+    def __init__(self, run: RunState, clients: ClientPair) -> None:
         self._run = run
         self._job = run.job
         self._positions = run.positions

@@ -9,10 +9,10 @@ from typing import Any, Final, NamedTuple, cast
 from confluent_kafka import KafkaException
 
 from exactlog.core.record.batch_builder import NewRecord, build_batch
-from exactlog.eos.processing.admin import Admin
+from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.batch import ANY_PARTITION, Data, Output
 from exactlog.eos.processing.interruptions import OutputRejectedError
-from exactlog.eos.processing.settings import NAME, Job
+from exactlog.eos.processing.settings import NAME, ProcessorJob
 
 _RULES_AGE_S_MAX: Final = 60.0
 _UNLIMITED: Final = 2**63 - 1
@@ -21,7 +21,7 @@ _HEADER_FRAMING_BYTES_MAX: Final = 10
 _CLIENT_FRAMING_BYTES: Final = 36  # librdkafka adds this to a record's size
 
 
-class _Rules(NamedTuple):
+class _TopicLimits(NamedTuple):
     partition_count: int
     batch_bytes_max: int
     needs_key: bool
@@ -30,16 +30,16 @@ class _Rules(NamedTuple):
     expires_at: float
 
 
-class OutputChecks:
+class OutputValidator:
     """Checks output against its topic's settings. `blocking` calls a function that waits for the broker."""
 
-    def __init__(self, job: Job, admin: Admin, blocking: Callable[[Callable[[], Any]], Any]) -> None:
+    def __init__(self, job: ProcessorJob, admin: TopicAdmin, blocking: Callable[[Callable[[], Any]], Any]) -> None:
         producer = job.settings.producer
         self._admin = admin
         self._blocking = blocking
         self._client_bytes_max = int(producer["message.max.bytes"]) - _CLIENT_FRAMING_BYTES
         self._is_compressed = producer.get("compression.type", producer.get("compression.codec", "none")) != "none"
-        self._rules: dict[str, _Rules] = {}
+        self._rules: dict[str, _TopicLimits] = {}
 
     def forget_old_rules(self) -> None:
         self._rules = {topic: rules for topic, rules in self._rules.items() if monotonic() < rules.expires_at}
@@ -60,7 +60,7 @@ class OutputChecks:
             if problem:
                 raise OutputRejectedError(f"cannot send to {topic}: {problem}")
 
-    def _problem(self, output: Output, rules: _Rules) -> str:
+    def _problem(self, output: Output, rules: _TopicLimits) -> str:
         _, value, key, partition, timestamp_ms, headers = output
         if not ANY_PARTITION <= index(partition) < rules.partition_count:
             return f"it has no partition {partition}"
@@ -82,16 +82,16 @@ class OutputChecks:
             return f"a record of {size} bytes is too large for its max.message.bytes={rules.batch_bytes_max}"
         return ""
 
-    def _load(self, topic: str) -> _Rules:
+    def _load(self, topic: str) -> _TopicLimits:
         if not NAME.fullmatch(topic):
             raise ValueError("it is not a valid topic name")
         try:
             partition_count = len(self._admin.describe(topic).partitions)
         except KafkaException:  # the producer creates the topic, or reports the error
-            return _Rules(2**31, _UNLIMITED, False, _UNLIMITED, _UNLIMITED, expires_at=0.0)  # noqa: FBT003
+            return _TopicLimits(2**31, _UNLIMITED, False, _UNLIMITED, _UNLIMITED, expires_at=0.0)  # noqa: FBT003
         configs = self._admin.configs(topic)
         times = {} if configs.get("message.timestamp.type") == "LogAppendTime" else configs
-        return _Rules(
+        return _TopicLimits(
             partition_count,
             batch_bytes_max=_UNLIMITED if self._is_compressed else int(configs.get("max.message.bytes", _UNLIMITED)),
             needs_key="compact" in configs.get("cleanup.policy", ""),

@@ -17,18 +17,18 @@ from confluent_kafka import KafkaException, TopicPartition
 
 from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_tombstones
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.admin import TIMEOUT_S, Admin
+from exactlog.eos.processing.admin import TIMEOUT_S, TopicAdmin
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import Handled, position_after
 from exactlog.eos.processing.clients import POLL_S
 from exactlog.eos.processing.gaps import gaps_between, group_offsets
-from exactlog.eos.processing.histories import Histories
+from exactlog.eos.processing.histories import HistoryFetcher
 from exactlog.eos.processing.interruptions import RestartNeededError
 from exactlog.eos.processing.partition import PartitionState, PendingRecord
 from exactlog.eos.processing.processor_format import GroupOffset, decode_metadata, encode_metadata
-from exactlog.eos.processing.settings import Job
+from exactlog.eos.processing.settings import ProcessorJob
 from exactlog.eos.processing.stable_offsets import stable_offsets
-from exactlog.eos.processing.starts import Start, report_gap
+from exactlog.eos.processing.starts import StartResolver, report_gap
 
 if TYPE_CHECKING:
     from exactlog.eos.processing.sql_progress import SqlProgress
@@ -52,10 +52,12 @@ class StartPoint(NamedTuple):
     unsaved: ReadPosition | None
 
 
-class Positions:
+class PositionTracker:
     """The positions of one run."""
 
-    def __init__(self, job: Job, admin: Admin, histories: Histories, sql: "SqlProgress | None") -> None:
+    def __init__(
+        self, job: ProcessorJob, admin: TopicAdmin, histories: HistoryFetcher, sql: "SqlProgress | None"
+    ) -> None:
         self._job = job
         self._source = histories
         self._admin = admin
@@ -91,7 +93,7 @@ class Positions:
             if groups != self._group_offsets(consumer, partitions):
                 raise RestartNeededError("another worker has committed offsets of its partitions")
         histories = self._fetch(partitions, wait="start")
-        starts = {each: Start(self._job, each, history) for each, history in histories.items()}
+        starts = {each: StartResolver(self._job, each, history) for each, history in histories.items()}
         for partition in starts.keys() & self._reached.keys():
             starts[partition].check_same_log(self._reached[partition])
         if self._sql is None:
@@ -191,7 +193,7 @@ class Positions:
             partition = assignment.partitions.get(key)
             if partition is None or partition.history is None:
                 continue
-            if not Start(self._job, key, history).check_same_log(self._reached[key]):
+            if not StartResolver(self._job, key, history).check_same_log(self._reached[key]):
                 del self._reached[key]
                 raise RestartNeededError("the log has changed")
             partition.history = history

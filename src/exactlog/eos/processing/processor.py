@@ -19,9 +19,16 @@ from exactlog.core.model.flags import check_flags
 from exactlog.eos.blocks import uninterrupted
 from exactlog.eos.processing.batch import ProcessorTransaction
 from exactlog.eos.processing.failures import describe
-from exactlog.eos.processing.settings import NAME, Job, Wait, client_settings, selects, transactional_id
+from exactlog.eos.processing.settings import (
+    NAME,
+    ProcessorJob,
+    RunCoroutine,
+    client_settings,
+    selects,
+    transactional_id,
+)
 from exactlog.eos.processing.sigterm import stopping_on_sigterm
-from exactlog.eos.processing.status import ProcessorStatus, Waits
+from exactlog.eos.processing.status import ProcessorStatus, WaitReasons
 from exactlog.extras import naming_missing_extra
 
 if TYPE_CHECKING:
@@ -99,7 +106,7 @@ class Processor:
         self._error: BaseException | None = None
         self._running = threading.Lock()
         self._process_id = os.getpid()
-        self._job = Job(
+        self._job = ProcessorJob(
             settings=client_settings(config, group=group, name=name, librdkafka=librdkafka),
             group=group,
             topics=topics,
@@ -110,7 +117,7 @@ class Processor:
             batch_records_max=batch_records_max,
             wait_on=_exception_types(wait_on),
             database=database,
-            waits=Waits(group),
+            waits=WaitReasons(group),
         )
 
     def run(self, *, follow: bool = True, accept_loss: bool = False, refill: bool = False) -> None:
@@ -192,7 +199,7 @@ class Processor:
             is_running=self._running.locked(), waiting_for=waiting_for, error=self._error, is_stuck=is_stuck
         )
 
-    def _run(self, wait: Wait, *, follow: bool) -> None:
+    def _run(self, wait: RunCoroutine, *, follow: bool) -> None:
         from exactlog.eos.processing.run import run  # noqa: PLC0415  imports confluent-kafka
 
         run(self._job, wait, follow=follow)

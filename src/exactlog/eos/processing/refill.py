@@ -13,19 +13,19 @@ from typing import TYPE_CHECKING, Final
 from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_continuity
 from exactlog.core.model.errors import DataLossError, LogChangedError
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.admin import Admin
-from exactlog.eos.processing.gaps import Gap, gaps_between, group_offsets
-from exactlog.eos.processing.histories import Histories
+from exactlog.eos.processing.admin import TopicAdmin
+from exactlog.eos.processing.gaps import RowGap, gaps_between, group_offsets
+from exactlog.eos.processing.histories import HistoryFetcher
 from exactlog.eos.processing.interruptions import DatabaseOutageError, PositionsChangedError, RestartNeededError
 from exactlog.eos.processing.processor_format import Progress
-from exactlog.eos.processing.refill_batches import ACCEPT_LOSS, Batches
-from exactlog.eos.processing.refill_letters import Letters
+from exactlog.eos.processing.refill_batches import ACCEPT_LOSS, RefillDispatcher
+from exactlog.eos.processing.refill_letters import DeadLetterIndex
 from exactlog.eos.processing.refill_reader import RangeReader
-from exactlog.eos.processing.settings import Job
+from exactlog.eos.processing.settings import ProcessorJob
 from exactlog.eos.processing.starts import report_loss
 
 if TYPE_CHECKING:
-    from exactlog.eos.processing.sql_calls import SqlCalls
+    from exactlog.eos.processing.sql_calls import SqlHandlerCaller
 
 
 _logger = logging.getLogger("exactlog.eos")
@@ -33,10 +33,12 @@ _logger = logging.getLogger("exactlog.eos")
 _PAUSE_S: Final = 1.0
 
 
-class Refill:
+class DatabaseRefill:
     """Plans a refill, and checks that the log has what it needs. `RestartNeededError` has it run again."""
 
-    def __init__(self, job: Job, sql: "SqlCalls", admin: Admin, histories: Histories) -> None:
+    def __init__(
+        self, job: ProcessorJob, sql: "SqlHandlerCaller", admin: TopicAdmin, histories: HistoryFetcher
+    ) -> None:
         self._job = job
         self._sql = sql
         self._progress = sql.progress
@@ -79,7 +81,7 @@ class Refill:
             self._wait_for_other_worker(gaps)
         return True
 
-    def _wait_for_other_worker(self, gaps: Mapping[PartitionKey, Gap]) -> None:
+    def _wait_for_other_worker(self, gaps: Mapping[PartitionKey, RowGap]) -> None:
         self._job.waits.begin("refill", f"another worker's refill of {self._progress.label}", is_logged=False)
         earlier = None
         while not self._job.is_stopping:
@@ -90,7 +92,7 @@ class Refill:
             earlier = offsets
             self._job.pause(_PAUSE_S)
 
-    def _fill(self, gaps: Mapping[PartitionKey, Gap], stored: Mapping[PartitionKey, Progress]) -> None:
+    def _fill(self, gaps: Mapping[PartitionKey, RowGap], stored: Mapping[PartitionKey, Progress]) -> None:
         job = self._job
         histories = self._fetch(gaps)
         starts = {each: self._start_of(each, gap, histories[each]) for each, gap in gaps.items()}
@@ -103,7 +105,7 @@ class Refill:
             "Group %s refills %s with %d offsets.", job.group, self._progress.label, sum(map(len, ranges.values()))
         )
         with closing(RangeReader(job, ranges)) as reader:
-            batches = Batches(job, self._sql, reader, letters)
+            batches = RefillDispatcher(job, self._sql, reader, letters)
             while reader.unfinished and not job.is_stopping:
                 reader.poll()
                 self._check_unchanged({each: gaps[each] for each in reader.unfinished if ranges[each]}, histories)
@@ -113,7 +115,7 @@ class Refill:
             if not reader.unfinished:
                 _logger.info("Group %s has refilled %s.", job.group, self._progress.label)
 
-    def _start_of(self, partition: PartitionKey, gap: Gap, history: PartitionHistory) -> ReadPosition:
+    def _start_of(self, partition: PartitionKey, gap: RowGap, history: PartitionHistory) -> ReadPosition:
         """Return the position from which to refill. An accepted loss moves it, at most to the end of the gap."""
         start = gap.start or history.begin(0)
         hint = f"Restore a newer backup. To continue without the rows of those records, {ACCEPT_LOSS}."
@@ -136,7 +138,7 @@ class Refill:
         return history.intact_from
 
     def _check_unchanged(
-        self, gaps: Mapping[PartitionKey, Gap], planned: Mapping[PartitionKey, PartitionHistory]
+        self, gaps: Mapping[PartitionKey, RowGap], planned: Mapping[PartitionKey, PartitionHistory]
     ) -> None:
         """Start again after a change that the consumer does not report, before the records that it read are used."""
         for partition, history in self._fetch(gaps).items():
@@ -144,14 +146,14 @@ class Refill:
             if is_compacted or check_continuity(gaps[partition].end, history):
                 raise RestartNeededError("the log has changed during the refill")
 
-    def _read_letters(self, ranges: Mapping[PartitionKey, range]) -> Letters:
+    def _read_letters(self, ranges: Mapping[PartitionKey, range]) -> DeadLetterIndex:
         """Read up to the high watermarks, which follow every letter that was committed with the group's offsets."""
         job = self._job
         if (topic := job.dead_letter_topic) is None:
-            return Letters(job.group, ranges, {})
+            return DeadLetterIndex(job.group, ranges, {})
         histories = self._fetch([(topic, each.id) for each in self._admin.describe(topic).partitions])
         trimmed = {each: start for each, history in histories.items() if (start := self._intact_from(each, history))}
-        letters = Letters(job.group, ranges, trimmed)
+        letters = DeadLetterIndex(job.group, ranges, trimmed)
         whole = {each: range(history.start_offset, history.end_offset) for each, history in histories.items()}
         with closing(RangeReader(job, whole)) as reader:
             while reader.unfinished and not job.is_stopping:

@@ -10,13 +10,13 @@ from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing import failures, inbox
 from exactlog.eos.processing.batch import BATCH_DURATION_S_MAX, Handled, partition_of
 from exactlog.eos.processing.partition import PendingRecord
-from exactlog.eos.processing.refill_letters import Letters
+from exactlog.eos.processing.refill_letters import DeadLetterIndex
 from exactlog.eos.processing.refill_reader import RangeReader
-from exactlog.eos.processing.settings import Job
+from exactlog.eos.processing.settings import ProcessorJob
 from exactlog.eos.processing.starts import report_loss
 
 if TYPE_CHECKING:
-    from exactlog.eos.processing.sql_calls import SqlCalls
+    from exactlog.eos.processing.sql_calls import SqlHandlerCaller
 
 # ruff: noqa: ANN401  a Message's accessors are typed as optional
 
@@ -25,10 +25,12 @@ _logger = logging.getLogger("exactlog.eos")
 ACCEPT_LOSS: Final = "run once with refill=True and accept_loss=True"
 
 
-class Batches:
+class RefillDispatcher:
     """Handles the records of one attempt."""
 
-    def __init__(self, job: Job, sql: "SqlCalls", reader: RangeReader, letters: Letters) -> None:
+    def __init__(
+        self, job: ProcessorJob, sql: "SqlHandlerCaller", reader: RangeReader, letters: DeadLetterIndex
+    ) -> None:
         self._job = job
         self._sql = sql
         self._reader = reader

@@ -13,7 +13,7 @@ from exactlog.eos.processing.batch import headers_of, partition_of
 _CLOCK_SKEW_MS_MAX: Final = 60_000
 
 
-class Letters:
+class DeadLetterIndex:
     """One group's letters for some ranges of its input. Add those of each partition in order.
 
     `intact_from` has the letters' partitions that have lost records, each with the offset from which it has all.

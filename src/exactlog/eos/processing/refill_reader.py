@@ -9,7 +9,7 @@ from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing import inbox
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import partition_of
-from exactlog.eos.processing.settings import Job
+from exactlog.eos.processing.settings import ProcessorJob
 
 
 class RangeReader:
@@ -20,7 +20,7 @@ class RangeReader:
         unfinished: the partitions that `take_finished` has yet to return.
     """
 
-    def __init__(self, job: Job, ranges: Mapping[PartitionKey, range]) -> None:
+    def __init__(self, job: ProcessorJob, ranges: Mapping[PartitionKey, range]) -> None:
         self._ranges = ranges
         self._consumer = Consumer({k: v for k, v in job.settings.consumer.items() if k != "group.instance.id"})
         self._consumer.assign([TopicPartition(*each, offsets.start) for each, offsets in ranges.items() if offsets])

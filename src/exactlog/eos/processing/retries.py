@@ -8,12 +8,12 @@ from exactlog.eos.processing.batch import Output
 from exactlog.eos.processing.interruptions import OutputRejectedError
 from exactlog.eos.processing.partition import PendingRecord
 from exactlog.eos.processing.run_state import RunState
-from exactlog.eos.processing.settings import Job
+from exactlog.eos.processing.settings import ProcessorJob
 
 _logger = logging.getLogger("exactlog.eos")
 
 
-def retry_later(job: Job, assignment: Assignment, pending: PendingRecord, error: BaseException) -> bool:
+def retry_later(job: ProcessorJob, assignment: Assignment, pending: PendingRecord, error: BaseException) -> bool:
     """Count a failure and schedule the next call. Return False instead if the record has used all of its retries."""
     if job.is_stopping:
         return True  # the shutdown may have caused the failure, so the next run gets the record

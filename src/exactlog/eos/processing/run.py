@@ -9,17 +9,17 @@ from typing import Final
 from confluent_kafka import KafkaError
 
 from exactlog.eos.errors import FencedError
-from exactlog.eos.processing.admin import Admin
-from exactlog.eos.processing.backlog import Backlog
-from exactlog.eos.processing.calls import Calls
-from exactlog.eos.processing.clients import Clients, raise_if_permanent
-from exactlog.eos.processing.histories import Histories
+from exactlog.eos.processing.admin import TopicAdmin
+from exactlog.eos.processing.backlog import InitialBacklog
+from exactlog.eos.processing.calls import HandlerCaller
+from exactlog.eos.processing.clients import ClientPair, raise_if_permanent
+from exactlog.eos.processing.histories import HistoryFetcher
 from exactlog.eos.processing.interruptions import RestartNeededError
-from exactlog.eos.processing.loop import Loop
-from exactlog.eos.processing.positions import Positions
-from exactlog.eos.processing.refill import Refill
+from exactlog.eos.processing.loop import ProcessingLoop
+from exactlog.eos.processing.positions import PositionTracker
+from exactlog.eos.processing.refill import DatabaseRefill
 from exactlog.eos.processing.run_state import RunState
-from exactlog.eos.processing.settings import Job, Wait
+from exactlog.eos.processing.settings import ProcessorJob, RunCoroutine
 
 _logger = logging.getLogger("exactlog.eos")
 
@@ -28,30 +28,30 @@ _RECLAIM_S: Final = 30.0
 """A predecessor that waited for the same outage reconnects within this time, and thereby fences the successor."""
 
 
-def run(job: Job, wait: Wait, *, follow: bool) -> None:
+def run(job: ProcessorJob, wait: RunCoroutine, *, follow: bool) -> None:
     with ExitStack() as stack:
-        admin = stack.enter_context(closing(Admin(job.settings.admin)))
-        histories = stack.enter_context(closing(Histories(job, admin)))
+        admin = stack.enter_context(closing(TopicAdmin(job.settings.admin)))
+        histories = stack.enter_context(closing(HistoryFetcher(job, admin)))
         refill = None
         if job.database is None:
-            state = RunState(job, Positions(job, admin, histories, None), Calls(job, wait))
+            state = RunState(job, PositionTracker(job, admin, histories, None), HandlerCaller(job, wait))
         else:
-            from exactlog.eos.processing.sql_calls import SqlCalls  # noqa: PLC0415  imports the database drivers
+            from exactlog.eos.processing.sql_calls import SqlHandlerCaller  # noqa: PLC0415  imports the database drivers
 
-            sql = SqlCalls(job, admin, wait)
+            sql = SqlHandlerCaller(job, admin, wait)
             stack.callback(sql.progress.close)
-            state = RunState(job, Positions(job, admin, histories, sql.progress), sql, sql)
+            state = RunState(job, PositionTracker(job, admin, histories, sql.progress), sql, sql)
             if job.may_refill:
-                refill = Refill(job, sql, admin, histories)
+                refill = DatabaseRefill(job, sql, admin, histories)
         _run_loops(state, admin, refill, follow=follow)
 
 
-def _run_loops(state: RunState, admin: Admin, refill: Refill | None, *, follow: bool) -> None:
+def _run_loops(state: RunState, admin: TopicAdmin, refill: DatabaseRefill | None, *, follow: bool) -> None:
     job = state.job
     has_connected = False  # then the settings work, so a later failure to connect is an outage
     claim = _NameClaim()
     while not job.is_stopping:
-        with claim.defended(), closing(Clients(job)) as clients:
+        with claim.defended(), closing(ClientPair(job)) as clients:
             try:
                 if not clients.initialize(timeout_s=None if has_connected else CONNECT_TIMEOUT_S):
                     return
@@ -61,12 +61,12 @@ def _run_loops(state: RunState, admin: Admin, refill: Refill | None, *, follow: 
                 claim.note_connected(clients)
                 has_connected = True
                 if not follow and state.backlog is None:
-                    state.backlog = Backlog(clients.consumer, job.topics)
+                    state.backlog = InitialBacklog(clients.consumer, job.topics)
                 job.waits.clear()
                 cluster_id = state.positions.identify_cluster(clients.consumer)
                 if refill is not None:
                     refill.run(cluster_id)
-                Loop(state, clients).run()
+                ProcessingLoop(state, clients).run()
             except RestartNeededError as request:
                 _log_restart(job, str(request))
             except (Exception, KafkaError) as error:  # type: ignore[misc]  # its stub lacks the base class
@@ -85,7 +85,7 @@ class _NameClaim:
     def __init__(self) -> None:
         self._ends_at: float | None = None
 
-    def note_connected(self, clients: Clients) -> None:
+    def note_connected(self, clients: ClientPair) -> None:
         if self._ends_at is None:
             self._ends_at = monotonic() + (_RECLAIM_S if clients.has_met_outage else 0)
 
@@ -100,11 +100,11 @@ class _NameClaim:
             _logger.warning("The processor takes its name back, because it started during an outage: %s", error)
 
 
-def _check_can_restart(job: Job, clients: Clients, error: KafkaError) -> None:
+def _check_can_restart(job: ProcessorJob, clients: ClientPair, error: KafkaError) -> None:
     raise_if_permanent(error, f"group {job.group} cannot process {', '.join(job.topics)}")
     if job.is_named:
         clients.check_not_replaced(error)
 
 
-def _log_restart(job: Job, reason: str) -> None:
+def _log_restart(job: ProcessorJob, reason: str) -> None:
     _logger.warning("The processor restarts from the offsets of group %s: %s", job.group, reason)

@@ -4,24 +4,24 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from exactlog.eos.blocks import retry_pause_s
-from exactlog.eos.processing.backlog import Backlog
-from exactlog.eos.processing.calls import Calls
-from exactlog.eos.processing.positions import Positions
-from exactlog.eos.processing.settings import Job
+from exactlog.eos.processing.backlog import InitialBacklog
+from exactlog.eos.processing.calls import HandlerCaller
+from exactlog.eos.processing.positions import PositionTracker
+from exactlog.eos.processing.settings import ProcessorJob
 
 if TYPE_CHECKING:
-    from exactlog.eos.processing.sql_calls import SqlCalls
+    from exactlog.eos.processing.sql_calls import SqlHandlerCaller
 
 
 @dataclass
 class RunState:
     """The state that one pair of clients passes to the next. Both counters start again at each commit of a record."""
 
-    job: Job
-    positions: Positions
-    calls: "Calls | SqlCalls"
-    sql: "SqlCalls | None" = None
-    backlog: Backlog | None = None
+    job: ProcessorJob
+    positions: PositionTracker
+    calls: "HandlerCaller | SqlHandlerCaller"
+    sql: "SqlHandlerCaller | None" = None
+    backlog: InitialBacklog | None = None
     failures: int = 0
     poll_overruns: int = 0
 

@@ -10,9 +10,9 @@ from uuid import uuid4
 from exactlog.client.adapters import ClientUrlError, broker_addresses
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.processing.batch import ProcessorTransaction
-from exactlog.eos.processing.status import Waits
+from exactlog.eos.processing.status import WaitReasons
 
-Wait: TypeAlias = Callable[[Coroutine[Any, Any, Any]], Any]
+RunCoroutine: TypeAlias = Callable[[Coroutine[Any, Any, Any]], Any]
 """Runs a coroutine on the handlers' event loop, and returns its result."""
 
 NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")  # Kafka's rule for topics and static members
@@ -62,7 +62,7 @@ class ClientSettings(NamedTuple):
 
 
 @dataclass(kw_only=True)
-class Job:
+class ProcessorJob:
     """A processor's checked arguments, and the state of its run. Signal handlers set the stop flag without a lock."""
 
     settings: ClientSettings
@@ -75,7 +75,7 @@ class Job:
     batch_records_max: int
     wait_on: tuple[type[BaseException], ...]
     database: object
-    waits: Waits
+    waits: WaitReasons
     accepts_loss: bool = False
     may_refill: bool = False
     discards_output: bool = False

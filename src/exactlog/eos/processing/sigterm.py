@@ -11,7 +11,7 @@ from typing import Final
 GRACE_S: Final = 10.0
 
 
-class _Handler:
+class _SigtermHandler:
     """The signal handler. Overlapping runs share one, so they can end in any order.
 
     Attributes:
@@ -55,7 +55,7 @@ def stopping_on_sigterm(stop: Callable[[], None], *, is_guest: bool) -> Iterator
         yield
         return
     current = signal.getsignal(signal.SIGTERM)
-    handler = current if isinstance(current, _Handler) else _Handler()
+    handler = current if isinstance(current, _SigtermHandler) else _SigtermHandler()
     handler.runs[stop] = is_guest
     signal.signal(signal.SIGTERM, handler)
     try:

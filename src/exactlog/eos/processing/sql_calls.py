@@ -7,13 +7,13 @@ from functools import partial
 from operator import call
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from exactlog.eos.processing.admin import Admin
+from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.batch import Output, partition_of
-from exactlog.eos.processing.calls import Calls, Outcome
+from exactlog.eos.processing.calls import CallResults, HandlerCaller
 from exactlog.eos.processing.failures import LETTER_HINT, record_failed
 from exactlog.eos.processing.interruptions import DatabaseOutageError, OutputRejectedError
-from exactlog.eos.processing.output_checks import OutputChecks
-from exactlog.eos.processing.settings import Job, Wait
+from exactlog.eos.processing.output_checks import OutputValidator
+from exactlog.eos.processing.settings import ProcessorJob, RunCoroutine
 from exactlog.eos.processing.sql_progress import SqlProgress
 from exactlog.sql.errors import RejectedError, SerializationError
 from exactlog.sql.failures import REPEATS_MAX, check_not_interrupted
@@ -30,10 +30,10 @@ _SAVEPOINT: Final = "SAVEPOINT exactlog_record"
 _NEXT_SAVEPOINT: Final = (f"RELEASE {_SAVEPOINT}", _SAVEPOINT)
 
 
-class SqlCalls:
-    """Replaces `Calls` for a processor with a database. No transaction stays open between two calls of its methods."""
+class SqlHandlerCaller:
+    """Replaces `HandlerCaller` for a processor with a database. No transaction stays open between its methods."""
 
-    def __init__(self, job: Job, admin: Admin, wait: Wait) -> None:
+    def __init__(self, job: ProcessorJob, admin: TopicAdmin, wait: RunCoroutine) -> None:
         self._database = database_at(job.database)
         self._database.guard.assign_to_worker(f"Group {job.group}", _logger)
         self._job = job
@@ -53,13 +53,13 @@ class SqlCalls:
             blocking = lambda work: await_only(asyncio.to_thread(work))  # noqa: E731
             finish = lambda work: await_only(asyncio.create_task(work))  # noqa: E731  each call gets its own context
         self.progress = SqlProgress(self._database, job, enter)
-        self._calls = Calls(job, finish)
+        self._calls = HandlerCaller(job, finish)
         self.late_sends = self._calls.late_sends
-        self._checks = OutputChecks(job, admin, blocking)
-        self._attempted = Outcome([])
+        self._checks = OutputValidator(job, admin, blocking)
+        self._attempted = CallResults([])
 
-    def handle(self, records: Sequence[Any], seconds: float) -> Outcome:
-        """Handle records as `Calls.handle` does, and commit them in the database. Raises `DatabaseOutageError`."""
+    def handle(self, records: Sequence[Any], seconds: float) -> CallResults:
+        """Handle records as `HandlerCaller.handle` does, and commit their rows. Raises `DatabaseOutageError`."""
         self._checks.forget_old_rules()
         try:
             return self._outlast_conflicts(records, seconds)
@@ -68,9 +68,9 @@ class SqlCalls:
         # The whole transaction was rolled back, so the good records must be handled again.
         handled, error = self._attempted
         if error is None:  # the commit failed on a deferred constraint, and halving finds the record
-            return self.handle(records[: len(handled) // 2], seconds) if len(handled) > 1 else Outcome([], cause)
-        again = self.handle(records[: len(handled)], seconds) if handled else Outcome([])
-        return Outcome(again.handled, cause) if len(again.handled) == len(handled) else again
+            return self.handle(records[: len(handled) // 2], seconds) if len(handled) > 1 else CallResults([], cause)
+        again = self.handle(records[: len(handled)], seconds) if handled else CallResults([])
+        return CallResults(again.handled, cause) if len(again.handled) == len(handled) else again
 
     def commit_letter(self, record: object, letter: list[Output]) -> None:
         """Move the position past a failed record, with its dead letter as the output."""
@@ -80,11 +80,11 @@ class SqlCalls:
             raise record_failed(record, error, LETTER_HINT) from error
         self.progress.save(self.progress.after([(record, letter)]))
 
-    def _outlast_conflicts(self, records: Sequence[Any], seconds: float) -> Outcome:
+    def _outlast_conflicts(self, records: Sequence[Any], seconds: float) -> CallResults:
         """Commit the first records. Halve them after a conflict, because a shorter transaction meets fewer writers."""
         repeats = 0
         while True:
-            self._attempted = Outcome([])
+            self._attempted = CallResults([])
             try:
                 outcome = self.progress.run(partial(self._commit, records[: self._records_max], seconds))
             except DatabaseOutageError as outage:
@@ -99,7 +99,7 @@ class SqlCalls:
                 self._records_max = min(2 * self._records_max, self._job.batch_records_max)
                 return outcome
 
-    def _commit(self, records: Sequence[Any], seconds: float) -> Outcome:
+    def _commit(self, records: Sequence[Any], seconds: float) -> CallResults:
         with self.progress.transaction(set(map(partition_of, records))) as changes:
             with self._database.lent() as connection:
                 self._database.execute(_SAVEPOINT)

@@ -19,7 +19,7 @@ from exactlog.eos.processing.batch import Handled, StoredRecord, last_records, p
 from exactlog.eos.processing.clients import POLL_S
 from exactlog.eos.processing.interruptions import DatabaseOutageError, PositionsChangedError
 from exactlog.eos.processing.processor_format import Progress, decode_progress, encode_progress
-from exactlog.eos.processing.settings import Job
+from exactlog.eos.processing.settings import ProcessorJob
 from exactlog.sql.database import Database
 from exactlog.sql.errors import LockTimeoutError, SerializationError
 from exactlog.sql.failures import translating_errors
@@ -37,7 +37,7 @@ _CLEAN_INTERVAL_S: Final = 1.0
 class SqlProgress:
     """The progress of the partitions that a worker reads. `enter` calls a function that uses the connection."""
 
-    def __init__(self, database: Database, job: Job, enter: Callable[[Callable[[], Any]], Any]) -> None:
+    def __init__(self, database: Database, job: ProcessorJob, enter: Callable[[Callable[[], Any]], Any]) -> None:
         self.label = database.label
         self.outage_count = 0
         self._database = database

@@ -6,18 +6,18 @@ import shlex
 from exactlog.core.log.positions import LogChange, PartitionHistory, ReadPosition, check_continuity, check_position
 from exactlog.core.model.errors import DataLossError, ExactlogError, LogChangedError
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.gaps import Gap, gap_between
+from exactlog.eos.processing.gaps import RowGap, gap_between
 from exactlog.eos.processing.interruptions import RestartNeededError
 from exactlog.eos.processing.processor_format import GroupOffset, Progress, Unsent, print_group_offset
-from exactlog.eos.processing.settings import Job
+from exactlog.eos.processing.settings import ProcessorJob
 
 _logger = logging.getLogger("exactlog.eos")
 
 
-class Start:
+class StartResolver:
     """The decision for one partition. Its methods raise `DataLossError` or `LogChangedError` for an unaccepted loss."""
 
-    def __init__(self, job: Job, partition: PartitionKey, history: PartitionHistory) -> None:
+    def __init__(self, job: ProcessorJob, partition: PartitionKey, history: PartitionHistory) -> None:
         self._job = job
         self._topic, self._index = partition
         self._name = f"{self._topic}-{self._index}"
@@ -113,7 +113,9 @@ class Start:
         report_loss(self._job, (self._topic, self._index), reason, hint, error)
 
 
-def report_gap(job: Job, partition: PartitionKey, gap: Gap, label: str, *, has_positions: bool = True) -> None:
+def report_gap(
+    job: ProcessorJob, partition: PartitionKey, gap: RowGap, label: str, *, has_positions: bool = True
+) -> None:
     """Return only if the missing rows are accepted. A run that may refill them does so when it restarts."""
     committed = f"the group has committed offset {gap.end.offset}"
     if gap.start is None:
@@ -134,7 +136,7 @@ def report_gap(job: Job, partition: PartitionKey, gap: Gap, label: str, *, has_p
 
 
 def report_loss(
-    job: Job, partition: PartitionKey, reason: str, hint: str, error: type[ExactlogError] = LogChangedError
+    job: ProcessorJob, partition: PartitionKey, reason: str, hint: str, error: type[ExactlogError] = LogChangedError
 ) -> None:
     """Raise the error, or log the reason if the run accepts losses."""
     name = f"{partition[0]}-{partition[1]}"

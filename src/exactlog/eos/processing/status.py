@@ -35,7 +35,7 @@ class ProcessorStatus:
         return self.is_running and not self.is_stuck
 
 
-class Waits:
+class WaitReasons:
     """The current reasons for delay, each under a key. Only the run changes them, and any thread may read them."""
 
     def __init__(self, group: str) -> None:
