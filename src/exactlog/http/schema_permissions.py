@@ -32,9 +32,6 @@ class Permissions:
             pending += referrers
         return False
 
-    def may_read_id(self, schema_id: int) -> bool:
-        return self.may_read(self._state.with_id(schema_id))
-
     def require(self, operation: Operation, subject: str | None) -> None:
         """Require an operation on a subject, or with None on the cluster."""
         if subject is None:
