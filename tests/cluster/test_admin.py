@@ -3,7 +3,9 @@
 import socket
 import subprocess
 import sys
+import threading
 from contextlib import closing
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
@@ -283,6 +285,24 @@ def test_unsupported_setting_is_rejected_by_name(tmp_path, changes, named):
 def test_invalid_etcd_url_is_rejected(url):
     with pytest.raises(ConfigError):
         EtcdStateStore(url, "default", timeout_s=1)
+
+
+@pytest.mark.parametrize(("status", "names_gateway"), [(404, True), (500, False)])
+def test_only_a_404_from_etcd_gets_the_hint_about_its_gateway(status, names_gateway):
+    class Rejecting(BaseHTTPRequestHandler):
+        def do_POST(self):
+            self.rfile.read(int(self.headers["Content-Length"]))
+            self.send_error(status)
+
+    with HTTPServer(("127.0.0.1", 0), Rejecting) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        try:
+            with pytest.raises(EtcdUnavailableError) as raised:
+                EtcdStateStore(f"http://127.0.0.1:{server.server_port}", "default", timeout_s=30).read()
+        finally:
+            server.shutdown()
+
+    assert ("enable-grpc-gateway" in raised.value.hint) is names_gateway
 
 
 @pytest.mark.parametrize("command", ["init", "join"])

@@ -294,6 +294,11 @@ def _explain(error: Exception, endpoint: EtcdEndpoint) -> EtcdUnavailableError:
                 hint="Compact and defragment etcd, run `etcdctl alarm disarm`, and set --auto-compaction-retention.",
             )
     hint = "Check that etcd is running and that this is its client URL."
+    if isinstance(error, _RejectedError) and str(error).startswith("HTTP status 404"):
+        hint = (
+            "Check that this is etcd's client URL, and turn on its JSON gateway with `enable-grpc-gateway: true`. "
+            "etcd 3.4 leaves the gateway off when it starts from a configuration file."
+        )
     if isinstance(error, ssl.SSLError) and "CERTIFICATE" in str(error):
         hint = "Check the certificates of both sides, and see 'Certificates for members' in docs/cluster.md."
     return EtcdUnavailableError(f"cannot use {etcd}: {error}", hint=hint)
