@@ -85,8 +85,8 @@ test-fast: static ## static checks, and the unit, property and architecture test
 	$(PYTEST) -q -n $(JOBS) -m "not peer and not slow" tests/unit tests/property tests/architecture $(ARGS)
 
 .PHONY: test-folder
-test-folder: $(VENV)/.dev ## lint, type-check and test one folder, using caches: make test-folder DIR=src/exactlog/wal
-	@$(BIN)/python tools/check_folder.py "$(DIR)" $(ARGS)
+test-folder: $(VENV)/.dev ## lint and type-check a folder, and run the tests that cover it: make test-folder DIR=src/exactlog/wal
+	@$(BIN)/python -m tools.check_folder "$(DIR)" $(ARGS)
 
 .PHONY: test-sample
 test-sample: ## static checks, and the two minutes of tests that depend most on the version of Python

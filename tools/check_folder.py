@@ -1,26 +1,10 @@
-"""Lints, type-checks and tests one folder, using the tools' caches: `python tools/check_folder.py FOLDER [ARG...]`."""
+"""Lints, type-checks and tests one folder, using the tools' caches: `python -m tools.check_folder FOLDER [ARG...]`."""
 
 import shlex
 import subprocess
 import sys
-from pathlib import Path
-from typing import Final
 
-PROJECT: Final = Path(__file__).resolve().parents[1]
-PACKAGE: Final = Path("src/exactlog")
-TESTS: Final = Path("tests")
-
-
-def suites_of(folder: Path) -> list[Path]:
-    """Return the folders of tests that are named after a folder of the project, or else after its nearest parent."""
-    if folder.is_relative_to(TESTS):
-        return [folder]
-    name = folder.relative_to(PACKAGE) if folder.is_relative_to(PACKAGE) else folder
-    suites = []
-    for root in (TESTS / "unit", TESTS / "conformance", TESTS):
-        candidates = [root / each for each in (name, *name.parents) if each.name]
-        suites += [each for each in candidates if any((PROJECT / each).rglob("test_*.py"))][:1]
-    return suites or [TESTS / "unit"]
+from tools.folder_tests import PROJECT, suites_of
 
 
 def main(name: str, *pytest_arguments: str) -> None:

@@ -22,7 +22,7 @@ from exactlog.cluster.protocol.member import Member
 from exactlog.cluster.protocol.state_store import MemoryStateStore
 from exactlog.cluster.serving.forwarding import ForwardedRequests
 from exactlog.cluster.serving.leader_node import LeaderNode
-from exactlog.core.cluster.cluster_state_format import decode_state
+from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, decode_state
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, DecodeError, NotFoundError, UnavailableError
 from exactlog.core.protocol.consumer_protocol_format import encode_subscription
@@ -110,10 +110,10 @@ def test_upgrade_raises_the_format_only_when_every_member_knows_it():
     with pytest.raises(ConfigError, match=r"\[1\]"):
         upgrade_cluster(store)
     assert read_state(store).cluster.format == 1
-    update_state(store, lambda record: record.with_member(replace(old.members[0], format_max=4)))
-    assert upgrade_cluster(store).format == 4
-    with pytest.raises(DecodeError, match="format 5"):
-        decode_state(json.dumps({**STATE_OF_FORMAT_1, "format": 5}).encode())
+    update_state(store, lambda record: record.with_member(replace(old.members[0], format_max=FORMAT_VERSION)))
+    assert upgrade_cluster(store).format == FORMAT_VERSION
+    with pytest.raises(DecodeError, match=f"format {FORMAT_VERSION + 1}"):
+        decode_state(json.dumps({**STATE_OF_FORMAT_1, "format": FORMAT_VERSION + 1}).encode())
 
 
 def test_group_with_both_protocols_waits_for_the_upgrade():
@@ -157,7 +157,7 @@ def test_member_restores_the_fields_that_an_older_release_dropped_from_the_clust
     with Cluster(size=1) as cluster:
         store = cluster._store
         update_state(store, lambda record: record.with_member(replace(record.members[0], format_max=1)))
-        wait_until(lambda: read_state(store).cluster.members[0].format_max == 4)
+        wait_until(lambda: read_state(store).cluster.members[0].format_max == FORMAT_VERSION)
 
 
 def test_follower_forwards_to_the_client_listener_of_a_leader_of_format_1(monkeypatch):

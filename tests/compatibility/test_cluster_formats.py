@@ -10,7 +10,7 @@ from exactlog.cluster.disk.inspection import Inspection
 from exactlog.cluster.disk.member_file import read_member_file
 from exactlog.cluster.disk.replica import Replica
 from exactlog.core.cluster import link_format as link
-from exactlog.core.cluster.cluster_state_format import decode_state, encode_state
+from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, decode_state, encode_state
 from exactlog.core.cluster.replication_log_format import Truncate, Write, decode_changes, encode_changes
 from exactlog.log import open_partition
 from exactlog.storage.fs.filesystem import OsFilesystem
@@ -70,7 +70,7 @@ def test_state_and_messages_keep_their_bytes():
     assert b"".join(map(link.encode_message, MESSAGES)) == (HERE / "cluster_link_2.bin").read_bytes()
 
 
-@pytest.mark.parametrize("version", [3, 4])
+@pytest.mark.parametrize("version", range(3, FORMAT_VERSION + 1))
 def test_state_of_a_later_format_keeps_its_bytes(version):
     stored = (HERE / f"cluster_state_{version}.json").read_bytes()
     state = replace(STATE, format=version)

@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tools.check_folder import main, suites_of
+from tools.check_folder import main
+from tools.folder_tests import ELSEWHERE, PACKAGE, PROJECT, suites_matching, suites_of
 
 
 @pytest.mark.parametrize(
@@ -14,12 +15,35 @@ from tools.check_folder import main, suites_of
         ("src/exactlog/wal/region.py", "tests/unit/wal"),
         ("src/exactlog/http/console", "tests/http"),
         ("src/exactlog/eos/processing", "tests/conformance/eos"),
+        ("src/exactlog/broker/apis", "tests/conformance/protocol"),
+        ("src/exactlog/broker", "tests/security"),
+        ("src/exactlog/sql", "tests/conformance/eos/test_processor_database.py"),
+        ("src/exactlog/sql", "tests/contract/sql"),
+        ("src/exactlog/pipeline/export", "tests/contract/positions"),
+        ("src/exactlog/journal", "tests/simulation/test_commands.py"),
+        ("src/exactlog/journal/read", "tests/unit/journal/test_races.py"),
+        ("src", "tests"),
         ("tools", "tests/unit/tools"),
         ("tests/durability", "tests/durability"),
     ],
 )
-def test_folder_gets_its_nearest_tests(folder, suite):
+def test_folder_gets_the_tests_that_cover_it(folder, suite):
     assert Path(suite) in suites_of(Path(folder))
+
+
+def test_folder_gets_neither_the_tests_of_a_sibling_nor_a_file_twice():
+    suites = suites_of(PACKAGE / "broker/coordinator")
+
+    assert Path("tests/registry") not in suites
+    assert [each for each in suites if "protocol" in each.parts] == [Path("tests/conformance/protocol")]
+
+
+def test_table_has_every_package_and_no_entry_that_matches_nothing():
+    packages = {path.parent.name for path in (PROJECT / PACKAGE).glob("*/__init__.py")}
+
+    assert {source.partition("/")[0] for source in ELSEWHERE} == packages
+    assert [source for source in ELSEWHERE if not (PROJECT / PACKAGE / source).is_dir()] == []
+    assert [pattern for pattern in set(" ".join(ELSEWHERE.values()).split()) if not suites_matching(pattern)] == []
 
 
 @pytest.mark.parametrize("name", ["", "src/missing", ".."])
