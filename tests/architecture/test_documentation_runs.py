@@ -33,7 +33,7 @@ PAGES = [
 ]
 
 
-def run_script(script: str, folder: Path) -> str:
+def run_script(script: str, folder: Path, timeout_s: float = PAGE_SECONDS) -> str:
     """Run a script on a terminal and return its output, even if it fails. A timeout kills its process group."""
     file = folder / ".page.sh"
     file.write_text(script)
@@ -54,7 +54,7 @@ def run_script(script: str, folder: Path) -> str:
         start_new_session=True,
     )
     os.close(theirs)
-    watchdog = threading.Timer(PAGE_SECONDS, os.killpg, (shell.pid, signal.SIGKILL))
+    watchdog = threading.Timer(timeout_s, os.killpg, (shell.pid, signal.SIGKILL))
     watchdog.start()
     try:
         return read_to_end(ours).decode().replace("\r\n", "\n")
@@ -74,20 +74,25 @@ def read_to_end(terminal: int) -> bytes:
     return bytes(output)
 
 
-@pytest.mark.parametrize("page", PAGES, ids=shown)
-def test_page_examples_run_and_print_the_documented_output(page: Path, tmp_path: Path) -> None:
+def check_page(page: Path, folder: Path, timeout_s: float = PAGE_SECONDS) -> None:
+    """Run the examples of a page in a folder, and compare their output with the page."""
     port, http_port = reserve_ports(2)
     to_run = page_commands(page)
 
-    output = run_script(shell_script(to_run, port=port, http_port=http_port), tmp_path)
+    output = run_script(shell_script(to_run, port=port, http_port=http_port), folder, timeout_s)
 
     sections = printed(output, port=port, http_port=http_port)
-    assert "end" in sections, f"{shown(page)}: a command failed:\n{output}"
+    assert "end" in sections, f"{page.name}: a command failed:\n{output}"
     for number, command in enumerate(to_run):
         if command.expected is not None:
             actual = sections[str(number)]
-            message = f"{shown(page)}:{command.line}: $ {command.script}printed\n{actual}\nnot\n{command.expected}"
+            message = f"{page.name}:{command.line}: $ {command.script}printed\n{actual}\nnot\n{command.expected}"
             assert output_matches(command.expected, actual), message
+
+
+@pytest.mark.parametrize("page", PAGES, ids=shown)
+def test_page_examples_run_and_print_the_documented_output(page: Path, tmp_path: Path) -> None:
+    check_page(page, tmp_path)
 
 
 def test_transcript_is_split_into_commands_and_output() -> None:
