@@ -24,7 +24,7 @@ from tests.architecture.snippets import (
 from tests.architecture.tree import markdown_pages, shown
 
 PAGE_SECONDS = 100
-FIRST_PAGES = {"README.md", "docs/getting-started.md", "docs/transactions.md"}
+FIRST_PAGES = {"README.md", "docs/getting-started.md", "docs/transactions.md", "docs/transaction-loops.md"}
 """The pages whose examples also run in the quick tier."""
 PAGES = [
     pytest.param(page, marks=() if shown(page) in FIRST_PAGES else pytest.mark.slow)

@@ -1,4 +1,4 @@
-"""The example service's suite passes for right loops and fails for wrong ones, and the guides quote it exactly."""
+"""The example service's suite passes for right loops and fails for wrong ones, and the guide quotes it exactly."""
 
 import os
 import re
@@ -72,10 +72,9 @@ def test_planted_bug_fails_only_with_a_fault(tmp_path, loop, tests):
     assert "= 2 failed, 1 passed in" in shown, shown
 
 
-@pytest.mark.parametrize("guide", ["testing-your-app.md", "transactions.md"])
-def test_guide_quotes_the_example(guide):
+def test_guide_quotes_the_example():
     example = "".join(path.read_text() for path in EXAMPLE.glob("*.py"))
-    page = (PROJECT / "docs" / guide).read_text()
+    page = (PROJECT / "docs" / "testing-your-app.md").read_text()
     quoted = re.findall(r"an excerpt of examples/billing.*?```python\n(.*?)```", page, re.DOTALL)
 
     assert quoted

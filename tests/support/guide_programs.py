@@ -1,13 +1,14 @@
 """Workers that run the functions of the guides as printed. Each prints a line for every acknowledged write."""
 
-import asyncio
+import ast
 import itertools
 import os
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 
 from exactlog.errors import OutcomeUnknownError
 from exactlog.journal import Journals, Retriable
@@ -18,16 +19,25 @@ TRANSFERS = [(number % ACCOUNTS, number // ACCOUNTS % ACCOUNTS, number + 1) for 
 
 
 def example(page, containing):
-    text = (Path(__file__).parents[2] / "docs" / page).read_text(encoding="utf-8")
-    (code,) = (block.text for block in blocks(text) if containing in block.text)
+    """Return the program that contains a text, joined from all its blocks."""
+    programs = []
+    for block in blocks((Path(__file__).parents[2] / "docs" / page).read_text(encoding="utf-8")):
+        if block.continues:
+            programs[-1] += block.text
+        elif block.language == "python":
+            programs.append(block.text)
+    (code,) = (program for program in programs if containing in program)
     return code
 
 
-def definitions(page, before):
-    """Run an example up to a line, and return its names."""
-    names = {"__name__": __name__}
-    exec(example(page, before).partition(before)[0], names)
-    return SimpleNamespace(**names)
+def definitions(page, containing):
+    """Return a module with only the imports, classes and functions of an example."""
+    tree = ast.parse(example(page, containing))
+    kept = ast.Import | ast.ImportFrom | ast.ClassDef | ast.FunctionDef
+    tree.body = [statement for statement in tree.body if isinstance(statement, kept)]
+    module = ModuleType(__name__)
+    exec(compile(tree, page, "exec"), vars(module))
+    return module
 
 
 def acknowledge(text):
@@ -61,22 +71,18 @@ def wal(run, threads):
 def journal(url):
     """Send all transfers, each under its own key. Every worker sends the same ones."""
 
-    async def send(journals, transfers):
-        for payer, payee, cents in transfers:
-            while True:
-                with suppress(Retriable, OutcomeUnknownError):
-                    await guide.transfer(
-                        journals, journals["accounts", payer], journals["accounts", payee], cents, str(cents)
-                    )
-                    break
-            acknowledge(cents)
+    def send(payer, payee, cents):
+        while True:
+            with suppress(Retriable, OutcomeUnknownError):
+                guide.transfer(journals["accounts", payer], journals["accounts", payee], cents, str(cents))
+                break
+        acknowledge(cents)
 
-    async def main():
-        async with Journals.open(url, events=[guide.Moved]) as journals:
-            await asyncio.gather(*(send(journals, TRANSFERS[first::3]) for first in range(3)))
-
-    guide = definitions("event-journal.md", "async def main():")
-    asyncio.run(main())
+    guide = definitions("event-journal.md", "def transfer(")
+    with Journals.open_sync(url, events=[guide.Moved]) as journals, ThreadPoolExecutor(3) as threads:
+        guide.journals = journals
+        for sent in [threads.submit(send, *transfer) for transfer in TRANSFERS]:
+            sent.result()
 
 
 def projection(url, database):
