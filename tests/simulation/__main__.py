@@ -11,7 +11,7 @@ from tests.simulation import virtual_time
 
 def parse_options():
     parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
-    parser.add_argument("workload", choices=["commands", "feeds", "wal"])
+    parser.add_argument("workload", choices=["commands", "feeds", "wal", "processor"])
     parser.add_argument("--seed", type=int, help="the first seed, instead of a new one; alone, it replays that seed")
     length = parser.add_mutually_exclusive_group()
     length.add_argument("--seeds", type=int, help="the number of seeds")
@@ -21,7 +21,13 @@ def parse_options():
     parser.add_argument("--digests", action="store_true", help="print a checksum of each seed's steps")
     parser.add_argument("--real-time", action="store_true", help="use real clocks and threads; a replay can differ")
     parser.add_argument("--store", metavar="URL", help="a disposable event journal store; implies --real-time")
+    processor = parser.add_argument_group("the processor workload, which always runs in real time")
+    processor.add_argument("--jobs", type=int, default=8, help="the number of seeds that run at a time (default: 8)")
+    kinds = ["database", "serial", "concurrent", "blocks"]
+    processor.add_argument("--only", nargs="+", choices=kinds, help="skip the seeds of all other kinds")
     options = parser.parse_args()
+    if options.jobs < 1:
+        parser.error("--jobs must be at least 1")
     options.real_time = options.real_time or options.store is not None
     if options.seeds is None and options.minutes is None:
         options.seeds, options.minutes = (None, 1) if options.seed is None else (1, None)
@@ -34,6 +40,10 @@ def main():
     if os.environ.get("PYTHONHASHSEED") != "0":  # the order of a set of strings depends on it
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | {"PYTHONHASHSEED": "0"})
     options = parse_options()
+    if options.workload == "processor":
+        from tests.simulation.processor.search import search
+
+        sys.exit(0 if search(options) else 1)
     if not options.real_time:
         virtual_time.install()
     from tests.simulation.search import search

@@ -1,0 +1,177 @@
+"""The disturbances that a seed chooses from. Most only set a trap, which the next orders lead a worker into."""
+
+import logging
+import signal
+import time
+from functools import partial
+from random import Random
+
+from tests.simulation.processor.plan import GROUP, TIMEOUT_S
+
+_logger = logging.getLogger("search")
+
+_COMMIT_APIS = ("AddPartitionsToTxn", "Produce", "AddOffsetsToTxn", "TxnOffsetCommit", "EndTxn")
+_OTHER_APIS = ("InitProducerId", "OffsetFetch", "ListOffsets", "Fetch")
+
+
+class Faults:
+    """The faults of one seed. With a database, create it once the group has stored a position there."""
+
+    def __init__(self, service):
+        self._service = service
+        self._plan = service.plan
+        self._broker = service.broker
+        self._orders = service.orders
+        self._workers = service.workers
+        self._random = Random(f"faults {service.plan.seed}")
+        self._backups = [service.checked_snapshot()]
+        group_apis = ("ConsumerGroupHeartbeat",) if self._plan.protocol == "consumer" else ("JoinGroup", "SyncGroup")
+        self._join_api = group_apis[0]
+        self._apis = (*_COMMIT_APIS, *_COMMIT_APIS, "EndTxn", *_OTHER_APIS, *group_apis)
+
+    def choose(self, count):
+        """Return the methods to call in turn."""
+        weights = {
+            self.kill: 5,
+            self.freeze: 3,
+            self.terminate: 2,
+            self.lose_request: 1,
+            self.lose_response: 3,
+            self.rebalance: 1,
+            self.restart_broker: 1,
+            self.stall_broker: 1,
+            self.grow: 1,
+            self.grow_during_assignment: 2,
+        }
+        if self._plan.kind != "blocks":
+            weights[self.redrive] = 2
+        if self._plan.database:
+            weights |= {self.back_up: 2, self.restore: 1, self.fail_over: 4}
+        if self._plan.database.startswith("postgresql"):
+            weights[self._service.database.disconnect_workers] = 2
+        return self._random.choices(list(weights), list(weights.values()), k=count)
+
+    def clear(self):
+        self._service.shared.calls_until_signal = 0
+        self._broker.faults.clear()
+
+    # --- workers ---
+
+    def kill(self):
+        self._signal(signal.SIGKILL)
+
+    def freeze(self):
+        self._signal(signal.SIGSTOP)
+
+    def terminate(self):
+        self._signal(signal.SIGTERM)
+
+    def _signal(self, number):
+        if self._random.random() < 0.3:
+            self._signal_in_handler(number)
+        else:
+            self._signal_at_request(number, self._random.choice(self._apis))
+
+    def _signal_in_handler(self, number):
+        self._service.shared.signal = number
+        self._service.shared.calls_until_signal = self._random.randint(1, 8)
+
+    def _signal_at_request(self, number, api):
+        """Signal the first worker that sends a request. The broker then executes that request, or drops it."""
+        struck = []
+
+        def strike(name, _request):
+            if struck:
+                return False
+            struck.append(name)
+            _logger.info("Worker %s gets %s at %s.", name, number.name, api)
+            self._workers.send(name, number)
+            return True
+
+        inject = self._random.choice([self._broker.faults.drop, partial(self._broker.faults.delay, delay_ms=0)])
+        for name in self._workers.names:
+            inject(api, client_id=name, when=partial(strike, name), times=1)
+
+    # --- the broker ---
+
+    def lose_request(self):
+        self._lose(self._broker.faults.drop)
+
+    def lose_response(self):
+        self._lose(self._broker.faults.drop_response)
+
+    def _lose(self, inject):
+        api = self._random.choice(self._apis)
+        times = self._random.choice([1, 1, 2, 5])
+        _logger.info("The fault applies to %s, %d times.", api, times)
+        inject(api, times=times)
+
+    def rebalance(self):
+        self._orders.committed_offsets()  # a restarted broker loads the group for this request
+        self._broker.faults.rebalance(GROUP)
+
+    def restart_broker(self):
+        self._orders.disconnect()
+        self._broker.kill()
+        self._workers.watch(self._random.choice([0, 0, TIMEOUT_S + 1]))
+        self._broker.restart()
+
+    def stall_broker(self):
+        """Block the broker's event loop, so that clients give up on requests that it executes later."""
+        seconds = self._random.uniform(0.9, 1.5) * TIMEOUT_S
+        api = self._random.choice(self._apis)
+
+        def stall(_request):
+            _logger.info("The broker stalls for %.1f s at %s.", seconds, api)
+            time.sleep(seconds)
+            return True
+
+        self._broker.faults.delay(api, 0, when=stall, times=1)
+
+    # --- the input ---
+
+    def grow(self):
+        """Add a partition, or a topic that matches the subscription."""
+        topics = list(self._orders.topics)
+        if self._plan.has_pattern and self._random.random() < 0.6:
+            self._orders.add_topic(f"orders.{len(topics)}", partitions=1)
+        else:
+            self._orders.add_partition(self._random.choice(topics))
+
+    def grow_during_assignment(self):
+        """Keep the workers in `on_assign` until librdkafka notices the growth. It then rejoins without a revocation."""
+        members = self._plan.workers
+        with self._broker.faults.delay("OffsetFetch" if self._plan.kind == "blocks" else "ListOffsets", 4_000) as slow:
+            self.rebalance()
+            self._workers.watch(1)
+            self._service.wait_at_most(1, lambda: slow.hits >= members)
+            self._orders.place()
+            rejoin = self._broker.faults.delay(self._join_api, self._random.choice([0, 1_000, 1_500]), times=members)
+            self.grow()
+            self._service.wait_at_most(2, lambda: rejoin.hits)
+
+    def redrive(self):
+        """Send the letters back, usually after a fix of the handler. Another fault may interrupt the command."""
+        if self._random.random() < 0.7:
+            self._service.shared.fixed_below = len(self._orders.placed)
+        self._workers.redrive()
+
+    # --- the database ---
+
+    def back_up(self):
+        self._backups.append(self._service.checked_snapshot())
+
+    def fail_over(self):
+        """Put an earlier state back under the running workers, and perhaps interrupt their refill."""
+        del self._backups[self._random.randint(1, len(self._backups)) :]
+        self._service.checked_snapshot()
+        self._workers.was_restored = True
+        self._service.wait_until(partial(self._service.database.try_restore, self._backups[-1]), "the database's lock")
+        if number := self._random.choice([None, None, signal.SIGKILL, signal.SIGSTOP]):
+            self._signal_in_handler(number)
+
+    def restore(self):
+        """Follow the guide's steps for a restore, except that the workers are killed."""
+        self._workers.kill_all()
+        self.fail_over()
+        self._workers.start_all(refill=True)

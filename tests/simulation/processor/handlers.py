@@ -1,0 +1,100 @@
+"""The handlers that turn an order into an invoice and a row. They also check the order of their own calls."""
+
+import asyncio
+import json
+import logging
+import os
+import random
+import signal
+import threading
+import time
+from contextlib import contextmanager
+
+from tests.simulation.processor.model import Invoice, Order
+from tests.simulation.processor.plan import INVOICES
+
+_logger = logging.getLogger("worker")
+
+
+class Billing:
+    """The handlers of one worker process."""
+
+    def __init__(self, plan, shared):
+        self._plan = plan
+        self._shared = shared
+        self._lock = threading.Lock()
+        self._running_keys = []
+        self._failed_once = set()
+
+    def handle(self, record, transaction):
+        with self._call(record) as order:
+            time.sleep(order.wait_s)
+            self._bill(transaction.db if self._plan.database else None, record, order, transaction)
+
+    async def handle_async(self, record, transaction):
+        with self._call(record) as order:
+            await asyncio.sleep(order.wait_s)
+            if self._plan.database:
+                await transaction.db.run_sync(self._bill, record, order, transaction)
+            else:
+                self._bill(None, record, order, transaction)
+
+    @contextmanager
+    def _call(self, record):
+        order = Order(*json.loads(record.value()))
+        key = record.key()
+        with self._lock:
+            if key is not None and key in self._running_keys:
+                _fail_seed(f"two calls of key {key} overlap")
+            if order.previous is not None and not self._shared.finished[order.previous]:
+                _fail_seed(f"order {order.number} began before order {order.previous} of its key had finished")
+            if len(self._running_keys) >= self._plan.concurrency:
+                _fail_seed(f"more than {self._plan.concurrency} calls overlap")
+            self._shared.overlapping_calls += bool(self._running_keys)
+            self._running_keys.append(key)
+        try:
+            yield order
+        finally:
+            with self._lock:
+                self._running_keys.remove(key)
+
+    def _bill(self, db, record, order, transaction):
+        """Write first and fail afterwards, so that a failed call has output and rows to discard."""
+        key = (record.key() or b"").decode()
+        invoice = Invoice(record.topic(), record.partition(), record.offset(), order.number, key, nth=0)
+        if db is not None:
+            invoice = _write_rows(db, invoice)
+        transaction.send(INVOICES, json.dumps(invoice), partition=record.partition() % 2)
+        self._signal_if_due()
+        if order.behavior == "outage" and random.random() < 0.6:
+            raise ConnectionError("outage")
+        if order.behavior == "flaky" and order.number not in self._failed_once:
+            self._failed_once.add(order.number)
+            raise ValueError("flaky")
+        self._shared.finished[order.number] = True
+        if order.behavior == "poison" and order.number >= self._shared.fixed_below:
+            raise ValueError("poison")
+
+    def _signal_if_due(self):
+        if self._shared.calls_until_signal > 0:
+            self._shared.calls_until_signal -= 1
+            if self._shared.calls_until_signal == 0:
+                _logger.info("%s in the handler", signal.Signals(self._shared.signal).name)
+                os.kill(os.getpid(), self._shared.signal)
+
+
+def _write_rows(db, invoice):
+    """Read the counts and write them back. An atomic update or a unique key would hide a race or a duplicate."""
+    execute = getattr(db, "exec_driver_sql", db.execute)
+    counts = f"SELECT invoices, (SELECT count(*) FROM billed WHERE order_key = '{invoice.key}') FROM total"
+    [(total, of_key)] = execute(counts).fetchall()
+    invoice = invoice._replace(nth=of_key + 1)
+    execute(f"INSERT INTO billed VALUES {tuple(invoice)}")
+    execute(f"UPDATE total SET invoices = {total + 1}")
+    return invoice
+
+
+def _fail_seed(problem):
+    """End the process, because the processor would take an exception for the failure of a record."""
+    _logger.critical(problem)
+    os._exit(1)

@@ -1,0 +1,100 @@
+"""Writes the input of a seed, and reads how far the group has committed it."""
+
+import asyncio
+import json
+from random import Random
+
+from exactlog.broker.faults.response_faults import EXEMPT_CLIENT_ID
+from exactlog.client import ClientSettings, NewRecord, connect
+from tests.simulation.processor.model import Order
+from tests.simulation.processor.plan import GROUP
+
+_BEHAVIORS = {"good": 40, "poison": 3, "flaky": 1, "outage": 1}
+_SERIAL_WAITS_S = {0: 30, 0.03: 3, 0.15: 1}
+_CONCURRENT_WAITS_S = {0: 12, 0.005: 12, 0.03: 10, 0.2: 4, 1.5: 1}
+
+
+class Orders:
+    """The input topics.
+
+    Attributes:
+        topics: the number of partitions of each topic.
+        placed: the topic, partition and offset of each order, by its number.
+        poison: the numbers of the orders that may become letters.
+    """
+
+    def __init__(self, plan, broker):
+        self.topics = {}
+        self.placed = []
+        self.poison = set()
+        self._plan = plan
+        self._broker = broker
+        self._random = Random(f"orders {plan.seed}")
+        self._last_of_key = {}
+        self._loop = asyncio.new_event_loop()
+        self._client = None
+
+    def add_topic(self, name, partitions):
+        self._request(lambda client: client.create_topic(name, partition_count=partitions))
+        self.topics[name] = partitions
+
+    def add_partition(self, topic):
+        self.topics[topic] += 1
+        self._request(lambda client: client.create_partitions(topic, self.topics[topic]))
+
+    def place(self):
+        """Write a few orders to most partitions."""
+        counts = [0, 2, 4, 9] if self._plan.kind == "concurrent" else [0, 1, 3, 5]
+        self._request(lambda client: self._write(client, counts))
+
+    def place_one_in_each_partition(self):
+        self._request(lambda client: self._write(client, [1]))
+
+    def committed_offsets(self):
+        offsets = self._request(lambda client: client.list_committed_offsets(GROUP))
+        return {tuple(partition): committed.offset for partition, committed in offsets.items()}
+
+    def are_consumed(self):
+        """Return whether the group has committed every record, including redriven ones, and no transaction is open."""
+        try:
+            self._broker.wait_until_consumed(GROUP, self.topics, timeout_s=0)
+        except TimeoutError:
+            return False
+        return True
+
+    def disconnect(self):
+        """Close the client. The next request opens another one."""
+        self._request(lambda client: client.close())
+        self._client = None
+
+    async def _write(self, client, counts):
+        for topic, partitions in self.topics.items():
+            for partition in range(partitions):
+                numbers = range(len(self.placed), len(self.placed) + self._random.choice(counts))
+                if records := [self._record(number, f"{topic}/{partition}") for number in numbers]:
+                    written = await client.produce(topic, records, partition=partition)
+                    self.placed += [(topic, partition, each.offset) for each in written]
+
+    def _record(self, number, key_prefix):
+        is_concurrent = self._plan.kind == "concurrent"
+        key = f"{key_prefix}/{self._random.randrange(4 if is_concurrent else 2)}".encode()
+        if is_concurrent and self._random.random() < 0.15:
+            key = None
+        behavior = "good" if self._plan.kind == "blocks" else self._choose(_BEHAVIORS)
+        wait_s = self._choose(_CONCURRENT_WAITS_S if is_concurrent else _SERIAL_WAITS_S)
+        order = Order(number, self._last_of_key.get(key), behavior, wait_s)
+        if behavior == "poison":
+            self.poison.add(number)
+        if key is not None:
+            self._last_of_key[key] = number
+        return NewRecord(json.dumps(order).encode(), key)
+
+    def _choose(self, weights):
+        return self._random.choices(list(weights), list(weights.values()))[0]
+
+    def _request(self, send):
+        """Use a client that no fault applies to, so that the outcome of each write is known."""
+        if self._client is None:
+            settings = ClientSettings(client_id=EXEMPT_CLIENT_ID)
+            self._client = connect(f"kafka://{self._broker.bootstrap_servers}", settings)
+        return self._loop.run_until_complete(send(self._client))

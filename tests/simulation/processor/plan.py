@@ -1,0 +1,81 @@
+"""The settings that a seed chooses, and the names that all seeds share."""
+
+from dataclasses import dataclass
+from random import Random
+
+GROUP = "billing"
+INVOICES = "invoices"
+LETTERS = "failed"
+TIMEOUT_S = 3
+"""The timeout of sessions and transactions. Freezes and outages last for about this long, so that some outlast it."""
+
+BROKER_CONFIG = {
+    "group.min.session.timeout.ms": 1_000,
+    "group.consumer.session.timeout.ms": TIMEOUT_S * 1_000,
+    "group.consumer.heartbeat.interval.ms": 500,
+    "check_interval_ms": 500,
+}
+
+# A plain scheme stands for a URL, and one with a driver for a SQLAlchemy engine.
+_ASYNC_DATABASES = ("sqlite+aiosqlite", "postgresql+asyncpg", "postgresql+psycopg_async")
+_DATABASES = ("sqlite", "sqlite+pysqlite", "postgresql", "postgresql+psycopg", *_ASYNC_DATABASES)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Plan:
+    """The settings of one seed.
+
+    Attributes:
+        kind: "blocks" is a loop of transaction blocks. "database", "serial" and "concurrent" are processors.
+        keeps_refill: whether a restarted worker always gets `refill=True`, or only after it has asked for that.
+    """
+
+    seed: int
+    kind: str
+    protocol: str
+    workers: int
+    batch_records_max: int
+    concurrency: int
+    database: str
+    is_serializable: bool
+    is_async: bool
+    is_named: bool
+    has_pattern: bool
+    keeps_refill: bool
+
+    @property
+    def subscription(self):
+        return ["^orders.*" if self.has_pattern else "orders"]
+
+    def client_settings(self, servers, name):
+        """Return confluent-kafka's settings for a worker's producer, and those for its consumer."""
+        common = {"bootstrap.servers": servers, "client.id": name, "log_level": 2, "reconnect.backoff.max.ms": 500}
+        producer = common | {"transaction.timeout.ms": TIMEOUT_S * 1_000}
+        consumer = common | {"topic.metadata.refresh.interval.ms": 1_000}
+        if self.protocol == "consumer":
+            return producer, consumer | {"group.protocol": "consumer"}
+        if self.protocol == "cooperative":
+            consumer["partition.assignment.strategy"] = "cooperative-sticky"
+        return producer, consumer | {"session.timeout.ms": TIMEOUT_S * 1_000, "heartbeat.interval.ms": 500}
+
+
+def plan_of(seed):
+    random = Random(f"plan {seed}")
+    [kind] = random.choices(["database", "serial", "concurrent", "blocks"], [56, 18, 18, 8])
+    database = random.choice(_DATABASES) if kind == "database" else ""
+    protocol = random.choice(["eager", "eager", "cooperative", "consumer"])
+    return Plan(
+        seed=seed,
+        kind=kind,
+        protocol=protocol,
+        workers=random.choice([2, 2, 3]),
+        batch_records_max=random.choice([1, 3, 10, 1_000]),
+        concurrency=random.choice([2, 5, 50]) if kind == "concurrent" else 1,
+        database=database,
+        is_serializable=database.startswith("postgresql") and random.random() < 0.3,
+        is_async=database in _ASYNC_DATABASES if database else random.random() < 0.5,
+        # With the consumer protocol, a named processor takes a transaction timeout for a successor, and stops.
+        is_named=protocol != "consumer" and random.random() < 0.5,
+        has_pattern=random.random() < 0.4,
+        keeps_refill=random.random() < 0.5,
+    )

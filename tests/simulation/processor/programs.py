@@ -1,0 +1,85 @@
+"""The programs that run in processes of their own. Each returns its exit code."""
+
+import asyncio
+import logging
+from contextlib import closing
+
+from confluent_kafka import Consumer, KafkaException, Producer
+from sqlalchemy import create_engine
+from sqlalchemy.ext.asyncio import create_async_engine
+
+from exactlog.cli.main import main as exactlog
+from exactlog.eos import FatalError, LogChangedError, Processor, TransactionError, transaction_sync
+from tests.simulation.processor.handlers import Billing
+from tests.simulation.processor.plan import GROUP, LETTERS
+
+_logger = logging.getLogger("worker")
+
+NEEDS_REFILL = 3
+NEEDS_NEW_CLIENTS = 4
+
+
+def run_processor(plan, shared, *, servers, name, url, refill):
+    billing = Billing(plan, shared)
+    producer_settings, consumer_settings = plan.client_settings(servers, name)
+    processor = Processor(
+        producer_settings | consumer_settings,
+        group=GROUP,
+        topics=plan.subscription,
+        handle=billing.handle_async if plan.is_async else billing.handle,
+        name=name if plan.is_named else None,
+        dead_letter_topic=LETTERS,
+        batch_records_max=plan.batch_records_max,
+        wait_on=ConnectionError,
+        database=_database_argument(plan, url),
+        **({"concurrency": plan.concurrency} if plan.kind == "concurrent" else {}),
+    )
+    try:
+        if name == "b":  # each group has both ways to run
+            asyncio.run(processor.run_async(refill=refill))
+        else:
+            processor.run(refill=refill)
+    except LogChangedError as error:
+        if refill or "refill=True" not in error.hint:
+            raise
+        return NEEDS_REFILL
+    return 0
+
+
+def _database_argument(plan, url):
+    if "+" not in plan.database:
+        return url
+    create = create_async_engine if plan.is_async else create_engine
+    return create(f"{plan.database}:{url.partition(':')[2]}")
+
+
+def run_blocks(plan, shared, *, servers, name):
+    """Run the loop that docs/transaction-loops.md teaches, until a signal or a fatal error."""
+    billing = Billing(plan, shared)
+    producer_settings, consumer_settings = plan.client_settings(servers, name)
+    producer = Producer(producer_settings | {"transactional.id": name, "metadata.recovery.strategy": "none"})
+    try:
+        producer.init_transactions()
+    except KafkaException as error:
+        if not error.args[0].retriable():
+            raise
+        return NEEDS_NEW_CLIENTS
+    group = {"group.id": GROUP, "auto.offset.reset": "earliest", "enable.auto.commit": False}
+    with closing(Consumer(consumer_settings | group)) as consumer:
+        consumer.subscribe(plan.subscription)
+        while True:
+            orders = consumer.consume(plan.batch_records_max, timeout=0.5)
+            try:
+                with transaction_sync(producer, consumer, records=orders) as txn:
+                    for order in orders:
+                        billing.handle(order, txn)
+            except TransactionError as error:
+                _logger.info("A block failed: %r", error)
+                if isinstance(error, FatalError):
+                    return NEEDS_NEW_CLIENTS
+                if not error.retryable:
+                    raise
+
+
+def run_redrive(plan, shared, *, servers):
+    return exactlog(["--bootstrap", servers, "group", "redrive", GROUP, "--topic", LETTERS, "--yes"])
