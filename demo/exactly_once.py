@@ -9,13 +9,13 @@ from typing import Any, Final, NamedTuple, Self
 
 from confluent_kafka import Consumer, KafkaError, TopicPartition
 
-from demo.child_program import ChildProgram
 from demo.delay_worker import delays_by_carrier
 from demo.exchange import CLIENT_SECONDS_MAX, SILENT, TOPIC, create_topic
 from demo.flight_table import Flight
 from demo.group_reading import Committed, wait_until
 from demo.served_broker import ServedBroker
 from demo.story import DemoFailedError, Story
+from exactlog.demo.child_program import ChildProgram
 
 GROUP: Final = "delay-statistics"
 SUMS_TOPIC: Final = "carrier-delays"

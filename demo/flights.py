@@ -7,8 +7,7 @@ import argparse
 import json
 import shutil
 import sys
-from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -24,20 +23,13 @@ from demo.served_broker import ServedBroker
 from demo.spark_stage import SparkStage, run_spark, spark_unavailable_reason
 from demo.story import DemoFailedError, Story, run_to_end
 from demo.versions import Version, append_expecting, audit, read_as_of, versions_of
+from exactlog.demo.counts import Comparison, compare
 
 SHOWN_PARTITION = 0
 SEATS = "seats"
 EXIT_CONFLICT = 4
 FLIGHTS_MIN = 1_000
 SHORT_STEP_FLIGHTS = 20_000
-
-
-class Comparison(NamedTuple):
-    """The differences between the sent and the received records, compared as multisets."""
-
-    duplicates: int
-    missing: int
-    unexpected: int
 
 
 class TimeTravel(NamedTuple):
@@ -190,17 +182,6 @@ def read_back_and_compare(
     if any(comparison):
         raise DemoFailedError("the records read back differ from those sent")
     return partitions, comparison
-
-
-def compare(sent: Iterable[Flight], received: Iterable[Flight]) -> Comparison:
-    """Count the records that are duplicated, missing or unexpected."""
-    sent_counts, received_counts = Counter(sent), Counter(received)
-    surplus = received_counts - sent_counts
-    return Comparison(
-        duplicates=sum(count for flight, count in surplus.items() if flight in sent_counts),
-        missing=(sent_counts - received_counts).total(),
-        unexpected=sum(count for flight, count in surplus.items() if flight not in sent_counts),
-    )
 
 
 def read_by_group(

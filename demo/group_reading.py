@@ -10,12 +10,12 @@ from typing import Any, Final, NamedTuple
 from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
 from confluent_kafka.admin import AdminClient
 
-from demo.child_program import ChildProgram
 from demo.exchange import CLIENT_SECONDS_MAX, PARTITIONS, SILENT, TOPIC
 from demo.flight_table import Flight
 from demo.group_member import ENTRY
 from demo.served_broker import ServedBroker
 from demo.story import DemoFailedError, Story
+from exactlog.demo.child_program import ChildProgram
 
 GROUP: Final = "flight-readers"
 KILL_AFTER: Final = 0.3

@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from demo.child_program import ChildProgram
 from demo.delay_worker import delays_by_carrier
 from demo.exactly_once import Sums, compare_sums, read_sums
 from demo.exchange import TOPIC, create_topic
@@ -16,6 +15,7 @@ from demo.served_broker import ServedBroker
 from demo.story import DemoFailedError, Story
 from demo.versions import Version
 from exactlog.core.model.errors import ExactlogError
+from exactlog.demo.child_program import ChildProgram
 
 SUMS_TOPIC: Final = "carrier-delays-of-spark"
 SUMS_PARTITIONS: Final = 3
@@ -43,12 +43,10 @@ class RunningSpark(ChildProgram):
 
     Attributes:
         batches: the ids of the micro-batches that it has written.
-        reported: the latest value of every reported key.
     """
 
     def __init__(self, broker: ServedBroker, data: Path, folder: Path, *, options: Sequence[str]) -> None:
         self.batches: list[int] = []
-        self.reported: dict[str, Any] = {}
         locations = [broker.address, str(data), TOPIC, SUMS_TOPIC, str(folder)]
         super().__init__("demo.spark_program", [*locations, *options])
 
@@ -56,7 +54,6 @@ class RunningSpark(ChildProgram):
         """Record a progress report."""
         if "batch" in reported:
             self.batches.append(reported["batch"])
-        self.reported |= reported
 
 
 def spark_unavailable_reason() -> str | None:

@@ -13,13 +13,13 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from demo.child_program import ChildProgram
 from demo.flight_table import Flight
 from demo.group_reading import wait_until
 from demo.preparation import load_flights, temporary_folder
 from demo.served_broker import ServedBroker
 from demo.story import DemoFailedError, Story, run_to_end
 from demo.wal_writer import NAMESPACE, REGIONS, Tables, carriers_of, region_of, tables_of
+from exactlog.demo.child_program import ChildProgram
 from exactlog.wal import CleanResult, Region, RegionFenced, Wal
 
 WRITER_SECONDS_MAX: Final = 120

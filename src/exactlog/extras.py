@@ -5,6 +5,7 @@ import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from importlib import import_module
+from importlib.util import find_spec
 from typing import Final, NamedTuple
 
 _EXTRA_BY_PACKAGE: Final = {
@@ -19,6 +20,13 @@ _EXTRA_BY_PACKAGE: Final = {
     "pyspark": "spark",
 }
 """The optional packages that a public name may import without checking for them first."""
+
+_PACKAGES_BY_EXTRA: Final = {
+    "http": ("starlette", "uvicorn", "httptools", "jinja2", "prometheus_client"),
+    "kafka": ("confluent_kafka",),
+    "registry": ("jsonschema", "grpc_tools"),
+    "spark": ("pyspark",),
+}
 
 
 class Bounds(NamedTuple):
@@ -62,6 +70,11 @@ def _installed_version(package: str) -> str:
 
 def _numbers(version: str) -> list[int]:
     return [int(digits) for digits in re.findall(r"\d+", version)]
+
+
+def is_installed(extra: str) -> bool:
+    """Return whether an extra's packages can be found, without importing them."""
+    return all(find_spec(package) is not None for package in _PACKAGES_BY_EXTRA[extra])
 
 
 def install_hint(*extras: str) -> str:

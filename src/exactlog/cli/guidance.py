@@ -7,12 +7,14 @@ import click
 
 EXAMPLES: Final = {
     "": (
+        "demo",
         "dev",
         "topic create orders -p 3",
         "produce orders hello",
         "consume orders",
         "help consume",
     ),
+    "demo": ("", "--once"),
     "dev": ("", "--port 19092 --set num.partitions=3"),
     "serve": ("--data-dir ./data", "--config server.properties --http-port 8080"),
     "produce": ("orders hello -k alice", "orders --file orders.csv --format csv --key-field id"),

@@ -24,6 +24,7 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.secret_text import safe_cause, without_secrets
 
 COMMANDS: Final = {
+    "demo": ("exactlog.cli.commands.demo", "Watch exactly-once processing survive kill -9, in about 20 seconds."),
     "dev": ("exactlog.cli.commands.dev", "Run a throwaway broker, with the console and the schema registry."),
     "serve": ("exactlog.cli.commands.serve", "Run a broker."),
     "topic": ("exactlog.cli.commands.topic", "Create, list, describe, alter, trim and delete topics."),

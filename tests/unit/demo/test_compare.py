@@ -1,7 +1,7 @@
 """The demo's comparison of received records with sent records."""
 
 from demo.flight_table import Flight
-from demo.flights import Comparison, compare
+from exactlog.demo.counts import Comparison, compare
 
 A, B, C = Flight(b"a", b"1"), Flight(b"a", b"2"), Flight(None, b"1")
 

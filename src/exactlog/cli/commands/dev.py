@@ -1,7 +1,6 @@
 """`exactlog dev`: runs a throwaway broker with every installed feature."""
 
 from collections.abc import Iterator, Mapping
-from importlib.util import find_spec
 from typing import Final
 
 import click
@@ -12,16 +11,11 @@ from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.ports import is_taken
 from exactlog.cli.settings import BOOTSTRAP_DEFAULT, Command, Settings
 from exactlog.core.config.broker_configs import BrokerConfig
-from exactlog.extras import install_hint
+from exactlog.extras import install_hint, is_installed
 from exactlog.node.config import load_config
 from exactlog.secret_text import first_line
 
 HTTP_PORT: Final = 8080
-
-_PACKAGES_BY_EXTRA: Final = {
-    "http": ("starlette", "uvicorn", "httptools", "jinja2", "prometheus_client"),
-    "registry": ("jsonschema", "grpc_tools"),
-}
 
 
 @click.command(cls=Command)
@@ -73,15 +67,11 @@ def dev(settings: Settings, /, *, port: int | None, http_port: int | None, assig
 def _with_http(given: Mapping[str, str]) -> dict[str, str]:
     """Turn on HTTP and the schema registry, if they are installed and the user has not decided."""
     values = dict(given)
-    if "http.port" not in values and _is_installed("http"):
+    if "http.port" not in values and is_installed("http"):
         values["http.port"] = "0" if is_taken("127.0.0.1", HTTP_PORT) else str(HTTP_PORT)
-    if values.get("http.port", "-1") != "-1" and _is_installed("registry"):
+    if values.get("http.port", "-1") != "-1" and is_installed("registry"):
         values.setdefault("schema.registry.enable", "true")
     return values
-
-
-def _is_installed(extra: str) -> bool:
-    return all(find_spec(package) is not None for package in _PACKAGES_BY_EXTRA[extra])
 
 
 def _next_steps(node: RunningNode, config: BrokerConfig, settings: Settings, http_failure: str | None) -> Iterator[str]:
@@ -98,7 +88,7 @@ def _next_steps(node: RunningNode, config: BrokerConfig, settings: Settings, htt
         yield f"  schema.registry.url={node.http_url}"
     if http_failure is not None:
         yield f"The console and the schema registry are off, because HTTP cannot start: {http_failure}."
-    elif not _is_installed("http"):
+    elif not is_installed("http"):
         yield f"The console and the schema registry are off. {install_hint('http')}"
-    elif not _is_installed("registry"):
+    elif not is_installed("registry"):
         yield f"The schema registry is off. {install_hint('registry')}"
