@@ -54,3 +54,16 @@ def test_output_of_a_partition_that_moved_without_a_revocation_is_not_committed(
     broker.produce("orders", "5", partition=1)
 
     assert final_invoices(broker) == [*ORDERS, b"5"]
+
+
+@pytest.mark.parametrize("strategy", ["range", "cooperative-sticky"])
+def test_added_partition_is_read_without_a_wait_or_a_restart(broker, start, caplog, strategy):
+    start(config=WATCHFUL | {"partition.assignment.strategy": strategy})
+    assert final_invoices(broker) == ORDERS
+
+    add_partition(broker)
+    broker.produce("orders", "5", partition=1)
+
+    assert final_invoices(broker) == [*ORDERS, b"5"]
+    assert "orders-1" not in caplog.text
+    assert "restarts" not in caplog.text

@@ -299,6 +299,9 @@ class Cluster:
             NotFoundError: the topic or partition does not exist.
             KafkaError: LEADER_NOT_AVAILABLE. The topic is removed from the cache.
         """
+        cached = self._topics.get(topic_partition.topic)
+        if cached is not None and cached.partition(topic_partition.partition) is None:
+            self.forget(topic_partition.topic)  # the partition may have been added since
         topic = await self.topic(topic_partition.topic, may_create=may_create)
         partition = topic.partition(topic_partition.partition)
         if partition is None:
