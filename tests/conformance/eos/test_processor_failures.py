@@ -74,7 +74,20 @@ def test_expired_transactional_id_is_replaced(broker, start):
     wait_until(lambda: group_offsets(broker) == {0: 6})
 
 
-def test_missing_dead_letter_topic_keeps_its_letters(broker, caplog):
+def test_new_dead_letter_topic_accepts_the_letter_of_a_large_record(broker):
+    broker.create_topic("scans", config={"max.message.bytes": 3_000_000})
+    broker.produce("scans", bytes(2_000_000))
+
+    processor(broker, topics=["scans"], dead_letter_topic="new", retries=0).run(follow=False)
+
+    assert [len(letter.value) for letter in broker.records("new")] == [2_000_000]
+
+
+@pytest.mark.parametrize("has_size_policy", [False, True])
+def test_missing_dead_letter_topic_keeps_its_letters(broker, caplog, has_size_policy):
+    if has_size_policy:
+        broker.faults.fail("CreateTopics", "POLICY_VIOLATION", when=lambda sent: "max.message.bytes" in repr(sent))
+
     processor(broker, fail_at_two, dead_letter_topic="new", retries=0).run(follow=False)
     broker.clock.advance_ms(8 * 86_400_000)
 

@@ -13,6 +13,7 @@ from confluent_kafka.cimpl import NewTopic
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.protocol.messages.list_offsets import DELETED_RECORDS_END
 from exactlog.eos.consumer_state import PartitionKey
+from exactlog.eos.processing.settings import RECORD_BYTES_MAX
 
 # ruff: noqa: ANN401  the client's results are not typed
 
@@ -21,6 +22,7 @@ _logger = logging.getLogger("exactlog.eos")
 TIMEOUT_S: Final = 5.0
 _CREATE_TIMEOUT_S: Final = 30.0
 _KEEP_EVERYTHING: Final = {"retention.ms": "-1", "retention.bytes": "-1", "cleanup.policy": "delete"}
+_REJECTED_SETTING: Final = frozenset({"INVALID_CONFIG", "INVALID_REQUEST", "POLICY_VIOLATION"})
 
 
 class TopicAdmin:
@@ -34,8 +36,7 @@ class TopicAdmin:
         """Create the topic with unlimited retention, or warn if its letters can expire."""
         if not self._exists(topic):
             try:
-                new = NewTopic(topic, num_partitions=-1, config=dict(_KEEP_EVERYTHING))
-                self._result(self._connected().create_topics([new], request_timeout=_CREATE_TIMEOUT_S)[topic])
+                self._create_dead_letter_topic(topic)
             except KafkaException as error:
                 if error.args[0].name() != "TOPIC_ALREADY_EXISTS":
                     _logger.warning(
@@ -97,6 +98,20 @@ class TopicAdmin:
 
     def close(self) -> None:
         self._client = None
+
+    def _create_dead_letter_topic(self, topic: str) -> None:
+        """Lift the size limit if the broker allows it, because a letter is larger than its record."""
+        try:
+            self._create(topic, _KEEP_EVERYTHING | {"max.message.bytes": str(RECORD_BYTES_MAX)})
+        except KafkaException as error:
+            if error.args[0].name() not in _REJECTED_SETTING:
+                raise
+            _logger.info("The dead-letter topic %s gets the default size limit: %s", topic, error.args[0].str())
+            self._create(topic, _KEEP_EVERYTHING)
+
+    def _create(self, topic: str, configs: Mapping[str, str]) -> None:
+        new = NewTopic(topic, num_partitions=-1, config=dict(configs))
+        self._result(self._connected().create_topics([new], request_timeout=_CREATE_TIMEOUT_S)[topic])
 
     def _exists(self, topic: str) -> bool:
         try:

@@ -47,7 +47,7 @@ _PRODUCER_PREFIXES: Final = (
 )
 _TRANSACTION_TIMEOUT_MS: Final = 10_000
 """A crashed processor's transaction blocks readers for this long. The handler's time does not count."""
-_RECORD_BYTES_MAX: Final = 100 * 2**20 - 2**16
+RECORD_BYTES_MAX: Final = 100 * 2**20 - 2**16
 """The output topic sets the real limit. A broker closes the connection after a request of 100 MiB, without an error."""
 _NOT_FOR_ADMIN: Final = (*_CONSUMER_PREFIXES, *_PRODUCER_PREFIXES, "error_cb", "statistics.", "stats_cb")
 _BOUNDED_BY_TRANSACTION: Final = ("delivery.timeout.ms", "message.timeout.ms", "socket.timeout.ms")
@@ -115,7 +115,7 @@ def client_settings(
     timeout_ms = int(config.get("transaction.timeout.ms", max(_TRANSACTION_TIMEOUT_MS, *timeouts_ms)))
     producer = {
         **common,
-        "message.max.bytes": _RECORD_BYTES_MAX,
+        "message.max.bytes": RECORD_BYTES_MAX,
         "topic.metadata.propagation.max.ms": timeout_ms // 2,  # a missing topic is reported as such, not as a timeout
         **{key: value for key, value in config.items() if not key.startswith(_CONSUMER_PREFIXES)},
         "transaction.timeout.ms": timeout_ms,
