@@ -431,6 +431,8 @@ def generator(order, transaction):
         ({}, {"topics": []}),
         ({}, {"name": ""}),
         ({}, {"batch_records_max": 0}),
+        ({}, {"connect_timeout_s": 0}),
+        ({}, {"connect_timeout_s": "30"}),
     ],
 )
 def test_unsafe_or_invalid_argument_is_rejected(exactlog_broker, config, options):

@@ -1,12 +1,17 @@
 """Outages, dead letters and rejected output of a processor."""
 
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count
 
 import pytest
 from confluent_kafka import Producer
 
 from exactlog.core.group.share.dead_letter_format import redrive_header
+from exactlog.eos import FatalError, RetriableError
+from exactlog.eos.processing import clients
 from exactlog.errors import ConfigError
+from exactlog.testing import Broker
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import ORDERS, configure, copy, fail_at_two, group_offsets, invoices, processor
 from tests.support.waiting import wait_until
@@ -63,6 +68,34 @@ def test_paused_partition_resumes_without_a_gap_or_a_repeat(broker):
 def test_wait_on_rejects_anything_but_exception_types(exactlog_broker, wait_on):
     with pytest.raises(ConfigError, match="wait_on"):
         processor(exactlog_broker, wait_on=wait_on)
+
+
+def test_only_a_processor_without_a_connect_timeout_outlasts_a_late_broker(broker, caplog, monkeypatch):
+    impatient = processor(broker)
+    patient = processor(broker, connect_timeout_s=None)
+    broker.kill()
+    monkeypatch.setattr(clients, "_CONNECT_STEP_S", 0.1)
+    monkeypatch.setattr(clients, "monotonic", count(step=20).__next__)  # each attempt seems to take 20 s
+
+    with ThreadPoolExecutor() as threads:
+        running = threads.submit(patient.run, follow=False)
+        try:
+            wait_until(lambda: "waits for the broker at" in caplog.text)
+            with pytest.raises(RetriableError, match="within 30 s"):
+                impatient.run()
+            assert patient.status().waiting_for.startswith("the broker at")
+            assert patient.status().is_healthy
+        finally:
+            monkeypatch.undo()
+            broker.restart()
+        running.result()
+
+    assert invoices(broker) == ORDERS
+
+
+def test_rejected_login_stops_a_processor_without_a_connect_timeout():
+    with Broker(security=True) as broker, pytest.raises(FatalError, match="log in"):
+        processor(broker, config={"sasl.password": "wrong"}, connect_timeout_s=None).run()
 
 
 def test_expired_transactional_id_is_replaced(broker, start):

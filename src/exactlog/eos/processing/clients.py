@@ -69,11 +69,12 @@ class ClientPair:
         except KafkaException as error:
             raise ConfigError(f"confluent-kafka rejects the settings: {error.args[0].str()}") from error
 
-    def initialize(self, *, timeout_s: float | None) -> bool:
+    def initialize(self, *, is_first: bool) -> bool:
         """Fence the previous producer and end its transaction. Return False if the processor was stopped first.
 
-        Without a timeout, outlast any connection error.
+        Only a run's first connection can fail. It shows that the settings work, so a later error is an outage.
         """
+        timeout_s = self._job.connect_timeout_s if is_first else None
         began = monotonic()
         servers = self._settings.producer.get("bootstrap.servers")
         while not self._job.is_stopping:
@@ -88,13 +89,14 @@ class ClientPair:
             else:
                 self._job.waits.end("broker")
                 return True
-            self._job.waits.begin("broker", f"the broker at {servers}: {reason.str()}", is_logged=timeout_s is None)
-            if timeout_s is not None and reason.name() == "_AUTHENTICATION":
+            if is_first and reason.name() == "_AUTHENTICATION":
                 raise FatalError(f"cannot log in to {servers}: {reason.str()}", hint="Check the SASL settings.")
+            self._job.waits.begin("broker", f"the broker at {servers}: {reason.str()}", is_logged=timeout_s is None)
             if timeout_s is not None and monotonic() - began > timeout_s:
                 raise RetriableError(
                     f"cannot start transactions on {servers} within {timeout_s:g} s: {reason.str()}",
-                    hint="Check that the broker runs, and check bootstrap.servers and the security settings.",
+                    hint="Check that the broker runs, and check bootstrap.servers and the security settings. "
+                    "To wait for the broker, pass connect_timeout_s=None.",
                 )
         return False
 
@@ -231,7 +233,7 @@ class ClientPair:
     def _replace_producer(self) -> None:
         """Replace only the producer, which keeps the batch. No transaction may be open."""
         self._producer = Producer(self._settings.producer | self._callbacks)
-        self.initialize(timeout_s=None)
+        self.initialize(is_first=False)
 
     def check_consumer_error(self, error: KafkaError) -> None:
         """Return only if the consumer may continue. After some errors, librdkafka would skip a batch."""

@@ -1,22 +1,22 @@
 """The public `Processor`: its arguments, its event loop and its status."""
 
 import asyncio
-import inspect
 import logging
 import os
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from contextvars import copy_context
 from functools import partial
 from importlib import import_module
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
-from exactlog.core.model.errors import ConfigError, ExactlogError
+from exactlog.core.model.errors import ConfigError
 from exactlog.core.model.flags import check_flags
 from exactlog.eos.blocks import uninterrupted
+from exactlog.eos.processing import arguments
 from exactlog.eos.processing.batch import ProcessorTransaction
 from exactlog.eos.processing.failures import describe
 from exactlog.eos.processing.settings import (
@@ -63,6 +63,8 @@ class Processor:
         wait_on: the exception types that mean an outage. Their record is retried for as long as it takes.
         database: a SQLite or PostgreSQL URL, or a SQLAlchemy `Engine` or `AsyncEngine`. The handler's writes through
             `transaction.db` take effect exactly once, like its output.
+        connect_timeout_s: how long a run waits for its first connection to a broker. With None, it waits for as long
+            as it takes, as it does in every later outage.
 
     Raises:
         ConfigError: an argument is invalid, or a setting could lose or duplicate records.
@@ -81,6 +83,7 @@ class Processor:
         batch_records_max: int = 1_000,
         wait_on: type[BaseException] | Iterable[type[BaseException]] = (),
         database: "str | Engine | AsyncEngine | None" = None,
+        connect_timeout_s: float | None = 30.0,
     ) -> None:
         with naming_missing_extra():
             _, librdkafka = import_module("confluent_kafka").libversion()
@@ -100,9 +103,10 @@ class Processor:
             raise ConfigError(
                 f"the dead-letter topic {dead_letter_topic} is also an input, so a failure would never end"
             )
-        _check_handler(handle)
+        arguments.check_handler(handle)
+        arguments.check_connect_timeout(connect_timeout_s)
         if database is not None:
-            _check_database(database, handle)
+            arguments.check_database(database, handle)
         self._error: BaseException | None = None
         self._running = threading.Lock()
         self._process_id = os.getpid()
@@ -115,8 +119,9 @@ class Processor:
             dead_letter_topic=dead_letter_topic,
             retries=retries,
             batch_records_max=batch_records_max,
-            wait_on=_exception_types(wait_on),
+            wait_on=arguments.exception_types(wait_on),
             database=database,
+            connect_timeout_s=connect_timeout_s,
             waits=WaitReasons(group),
         )
 
@@ -138,7 +143,7 @@ class Processor:
             RecordFailedError: a record kept failing, and could not be sent to a dead-letter topic.
             FencedError: another processor with the same name has taken over.
             FatalError: the broker rejects the login, a permission or a setting, or an output topic does not exist.
-            RetriableError: the broker could not be reached in the first 30 seconds.
+            RetriableError: the broker could not be reached within `connect_timeout_s`.
         """
         check_flags(follow=follow, accept_loss=accept_loss, refill=refill)
         runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
@@ -256,42 +261,9 @@ class _BlockedLoop(BaseException):
     """Ends a run. It is not an `Exception`, because the loop would take that for the failure of a record."""
 
 
-def _check_handler(handle: Callable[..., object]) -> None:
-    """Reject a handler that would skip every record, or turn each into a dead letter."""
-    hint = "Pass a function of a record and a transaction, which calls transaction.send()."
-    if inspect.isgeneratorfunction(handle) or inspect.isasyncgenfunction(handle):
-        raise ConfigError("the handler is a generator, so its body would never run", hint=hint)
-    try:
-        with suppress(ValueError):  # a compiled function may have no signature
-            inspect.signature(handle, follow_wrapped=False).bind("record", "transaction")
-    except TypeError as error:
-        raise ConfigError(f"the handler cannot be called with two arguments: {error}", hint=hint) from None
-
-
 def _has_running_loop() -> bool:
     try:
         asyncio.get_running_loop()
     except RuntimeError:
         return False
     return True
-
-
-def _exception_types(wait_on: object) -> tuple[type[BaseException], ...]:
-    types = tuple(wait_on) if isinstance(wait_on, Iterable) else (wait_on,)
-    if not all(isinstance(each, type) and issubclass(each, BaseException) for each in types):
-        raise ConfigError(
-            f"wait_on must hold exception types, not {wait_on!r:.80}",
-            hint="For example, pass wait_on=(ConnectionError, TimeoutError).",
-        )
-    return types
-
-
-def _check_database(database: object, handle: Callable[..., object]) -> None:
-    from exactlog.sql import locations  # noqa: PLC0415  imports the database drivers
-
-    try:
-        locations.database_at(database)
-        if locations.is_async_engine(database):
-            locations.check_are_async(handle=handle)
-    except ExactlogError as error:
-        raise ConfigError(str(error), hint=error.hint) from error

@@ -23,7 +23,6 @@ from exactlog.eos.processing.settings import ProcessorJob, RunCoroutine
 
 _logger = logging.getLogger("exactlog.eos")
 
-CONNECT_TIMEOUT_S: Final = 30.0
 _RECLAIM_S: Final = 30.0
 """A predecessor that waited for the same outage reconnects within this time, and thereby fences the successor."""
 
@@ -53,7 +52,7 @@ def _run_loops(state: RunState, admin: TopicAdmin, refill: DatabaseRefill | None
     while not job.is_stopping:
         with claim.defended(), closing(ClientPair(job)) as clients:
             try:
-                if not clients.initialize(timeout_s=None if has_connected else CONNECT_TIMEOUT_S):
+                if not clients.initialize(is_first=not has_connected):
                     return
                 if not has_connected and job.dead_letter_topic is not None:
                     with closing(admin):

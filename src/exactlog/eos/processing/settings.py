@@ -75,6 +75,7 @@ class ProcessorJob:
     batch_records_max: int
     wait_on: tuple[type[BaseException], ...]
     database: object
+    connect_timeout_s: float | None
     waits: WaitReasons
     accepts_loss: bool = False
     may_refill: bool = False
