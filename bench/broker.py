@@ -30,9 +30,18 @@ from bench.loads import (
     produce,
     produce_paced,
 )
-from bench.rows import VALUE, Figures, Row, Run, Session, Side
+from bench.rows import BEST, VALUE, Figures, Row, Run, Session, Side
 from bench.share_consumers import JOB_MS, consume_shared, run_slow_jobs, take_single_jobs
-from bench.systems import KAFKA, UNSYNCED, exactlog, in_memory_fake, new_kafka, plain_installation, shared_broker
+from bench.systems import (
+    KAFKA,
+    UNSYNCED,
+    durable_fake,
+    exactlog,
+    in_memory_fake,
+    new_kafka,
+    plain_installation,
+    shared_broker,
+)
 from tests.peers.apache_kafka import ApacheKafka
 
 MANY_PRODUCERS: Final = {protocol: Transactions(200, 50, protocol, has_quick_retries=True) for protocol in (2, 1)}
@@ -51,13 +60,30 @@ def is_level(rates: Sequence[float]) -> bool:
 
 
 @cache
+def _kafka_rates(_session: Session, _protocol: int) -> list[float]:
+    """Return the list that collects the rates of a session's Kafka with many producers."""
+    return []
+
+
+def _load_with_many(session: Session, protocol: int, address: str, seconds: float, *, pid: int) -> Figures:
+    """Run many producers on Kafka, and also report its best rate so far.
+
+    On shared cores, that rate varies widely, and a warm-up run can be the fastest. A median would favor exactlog.
+    """
+    figures = MANY_PRODUCERS[protocol](address, seconds, pid=pid)
+    rates = _kafka_rates(session, protocol)
+    rates.append(figures[VALUE])
+    return {**figures, BEST: max(rates)}
+
+
+@cache
 def _kafka(session: Session) -> ApacheKafka:
     """Start Kafka and load it for a fixed time, because a cold JVM speeds up too unevenly for `is_level`."""
     # A share consumer gets its partitions only in a later heartbeat, which would add 5 s to every round.
     quick_joins = dict.fromkeys(("group.share.heartbeat.interval.ms", "group.share.min.heartbeat.interval.ms"), "500")
     kafka = session.enter_context(new_kafka({"log.segment.delete.delay.ms": "0", **quick_joins}, MORE_COMPILERS))
     session.callback(kafka.kill)  # a clean shutdown would only take time
-    MANY_PRODUCERS[2](kafka.bootstrap_servers, session.options.warm_up_s)
+    _load_with_many(session, 2, kafka.bootstrap_servers, session.options.warm_up_s, pid=kafka.pid)
     return kafka
 
 
@@ -121,26 +147,33 @@ def _many_producers(protocol: int, work: str) -> Row:
         return on(exactlog(), partial(load, pid=shared_broker(session).ready["pid"]))(session)
 
     def peer(session: Session) -> Run:
-        return _on_kafka(name, partial(load, pid=_kafka(session).pid), is_synced=False)(session)
+        recorded = partial(_load_with_many, session, protocol, pid=_kafka(session).pid)
+        return _on_kafka(name, recorded, is_synced=False)(session)
 
-    return Row(f"{name}-default", work, "txn/s", ours, peer, f"{KAFKA}, no sync")
+    return Row(f"{name}-default", work, "txn/s", ours, peer, f"{KAFKA}, no sync, best round")
 
 
 _CLIENTS: Final = "200 franz-go clients with quick retries"
 _MANY: Final = _many_producers(2, f"Transactions, {_CLIENTS}")
+_MEDIANS: Final = replace(_MANY, peer_name=f"{KAFKA}, no sync")
 _PRODUCE: Final = tuple(_rows("produce", "Produce uncompressed 1 KiB records, franz-go", "records/s", produce))
 
 ROWS: Final = (
     _MANY,
-    replace(_MANY, name="txn-commit-p99", work=f"Commit P99, {_CLIENTS}", unit="ms", figures=(COMMIT_P99, COMMIT_P99)),
     replace(
-        _MANY,
+        _MEDIANS, name="txn-commit-p99", work=f"Commit P99, {_CLIENTS}", unit="ms", figures=(COMMIT_P99, COMMIT_P99)
+    ),
+    replace(
+        _MEDIANS,
         name="txn-broker-time",
         work=f"The broker's processor time for a transaction, {_CLIENTS}",
         unit="µs",
         figures=(BROKER_US, BROKER_US),
     ),
     replace(_MANY, name="txn-fake", peer=on(in_memory_fake, MANY_PRODUCERS[2]), peer_name="franz-go's in-memory fake"),
+    replace(
+        _MANY, name="txn-fake-synced", peer=on(durable_fake, MANY_PRODUCERS[2]), peer_name="franz-go's fake with syncs"
+    ),
     replace(
         _MANY,
         name="txn-interpreted",

@@ -58,8 +58,9 @@ def summarize(row: Row, result: Result) -> Summary | None:
     latencies = [median(side.p99_ms) for side in (result.ours, result.peer) if side and side.p99_ms]
     if result.peer is None:
         return Summary(median(values), None, None, (min(values), max(values)), latencies, len(values))
-    ours, peer = median(values), median(result.peer.values)
-    ratios = [_ratio(row, *pair) for pair in zip(values, result.peer.values, strict=True)]
+    peer_values = result.peer.values if result.peer.best is None else [result.peer.best] * len(values)
+    ours, peer = median(values), median(peer_values)
+    ratios = [_ratio(row, *pair) for pair in zip(values, peer_values, strict=True)]
     return Summary(ours, peer, _ratio(row, ours, peer), (min(ratios), max(ratios)), latencies, len(values))
 
 

@@ -25,6 +25,8 @@ class Series(Struct, frozen=True):
 
     values: list[float]
     p99_ms: list[float] = []
+    best: float | None = None
+    """The rate of a peer's best round or warm-up run, if that replaces the median of `values`."""
 
 
 class Result(Struct, frozen=True):

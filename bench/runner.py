@@ -13,6 +13,7 @@ from typing import Final
 
 from bench.results import Result, Series
 from bench.rows import (
+    BEST,
     LAG,
     LONGEST_WAIT,
     P99,
@@ -142,7 +143,8 @@ def _round(run: Run, seconds: float, *, is_repeated: bool) -> Figures:
 
 def _series(rounds: Sequence[Figures], key: str) -> Series:
     latencies = [figures[P99] for figures in rounds if key == VALUE and P99 in figures]
-    return Series([figures[key] for figures in rounds], latencies)
+    best = max((figures[BEST] for figures in rounds if key == VALUE and BEST in figures), default=None)
+    return Series([figures[key] for figures in rounds], latencies, best)
 
 
 @contextmanager

@@ -1,8 +1,9 @@
-// Command kfake serves franz-go's in-memory broker on a free loopback port. It
+// Command kfake serves franz-go's fake broker on a free loopback port. It
 // prints the address, and runs until its standard input ends.
 package main
 
 import (
+	"flag"
 	"fmt"
 	"io"
 	"log"
@@ -12,7 +13,13 @@ import (
 )
 
 func main() {
-	cluster, err := kfake.NewCluster(kfake.NumBrokers(1))
+	directory := flag.String("synced-dir", "", "store records here and sync each write, instead of keeping them in memory")
+	flag.Parse()
+	options := []kfake.Opt{kfake.NumBrokers(1)}
+	if *directory != "" {
+		options = append(options, kfake.DataDir(*directory), kfake.SyncWrites())
+	}
+	cluster, err := kfake.NewCluster(options...)
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -5,8 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from bench.published import summarize
 from bench.results import Series
-from bench.rows import LAG, LONGEST_WAIT, P99, VALUE, Options, Row, Section
+from bench.rows import BEST, LAG, LONGEST_WAIT, P99, VALUE, Options, Row, Section
 from bench.runner import measure, select
 
 
@@ -52,6 +53,20 @@ def test_rate_of_short_work_is_the_median_of_the_passes_that_fill_the_round(monk
     results = results_of(Row("a", "", "rows/s", side(1, 9, 2, 100, calls=calls)), rounds=1, seconds=3)
 
     assert results["a"].ours.values == [2]
+
+
+def test_peer_that_reports_its_best_rate_is_compared_by_it_except_in_its_latency():
+    def peer(_session):
+        rounds = iter([{VALUE: 10, BEST: 40, P99: 1}, {VALUE: 50, BEST: 50, P99: 2}, {VALUE: 20, BEST: 50, P99: 9}])
+        return lambda _seconds: next(rounds)
+
+    ours = side(50, 100, 200)
+    rows = Row("rate", "", "txn/s", ours, peer), Row("latency", "", "ms", ours, peer, figures=(P99, P99))
+
+    rate, latency = map(summarize, rows, results_of(*rows, seconds=0).values())
+
+    assert (rate.ours, rate.peer, rate.ratio, rate.spread) == (100, 50, 2, (1, 4))
+    assert latency.peer == 2
 
 
 def test_transactions_are_timed_for_fifteen_seconds():
