@@ -156,7 +156,7 @@ soak: ## half an hour of load: memory, descriptors and P99 stay flat (needs Go)
 
 # Each of these targets runs the rows whose name contains one of its texts.
 ROWS_broker := produce consume end-to-end idle-partitions requests startup memory-idle memory-replay memory-share
-ROWS_transactions := txn-many txn-broker txn-capacity txn-commit txn-fake txn-interpreted txn-one txn-workers memory-open cluster-open recovery
+ROWS_transactions := txn-many txn-broker txn-capacity txn-commit txn-fake txn-fake-synced txn-interpreted txn-one txn-workers memory-open cluster-open recovery
 ROWS_pipeline := spark-
 ROWS_journal := commands appends saves projection replicate
 ROWS_journal-spark := replicate-spark
@@ -194,6 +194,10 @@ ifeq ($(shell uname),Linux)
 endif
 	@$(BIN)/python -m hatchling build --no-hooks --target wheel --target sdist
 
+.PHONY: release
+release: $(VENV)/.dev ## set the version, and record its names and stored data: make release VERSION=1.2.0 (needs Linux, JDK 17+)
+	@$(BIN)/python -m tools.release "$(VERSION)"
+
 .PHONY: docs
 docs: $(VENV)/.dev ## regenerate the generated parts of the manual
 	@$(BIN)/python -m tools.api_table --write
@@ -201,10 +205,13 @@ docs: $(VENV)/.dev ## regenerate the generated parts of the manual
 	@$(BIN)/python -m tools.cli_page
 	@$(BIN)/python -m tools.api_pages
 
+.PHONY: build-site
+build-site: $(VENV)/.full ## build the manual and the Python API reference in .cache/site
+	@$(BIN)/python -m mkdocs build --strict
+
 # The search needs a server, because browsers start no web worker from a file. Port 0 selects a free port.
 .PHONY: site
-site: $(VENV)/.full ## build the manual and the Python API reference in .cache/site, and serve it until Ctrl-C
-	@$(BIN)/python -m mkdocs build --strict
+site: build-site ## build the site, and serve it until Ctrl-C
 	@$(BIN)/python -u -m http.server --bind 127.0.0.1 --directory .cache/site 0
 
 .PHONY: lock

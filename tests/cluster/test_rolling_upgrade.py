@@ -1,8 +1,7 @@
-"""A cluster of release 0.4.0 is upgraded one member at a time, under load.
+"""A cluster of an earlier release is upgraded one member at a time, under load.
 
-The archive has that release's package, without its libraries and HTTP server. This command wrote it:
-
-    git archive COMMIT:src exactlog ':!exactlog/'{pipeline,journal,testing,http,eos,wal} | xz
+Each archive has a release's package, without its libraries and HTTP server. `make release` keeps those of the two
+newest releases. The archive of 0.4.0 stays, because that release does not know the rewrite header.
 """
 
 import pytest
@@ -12,8 +11,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.limits import COORDINATOR_LOG_BYTES_MAX
 from exactlog.core.record.rewrite_header_format import REWRITE_HEADER
 from tests.cluster.test_processes import move_leader, under_load
-from tests.peers import PROJECT
-from tests.support.archives import unpack
+from tests.support.archives import FIXTURES, released_archives, unpack
 from tests.support.raw_client import RawClient
 from tests.support.raw_groups import commit, fetch_offset
 from tests.support.waiting import wait_until
@@ -41,8 +39,10 @@ def has_rewrite_header(cluster):
     return any(REWRITE_HEADER.encode() in path.read_bytes() for path in segments)
 
 
-def test_rolling_upgrade_keeps_every_transaction_and_offset(tmp_path, etcd):
-    unpack(PROJECT / "tests/compatibility/broker_021ffc9e.tar.xz", tmp_path / "old")
+@pytest.mark.parametrize("archive", released_archives("broker"))
+def test_rolling_upgrade_keeps_every_transaction_and_offset(tmp_path, etcd, archive):
+    version = archive.removeprefix("broker_").removesuffix(".tar.xz").replace("021ffc9e", "0.4.0")
+    unpack(FIXTURES / archive, tmp_path / "old")
     settings = {node_id: {HANDOVER: "true"} for node_id in NODE_IDS}
     with under_load(tmp_path, etcd, settings=settings, source=tmp_path / "old") as (cluster, transfers):
         old_leader, groups = cluster.wait_in_sync(), []
@@ -55,7 +55,7 @@ def test_rolling_upgrade_keeps_every_transaction_and_offset(tmp_path, etcd):
             commit_for_new_group(cluster, topic, groups)
 
         def upgrade(node_id):
-            assert cluster.members[node_id].ready["version"] == "0.4.0"
+            assert cluster.members[node_id].ready["version"] == version
             cluster.members[node_id].stop()
             transfers.wait_for(10)
             wait_until(lambda: node_id not in cluster.in_sync)
@@ -63,7 +63,8 @@ def test_rolling_upgrade_keeps_every_transaction_and_offset(tmp_path, etcd):
             check()
 
         check()
-        assert not has_rewrite_header(cluster)
+        if version == "0.4.0":
+            assert not has_rewrite_header(cluster)
         cluster.source = None
         upgrade(first)
         for node_id in (first, old_leader):  # Each release must be able to lead after the other, as in a failover.

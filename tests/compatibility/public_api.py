@@ -1,6 +1,6 @@
 """Lists the public interface of exactlog, one entry per line.
 
-`python -m tests.compatibility.public_api > tests/compatibility/released_api.txt` records a release.
+`make release` saves the list as `released_api.txt`.
 """
 
 import enum

@@ -9,17 +9,10 @@ import pytest
 from exactlog.journal import CursorMismatch
 from exactlog.wal import RegionDataLostError, Wal
 from tests.compatibility.write_applications_fixture import REGION, TABLE, deposit, open_journals, view_of
-from tests.support.archives import unpack
+from tests.support.archives import released_archives, unpack
 
 
-@pytest.fixture(
-    params=[
-        "applications_1.tar.gz",
-        "applications_021ffc9e.tar.gz",
-        "applications_91dfe040.tar.gz",
-        "applications_6d765d3f.tar.gz",
-    ]
-)
+@pytest.fixture(params=["applications_1.tar.gz", *released_archives("applications")])
 def folder(request, tmp_path):
     unpack(Path(__file__).with_name(request.param), tmp_path)
     return tmp_path / "data"

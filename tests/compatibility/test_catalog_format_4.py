@@ -14,20 +14,12 @@ from tests.cluster.test_admin import member_config, serve
 from tests.cluster.test_security import FETCH, create_error
 from tests.security.support import USERS, SecureClient, logged_in
 from tests.security.test_acls import format_of
-from tests.support.archives import unpack
+from tests.support.archives import released_archives, unpack
 from tests.support.raw_client import offsets_and_values
 from tests.support.waiting import wait_until
 
 
-@pytest.fixture(
-    params=[
-        "catalog_4.tar.gz",
-        "catalog_4_accounts.tar.gz",
-        "member_021ffc9e.tar.gz",
-        "member_91dfe040.tar.gz",
-        "member_6d765d3f.tar.gz",
-    ]
-)
+@pytest.fixture(params=["catalog_4.tar.gz", "catalog_4_accounts.tar.gz", *released_archives("member")])
 def member(request, tmp_path):
     unpack(Path(__file__).with_name(request.param), tmp_path)
     assert format_of(tmp_path / "member") == 4

@@ -7,12 +7,10 @@ import pytest
 from exactlog.cli.main import main
 from exactlog.journal import Erased, Journals
 from tests.compatibility.write_erasure_fixture import Paid
-from tests.support.archives import unpack
+from tests.support.archives import released_archives, unpack
 
 
-@pytest.mark.parametrize(
-    "archive", ["erasure_1.tar.gz", "erasure_021ffc9e.tar.gz", "erasure_91dfe040.tar.gz", "erasure_6d765d3f.tar.gz"]
-)
+@pytest.mark.parametrize("archive", ["erasure_1.tar.gz", *released_archives("erasure")])
 def test_erased_appends_and_a_revised_event_keep_their_meaning(tmp_path, archive):
     unpack(Path(__file__).with_name(archive), tmp_path)
 

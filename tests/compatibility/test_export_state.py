@@ -11,7 +11,7 @@ from exactlog.errors import KeyOrderUnknownError
 from exactlog.pipeline.export.run.transform import Transformation
 from exactlog.testing import Broker
 from tests.compatibility.write_export_fixture import COLUMNS, HERE, TARGETS
-from tests.support.archives import unpack
+from tests.support.archives import released_archives, unpack
 from tests.support.change_events import TEXT, SourceTable, decimal, findings
 from tests.support.export_targets import KINDS, Exporter, Record
 from tests.unit.pipeline.export.test_mirror import UNSENT, cells, change, columns_of, key_of
@@ -19,9 +19,9 @@ from tests.unit.pipeline.export.test_mirror import UNSENT, cells, change, column
 
 @pytest.mark.skipif(not Path(HERE).exists(), reason="the Iceberg table's paths need /proc")
 @pytest.mark.parametrize(("name", "numbers"), [("upsert", [1]), ("iceberg", [1, 2]), ("parquet", [1, 2])])
-@pytest.mark.parametrize("writer", ["1", "691448e3", "1e03e828", "021ffc9e", "91dfe040", "6d765d3f"])
-def test_stored_export_resumes(tmp_path, monkeypatch, name, numbers, writer):
-    unpack(Path(__file__).with_name(f"export_{writer}.tar.gz"), tmp_path)
+@pytest.mark.parametrize("archive", ["export_1.tar.gz", *released_archives("export")])
+def test_stored_export_resumes(tmp_path, monkeypatch, name, numbers, archive):
+    unpack(Path(__file__).with_name(archive), tmp_path)
     monkeypatch.chdir(tmp_path)
     kind, options = TARGETS[name]
 
@@ -58,9 +58,9 @@ def test_stored_input_of_a_transform_is_read():
 
 @pytest.mark.skipif(not Path(HERE).exists(), reason="the targets' paths need /proc")
 @pytest.mark.parametrize("name", ["delta", "iceberg"])
-@pytest.mark.parametrize("writer", ["1", "1e03e828", "021ffc9e", "91dfe040", "6d765d3f"])
-def test_stored_mirror_finds_its_rows_and_deleted_keys(tmp_path, monkeypatch, name, writer):
-    unpack(Path(__file__).with_name(f"mirror_{writer}.tar.gz"), tmp_path)
+@pytest.mark.parametrize("archive", ["mirror_1.tar.gz", *released_archives("mirror")])
+def test_stored_mirror_finds_its_rows_and_deleted_keys(tmp_path, monkeypatch, name, archive):
+    unpack(Path(__file__).with_name(archive), tmp_path)
     monkeypatch.chdir(tmp_path)
     kind = KINDS[name](f"{HERE}/{name}")
 
@@ -72,18 +72,12 @@ def test_stored_mirror_finds_its_rows_and_deleted_keys(tmp_path, monkeypatch, na
     assert cells(kind) == [(3, "long", None)]
 
 
-@pytest.mark.parametrize(
-    ("writer", "wide", "remembered"),
-    [
-        ("1", "0.1", {("column-outdated", "new")}),
-        ("021ffc9e", "0.1", {("column-outdated", "new")}),
-        ("91dfe040", "0.1", {("column-outdated", "new")}),
-        ("6d765d3f", "0.1", {("column-outdated", "new")}),
-        ("1e03e828", 0.1, {("type-kept", "wide"), ("column-dropped", "old")}),
-    ],
-)
-def test_stored_mirror_follows_its_next_migration(tmp_path, writer, wide, remembered):
-    unpack(Path(__file__).with_name(f"migrated_mirror_{writer}.tar.gz"), tmp_path)
+@pytest.mark.parametrize("archive", ["migrated_mirror_1.tar.gz", *released_archives("migrated_mirror")])
+def test_stored_mirror_follows_its_next_migration(tmp_path, archive):
+    wide, remembered = "0.1", {("column-outdated", "new")}
+    if "1e03e828" in archive:  # that release stored a wide decimal as a float
+        wide, remembered = 0.1, {("type-kept", "wide"), ("column-dropped", "old")}
+    unpack(Path(__file__).with_name(archive), tmp_path)
 
     with Broker(data_dir=tmp_path / "data") as broker:
         source = SourceTable(broker, KINDS["delta"](tmp_path / "table"))

@@ -10,20 +10,12 @@ from exactlog.pipeline.typed.shapes import shape_ddl
 from exactlog.pipeline.typed.types_header_format import HEADER_NAME, parse_declaration
 from exactlog.testing import Broker
 from tests.compatibility.write_pipeline_fixture import COLUMNS, copy_batch, load
-from tests.support.archives import unpack
+from tests.support.archives import released_archives, unpack
 from tests.support.export_targets import Delta, Exporter
 from tests.support.written_topics import committed_in, committed_values
 
 
-@pytest.fixture(
-    params=[
-        "pipeline_1.tar.gz",
-        "pipeline_1e03e828.tar.gz",
-        "pipeline_021ffc9e.tar.gz",
-        "pipeline_91dfe040.tar.gz",
-        "pipeline_6d765d3f.tar.gz",
-    ]
-)
+@pytest.fixture(params=["pipeline_1.tar.gz", *released_archives("pipeline")])
 def folder(request, tmp_path, monkeypatch):
     unpack(Path(__file__).with_name(request.param), tmp_path)
     monkeypatch.chdir(tmp_path)

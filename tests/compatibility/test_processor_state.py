@@ -9,10 +9,10 @@ import pytest
 from exactlog.errors import LogChangedError
 from exactlog.testing import Broker
 from tests.compatibility.write_processor_fixture import run_billing
-from tests.support.archives import unpack
+from tests.support.archives import released_archives, unpack
 
 
-@pytest.mark.parametrize("archive", ["processor_91dfe040.tar.gz", "processor_6d765d3f.tar.gz"])
+@pytest.mark.parametrize("archive", released_archives("processor"))
 def test_processor_continues_only_with_its_stored_database(tmp_path, archive):
     unpack(Path(__file__).with_name(archive), tmp_path)
 

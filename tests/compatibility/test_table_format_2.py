@@ -8,7 +8,7 @@ from exactlog.cli.main import main
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.testing import Broker
-from tests.support.archives import unpack
+from tests.support.archives import released_archives, unpack
 from tests.support.transactions import BrokerWriter
 
 GZIP, JSON = b"\x1f\x8b", b'{"'
@@ -16,12 +16,7 @@ GZIP, JSON = b"\x1f\x8b", b'{"'
 
 @pytest.mark.parametrize(
     ("archive", "forms"),
-    [
-        ("table_2.tar.gz", {GZIP}),
-        ("table_021ffc9e.tar.gz", {GZIP, JSON}),
-        ("table_91dfe040.tar.gz", {GZIP, JSON}),
-        ("table_6d765d3f.tar.gz", {GZIP, JSON}),
-    ],
+    [("table_2.tar.gz", {GZIP}), *((name, {GZIP, JSON}) for name in released_archives("table"))],
 )
 def test_compressed_history_and_rewritten_last_segment_open_and_accept_writes(tmp_path, archive, forms):
     unpack(Path(__file__).with_name(archive), tmp_path)

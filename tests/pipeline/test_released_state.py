@@ -8,24 +8,14 @@ from exactlog.pipeline import export_delta, export_parquet, write_exactly_once
 from exactlog.testing import Broker
 from tests.http.support import committed_values
 from tests.peers import PROJECT
-from tests.support.archives import unpack
+from tests.support.archives import released_archives, unpack
 
 pytestmark = pytest.mark.peer
 
 FIXTURES = PROJECT / "tests" / "compatibility"
 
 
-@pytest.mark.parametrize(
-    "archive",
-    [
-        "spark_1.tar.gz",
-        "spark_2.tar.gz",
-        "spark_1e03e828.tar.gz",
-        "spark_021ffc9e.tar.gz",
-        "spark_91dfe040.tar.gz",
-        "spark_6d765d3f.tar.gz",
-    ],
-)
+@pytest.mark.parametrize("archive", ["spark_1.tar.gz", "spark_2.tar.gz", *released_archives("spark")])
 def test_released_checkpoint_and_exports_resume(spark, tmp_path, archive):
     unpack(FIXTURES / archive, tmp_path)
     streamed = []
@@ -48,16 +38,7 @@ def test_released_checkpoint_and_exports_resume(spark, tmp_path, archive):
         assert table.sort_by("offset")["value"].to_pylist() == expected
 
 
-@pytest.mark.parametrize(
-    "archive",
-    [
-        "spark_2.tar.gz",
-        "spark_1e03e828.tar.gz",
-        "spark_021ffc9e.tar.gz",
-        "spark_91dfe040.tar.gz",
-        "spark_6d765d3f.tar.gz",
-    ],
-)
+@pytest.mark.parametrize("archive", ["spark_2.tar.gz", *released_archives("spark")])
 def test_released_upsert_and_sink_resume(spark, tmp_path, archive):
     unpack(FIXTURES / archive, tmp_path)
     with Broker(data_dir=tmp_path / "data") as broker:

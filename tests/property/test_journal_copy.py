@@ -8,7 +8,7 @@ import pytest
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal import HeadLost, Journals
 from exactlog.testing import Broker
-from tests.support.archives import unpack
+from tests.support.archives import released_archives, unpack
 from tests.support.journal_histories import content_of, write_history
 from tests.unit.journal.replicating import pointer_at, replicating
 
@@ -54,17 +54,7 @@ async def test_copy_reads_and_continues_like_its_source(seed, is_trimmed):
             assert continued[0] == continued[1]
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        "journal_1.tar.gz",
-        "journal_2.tar.gz",
-        "journal_1e03e828.tar.gz",
-        "journal_021ffc9e.tar.gz",
-        "journal_91dfe040.tar.gz",
-        "journal_6d765d3f.tar.gz",
-    ],
-)
+@pytest.mark.parametrize("name", ["journal_1.tar.gz", "journal_2.tar.gz", *released_archives("journal")])
 async def test_stored_topic_is_read_and_copied_to_another_log(tmp_path, name):
     unpack(Path(__file__).parents[1] / "compatibility" / name, tmp_path)
     expected = json.loads((tmp_path / "content.json").read_text())
