@@ -186,7 +186,7 @@ def broker_obstacle() -> Obstacle | None:
         return None
     if PACKAGE.parent.name == "src":  # an editable installation
         return Obstacle(reason, "Run `make compile-broker` in the clone; it needs a C compiler.")
-    return Obstacle(reason, f"Run `{COMPILE_BROKER}=1 pip install .` in a clone; it needs a C compiler.")
+    return Obstacle(reason, f"Reinstall exactlog from a clone with {COMPILE_BROKER}=1 set; it needs a C compiler.")
 
 
 def install_finder() -> None:

@@ -2,10 +2,12 @@
 
 import re
 import shlex
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from importlib import import_module
 from importlib.util import find_spec
+from pathlib import Path
 from typing import Final, NamedTuple
 
 _EXTRA_BY_PACKAGE: Final = {
@@ -85,8 +87,28 @@ def install_hint(*extras: str) -> str:
     names = ",".join(extras)
     packages = _requirements(extras)
     if not packages:
-        return f"Install exactlog[{names}]: run `pip install '.[{names}]'` in a clone of exactlog."
-    return f"Install the packages of exactlog[{names}]: run `pip install {shlex.join(packages)}`."
+        return f"Install exactlog[{names}]: run `{install_command(f'.[{names}]')}` in a clone of exactlog."
+    return f"Install the packages of exactlog[{names}]: run `{install_command(*packages)}`."
+
+
+def install_command(*requirements: str) -> str:
+    """Return a shell command that installs packages into the environment of this process.
+
+    A plain `pip` often belongs to another environment, and the environments of uv and pipx have none.
+    """
+    import shutil  # noqa: PLC0415  slow to import
+
+    environment = Path(sys.prefix)
+    settings = environment / "pyvenv.cfg"
+    if (environment / "pipx_metadata.json").exists():
+        installer = ["pipx", "runpip", environment.name, "install"]
+    elif shutil.which("pip") == str(environment / "bin" / "pip"):
+        installer = ["pip", "install"]
+    elif settings.exists() and re.search(rb"^uv *=", settings.read_bytes(), re.MULTILINE):
+        installer = ["uv", "pip", "install", "--python", sys.executable]
+    else:
+        installer = [sys.executable, "-m", "pip", "install"]
+    return shlex.join([*installer, *requirements])
 
 
 @contextmanager

@@ -32,6 +32,31 @@ def test_version_outside_the_bounds_is_rejected_with_the_command_that_installs_a
     assert raised.value.hint == install_hint("aiokafka")
 
 
+@pytest.mark.parametrize(
+    ("files", "command"),
+    [
+        ({"bin/pip": ""}, "pip install"),
+        ({}, "'{python}' -m pip install"),
+        ({"pyvenv.cfg": "home = /uv\n"}, "'{python}' -m pip install"),
+        ({"pyvenv.cfg": "home = /usr\nuv = 0.9\n"}, "uv pip install --python '{python}'"),
+        ({"pyvenv.cfg": "uv = 0.9\n", "pipx_metadata.json": "{}"}, "pipx runpip 'my env' install"),
+    ],
+    ids=["active", "system", "inactive", "uv", "pipx"],
+)
+def test_hint_installs_the_packages_into_the_running_environment(tmp_path, monkeypatch, files, command):
+    environment = tmp_path / "my env"
+    python = environment / "bin" / "python"
+    python.parent.mkdir(parents=True)
+    for name, text in files.items():
+        (environment / name).write_text(text)
+        (environment / name).chmod(0o755)
+    monkeypatch.setattr("sys.prefix", str(environment))
+    monkeypatch.setattr("sys.executable", str(python))
+    monkeypatch.setenv("PATH", str(python.parent))
+
+    assert f"`{command.format(python=python)} 'confluent-kafka>=2.6'`" in install_hint("kafka")
+
+
 def test_broker_with_an_unsupported_uvicorn_writes_nothing(tmp_path, monkeypatch):
     monkeypatch.setattr("uvicorn.__version__", "9.0")
 

@@ -86,7 +86,7 @@ def restore_missing_directory(config: BrokerConfig) -> None:
     if config.cluster_etcd:
         raise ConfigError(
             "--restore-if-missing is only for a single node",
-            hint="A member gets its data from the leader. See docs/cluster-recovery.md.",
+            hint="Remove the option. A member gets its data from the leader after `exactlog cluster join`.",
         )
     if (config.data_dir / CATALOG_NAME).exists():
         return

@@ -35,7 +35,7 @@ from exactlog.storage.partition.pending_versions import TableChange
 
 _logger = logging.getLogger(__name__)
 
-_SEE_MANUAL: Final = "see 'Wrong clock' in docs/operations.md"
+_REMEDY: Final = "if the clock is wrong, correct it now, before any restart; see 'Wrong clock' in docs/operations.md"
 
 
 class ClockWatch:
@@ -141,7 +141,7 @@ class ClockWatch:
                 "the system clock has jumped by %+d s; stored times follow it %s, and deletion after an hour; %s",
                 round((jump_ms - self._last_jump_ms) / 1000),
                 "after ten minutes" if clock.doubted_until_ms else "now, as after a pause of the machine",
-                _SEE_MANUAL,
+                _REMEDY,
             )
         elif self._last_jump_ms and not jump_ms:
             _logger.warning("the broker trusts the system clock again")
@@ -190,7 +190,7 @@ class ClockWatch:
             return
         if self._behind_since_ms is None:
             self._behind_since_ms = now_ms
-            _logger.error("the log's latest time is %d s in the future; %s", (latest_ms - now_ms) // 1000, _SEE_MANUAL)
+            _logger.error("the log's latest time is %d s in the future; %s", (latest_ms - now_ms) // 1000, _REMEDY)
         is_short = latest_ms - now_ms <= SETTLE_AFTER_MS
         has_lasted = now_ms - self._behind_since_ms >= SETTLE_AFTER_MS and not is_in_doubt(self._clock)
         held = (self._behind_since_ms if is_short or has_lasted else latest_ms, latest_ms)

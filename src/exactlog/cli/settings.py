@@ -132,7 +132,8 @@ def global_options(*, is_root: bool) -> list[click.Option]:
             metavar="DURATION",
             callback=_store_timeout,
             expose_value=False,
-            help="Limit for each operation on a broker, and for waiting until one listens. Default: 10s.",
+            help="Limit for each operation on a broker, and for waiting until one listens. By default, an operation "
+            "gets 10s, but a command gives up after about 1s if no broker listens.",
         ),
         GlobalOption(
             ["-o", "--output"],

@@ -285,7 +285,8 @@ def _check_node_id(cluster: ClusterState, node_id: int, *, replaces: bool) -> No
     if not any(member.node_id != node_id and member.directory_id in cluster.in_sync for member in cluster.members):
         raise ConfigError(
             f"node {node_id} cannot be replaced, because no other member is in sync",
-            hint="Start that member and let another catch up. If its data is lost, see docs/cluster-recovery.md.",
+            hint="Start that member and let another catch up. If its data is lost, stop all members, and run "
+            "`exactlog cluster force-leader` on the newest directory. See docs/cluster-recovery.md.",
         )
 
 

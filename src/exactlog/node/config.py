@@ -154,7 +154,7 @@ def _setting(name: str, text: str, *, source: str) -> Setting:
     if isinstance(key, UnknownConfig):
         raise ConfigError(
             f"unknown configuration {name} (from {source})",
-            hint=key.hint or "docs/reference/configuration.md lists every key.",
+            hint=key.hint or "Remove the setting. docs/reference/configuration.md lists every key.",
         )
     return Setting(key, name, text, source)
 

@@ -140,7 +140,7 @@ def security_notices(listeners: list[Listener], config: BrokerConfig, access: Ac
         if not _authenticates(protocol, config):
             notices.append(
                 f"NO AUTHENTICATION on {listener}: anyone who can reach this address {_anonymous_power(config)}; "
-                "see docs/security.md"
+                "listen on 127.0.0.1, or use a SASL_SSL listener with `exactlog user add`; see docs/security.md"
             )
         elif not protocol.has_tls:
             notices.append(f"NO ENCRYPTION on {listener}: records and PLAIN passwords can be read on the network")

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
+from exactlog.extras import install_command
 from exactlog.pipeline.errors import InvalidOptionError
 
 if TYPE_CHECKING:
@@ -34,7 +35,8 @@ def metrics_server(address: tuple[str, int] | None, collect: "Callable[[], Itera
     try:
         from prometheus_client import CollectorRegistry, start_http_server  # noqa: PLC0415  optional dependency
     except ImportError as error:
-        raise InvalidOptionError("metrics need a missing library", hint="Run: pip install prometheus-client") from error
+        hint = f"Run `{install_command('prometheus-client')}`."
+        raise InvalidOptionError("metrics need a missing library", hint=hint) from error
     registry = CollectorRegistry()
     registry.register(_Collector(collect))
     host, port = address

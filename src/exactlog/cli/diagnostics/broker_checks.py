@@ -129,7 +129,10 @@ async def _member_report(client: Client) -> Report | None:
 
 def _members(report: Report) -> Iterator[Finding]:
     why = "the cluster may not tolerate another failure"
-    hint = "Run `exactlog cluster status`, and see 'Conditions of a member' in docs/reference/cluster.md."
+    hint = (
+        "Start a member that is unreachable, free the disk of a full one, and replace a diverged one. Others recover "
+        "by themselves, which `exactlog cluster status` shows. See docs/cluster-recovery.md."
+    )
     for member in report.members:
         if member.condition not in (None, "ok"):
             yield warn("member", f"node {member.node_id} is {member.condition}", why=why, hint=hint)
@@ -137,7 +140,8 @@ def _members(report: Report) -> Iterator[Finding]:
             yield warn("member", f"node {member.node_id} is out of sync", why=why, hint=hint)
     for warning in report.warnings:
         why = "a failover needs etcd, and applies the new leader's settings"
-        yield warn("failover", warning, why=why, hint="See the cluster's alerts in docs/operations.md.")
+        hint = "Make sure that every member can reach etcd, and give all members the same settings."
+        yield warn("failover", warning, why=why, hint=hint)
 
 
 def _no_broker_finding(address: Address, error: ExactlogError) -> Finding:
@@ -201,7 +205,7 @@ def _backup(health: BackupHealth) -> Finding:
 
 
 def _clock(directory: LogDirectory) -> Iterator[Finding]:
-    hint = "Check the broker's clock, and see 'Wrong clock' in docs/operations.md."
+    hint = "If the broker's clock is wrong, correct it before any restart. See 'Wrong clock' in docs/operations.md."
     if directory.clock_jump_ms:
         message = f"the system clock has jumped by {directory.clock_jump_ms / 1000:+,.0f} s"
         why = "retention deletes by the new time after an hour, or after a restart"

@@ -393,7 +393,8 @@ async def _open_socket(address: Address, timeout_ms: int) -> tuple[asyncio.Strea
     except OSError as error:
         raise UnavailableError(
             f"{address}: {_reason(error)}",
-            hint="is a broker running there? `exactlog serve` starts one; --bootstrap names another",
+            hint="is a broker running there? `exactlog serve` starts one; --bootstrap names another; "
+            "--timeout 30s waits for one that is starting",
         ) from error
 
 

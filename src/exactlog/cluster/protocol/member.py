@@ -76,7 +76,8 @@ def check_membership(cluster: ClusterState, member: MemberFile, root: str) -> No
             f"data directory {root} belongs to another cluster than the one that etcd has as {member.cluster_name!r}",
             hint="Check cluster.etcd. If `cluster force-leader` was run on another member, run `exactlog cluster join "
             "--discard` here. If `cluster init` was run again, this directory has data that the new cluster lacks: "
-            "keep it, and see 'Force a leader' in docs/cluster-recovery.md.",
+            "keep it. To continue from it, stop all members and run `exactlog cluster force-leader` on it. See "
+            "'Force a leader' in docs/cluster-recovery.md.",
         )
     if cluster.member(member.directory_id) is None:
         raise ConfigError(
@@ -87,7 +88,8 @@ def check_membership(cluster: ClusterState, member: MemberFile, root: str) -> No
     if cluster.epoch < member.epoch:
         raise ConfigError(
             f"etcd has epoch {cluster.epoch}, but data directory {root} has seen epoch {member.epoch}",
-            hint="etcd must not be restored from a backup. See `cluster force-leader` in docs/cluster-recovery.md.",
+            hint="etcd must not be restored from a backup. Stop all members, and run `exactlog cluster force-leader` "
+            "on the last leader's directory. See docs/cluster-recovery.md.",
         )
 
 
@@ -409,7 +411,12 @@ class Member:
         if not is_successor and not is_alone and self._runtime.monotonic() - since < wait_s:
             return False
         if (reason := self._why_unfit_to_lead()) is not None:
-            self._warn("this member cannot take over, because %s. See docs/cluster-recovery.md if no other can", reason)
+            self._warn(
+                "this member cannot take over, because %s. Start the other members. If none can take over, stop "
+                "them all, and run `exactlog cluster force-leader` on the newest directory, which may lose recent "
+                "records. See docs/cluster-recovery.md",
+                reason,
+            )
         return reason is None
 
     def _timeouts_before_takeover(self) -> int:
@@ -513,7 +520,8 @@ class Member:
         size, minimum = len(self.stored.cluster.in_sync), self._config.cluster_min_in_sync
         if not is_serving and leader.is_disputed:
             self._warn(
-                "not serving clients until a third member shows whose files are right. See docs/cluster-recovery.md"
+                "not serving clients until a third member shows whose files are right. Start that member, or find the "
+                "corrupt one with `exactlog log verify --deep`, and replace it. See docs/cluster-recovery.md"
             )
         elif not is_serving:
             self._warn("not serving clients until %d members are in sync (cluster.min.in.sync)", min(size, minimum))

@@ -300,7 +300,10 @@ def _explain(error: Exception, endpoint: EtcdEndpoint) -> EtcdUnavailableError:
             "etcd 3.4 leaves the gateway off when it starts from a configuration file."
         )
     if isinstance(error, ssl.SSLError) and "CERTIFICATE" in str(error):
-        hint = "Check the certificates of both sides, and see 'Certificates for members' in docs/cluster.md."
+        hint = (
+            "Check that each side trusts the authority of the other's certificate, that neither has expired, and that "
+            "etcd's certificate names the URL's host. See 'Certificates for members' in docs/cluster.md."
+        )
     return EtcdUnavailableError(f"cannot use {etcd}: {error}", hint=hint)
 
 

@@ -73,7 +73,10 @@ def security_hint(name: str) -> str:
     """Explain why an unknown key of TLS or SASL is not ignored. Return an empty string for any other name."""
     if not name.startswith(_SECURITY_PREFIXES):
         return ""
-    return "exactlog does not support this security setting and will not ignore it. See docs/security.md."
+    return (
+        "exactlog does not support this security setting and will not ignore it. Remove it if you can do without it. "
+        "See docs/security.md."
+    )
 
 
 def translate(texts: Mapping[str, str]) -> Translated | InvalidConfig:
