@@ -8,10 +8,13 @@ import sys
 
 from tests.simulation import virtual_time
 
+_OWN_SEARCHES = ("processor", "exports")
+"""These cannot run on virtual time, so each has its own `search` module."""
+
 
 def parse_options():
     parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
-    parser.add_argument("workload", choices=["commands", "feeds", "wal", "processor"])
+    parser.add_argument("workload", choices=["commands", "feeds", "wal", *_OWN_SEARCHES])
     parser.add_argument("--seed", type=int, help="the first seed, instead of a new one; alone, it replays that seed")
     length = parser.add_mutually_exclusive_group()
     length.add_argument("--seeds", type=int, help="the number of seeds")
@@ -40,10 +43,9 @@ def main():
     if os.environ.get("PYTHONHASHSEED") != "0":  # the order of a set of strings depends on it
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | {"PYTHONHASHSEED": "0"})
     options = parse_options()
-    if options.workload == "processor":
-        from tests.simulation.processor.search import search
-
-        sys.exit(0 if search(options) else 1)
+    if options.workload in _OWN_SEARCHES:
+        module = importlib.import_module(f"tests.simulation.{options.workload}.search")
+        sys.exit(0 if module.search(options) else 1)
     if not options.real_time:
         virtual_time.install()
     from tests.simulation.search import search

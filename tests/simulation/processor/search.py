@@ -26,6 +26,7 @@ from tests.simulation.processor.warm_up import warm_up
 _FAILED_LOGS = CACHE / "processor-search"
 _MEMORY_FOLDER = "/dev/shm" if Path("/dev/shm").is_dir() else None
 _SILENCE_S_MAX = 600
+_LOG_FORMAT = "%(asctime)s %(process)d %(levelname)s %(name)s: %(message)s"
 
 
 def search(options):
@@ -118,7 +119,7 @@ class _Seed:
         with self._log.open("a") as log:
             for stream in (sys.stdout, sys.stderr):
                 os.dup2(log.fileno(), stream.fileno())
-        logging.basicConfig(level=logging.INFO, format="%(asctime)s %(process)d %(levelname)s %(name)s: %(message)s")
+        logging.basicConfig(level=logging.INFO, format=_LOG_FORMAT, force=True)
         counts = Counter()
         workload.run(self.plan, counts, folder=self._folder, postgresql=postgresql)
         self._counts.write_text(json.dumps(counts))
