@@ -23,6 +23,17 @@ def bill(order, transaction):
 loop = getattr(billing_loops, sys.argv[1])
 loop({"bootstrap.servers": sys.argv[2]}, group="billing", topics=["orders"], handle=bill, name="worker").run()
 """
+CONCURRENT_WORKER = """
+import asyncio, sys
+from exactlog.eos import Processor
+
+async def bill(order, transaction):
+    await asyncio.sleep(0.05 if order.offset() == 0 else 0)
+    transaction.send("invoices", order.value())
+
+handle = bill if sys.argv[1] == "tasks" else lambda *arguments: bill(*arguments)
+Processor(sys.argv[2], group="billing", topics="orders", handle=handle, name="worker", concurrency=4).run()
+"""
 WORKER_WITH_TWO_DATABASES = """
 import sqlite3, sys
 from exactlog.eos import Processor
@@ -47,9 +58,9 @@ def bill(exactlog_own_broker):
         batch = build_batch([NewRecord(value) for value in (b"a", b"b", b"c")], compression=Compression.GZIP)
         raw.produce(raw.create_topic("orders", retention_ms=-1), batch)
 
-    def run(loop, fault):
+    def run(loop, fault, worker=WORKER):
         sweep = Sweep(broker, Case(fault))
-        command = [sys.executable, "-c", WORKER, loop, broker.bootstrap_servers]
+        command = [sys.executable, "-c", worker, loop, broker.bootstrap_servers]
         sweep.run(command, group="billing", topics="orders", cwd=PROJECT)
         return b"".join(invoice.value for invoice in broker.records("invoices")), sweep
 
@@ -60,6 +71,17 @@ def bill(exactlog_own_broker):
 @pytest.mark.parametrize("fault", ["restart", pytest.param("stall", marks=pytest.mark.slow), "aborted_input"])
 def test_right_worker_bills_once(bill, loop, fault):
     invoices, sweep = bill(loop, fault)
+
+    assert (invoices, sweep._skip_reason()) == (b"abc", None)
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("calls", ["tasks", "threads"])
+@pytest.mark.parametrize(
+    "fault", ["after_handler", "restart", pytest.param("stall", marks=pytest.mark.slow), "aborted_input"]
+)
+def test_processor_with_concurrent_calls_bills_once(bill, calls, fault):
+    invoices, sweep = bill(calls, fault, CONCURRENT_WORKER)
 
     assert (invoices, sweep._skip_reason()) == (b"abc", None)
 

@@ -40,6 +40,18 @@ def check_database(database: object, handle: Callable[..., object]) -> None:
         raise ConfigError(str(error), hint=error.hint) from error
 
 
+def check_concurrency(concurrency: object, *, has_database: bool) -> None:
+    if not isinstance(concurrency, int) or isinstance(concurrency, bool) or concurrency < 1:
+        raise ConfigError(f"concurrency must be a whole number of at least 1, not {concurrency!r:.80}")
+    if concurrency > 1 and has_database:
+        raise ConfigError(
+            f"a processor with a database cannot have concurrency={concurrency}, because its calls share one "
+            "SQL transaction",
+            hint="Make the slow calls in an earlier processor without a database. Let it send the results to a topic, "
+            "and write the rows from that topic.",
+        )
+
+
 def check_connect_timeout(seconds: object) -> None:
     is_number = isinstance(seconds, int | float) and not isinstance(seconds, bool) and seconds > 0
     if seconds is not None and not is_number:

@@ -128,6 +128,21 @@ def headers_of(record: Any) -> Any:
         return []
 
 
+def input_bytes(record: Any) -> int:
+    return len(record) + _size_of([record.key()], headers_of(record))
+
+
+def output_bytes(output: Output) -> int:
+    _, value, key, _, _, headers = output
+    return _size_of([value, key], headers)
+
+
+def _size_of(parts: list[object], headers: Iterable[Iterable[object]] | None) -> int:
+    for header in headers or ():
+        parts += header
+    return sum(len(part) for part in parts if isinstance(part, bytes | str))
+
+
 def last_records(batch: Iterable[Handled]) -> dict[PartitionKey, Any]:
     return {(record.topic(), record.partition()): record for record, _ in batch}
 

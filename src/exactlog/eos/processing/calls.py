@@ -1,11 +1,17 @@
-"""Calls the handler for a list of records."""
+"""Calls the handler, and collects the output of each call.
+
+A record's offset commits together with the output that its call has sent. A thread or a task that outlives the call
+could send more, and that output would be lost in silence. So a transaction is closed when its call ends. A later use
+raises an error in the sender, and also stops the run, because nothing may ever read that sender's exception.
+"""
 
 import inspect
 import weakref
 from asyncio import CancelledError
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from time import monotonic
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from exactlog.core.group.share.dead_letter_format import is_redriven_for_another_group
 from exactlog.core.model.awaitables import DONE
@@ -48,28 +54,53 @@ class HandlerCaller:
         try:
             outcome = self._handle(records, seconds, db, after_each)
         finally:
-            self._job.call = None
+            self._job.running_calls.pop(id(records), None)
         if outcome.handled:
             crash_if_requested()
         return outcome
+
+    async def handle_async(self, record: object) -> CallResults:
+        """Handle one record in the current task. The handler must be async."""
+        job = self._job
+        if (headers := headers_of(record)) and self._is_for_another_group(record, headers):
+            return CallResults([(record, [])])
+        transaction = ProcessorTransaction()
+        outputs = transaction._outputs
+        reference = weakref.ref(transaction)
+        job.running_calls[id(record)] = (record, monotonic())
+        try:
+            result = cast("Awaitable[object]", job.handle(record, transaction))
+            del transaction  # from here on, only the user's code keeps it alive
+            with self._closing(result, reference):
+                await complete(result, reference, job)
+        except (Exception, CancelledError) as error:  # noqa: BLE001  the user's code
+            return CallResults([], error)
+        finally:
+            del job.running_calls[id(record)]
+        crash_if_requested()
+        return CallResults([(record, outputs)])
+
+    def _is_for_another_group(self, record: Any, headers: Any) -> bool:  # noqa: ANN401  a Message and its headers
+        return is_redriven_for_another_group(headers, group_id=self._job.group, topic=record.topic())
 
     def _handle(
         self, records: Sequence[Any], seconds: float, db: object, after_each: Callable[[list[Output]], None] | None
     ) -> CallResults:
         job = self._job
+        running_calls = job.running_calls
+        call_id = id(records)
         now = monotonic()
         deadline = now + seconds
         handled: list[Handled] = []
         size_bytes = 0
         transaction: ProcessorTransaction | None
         for record in records:
-            headers = headers_of(record)
-            if headers and is_redriven_for_another_group(headers, group_id=job.group, topic=record.topic()):
+            if (headers := headers_of(record)) and self._is_for_another_group(record, headers):
                 handled.append((record, []))
                 continue
             transaction = ProcessorTransaction(db)
             outputs = transaction._outputs
-            job.call = (record, now)
+            running_calls[call_id] = (record, now)
             try:
                 result = job.handle(record, transaction)
                 if result is None or result is DONE or not inspect.isawaitable(result):
@@ -78,12 +109,13 @@ class HandlerCaller:
                 else:
                     reference = weakref.ref(transaction)
                     transaction = None  # from here on, only the user's code keeps it alive
-                    self._finish(result, reference)
+                    with self._closing(result, reference):
+                        self._wait(complete(result, reference, job))
                     size_bytes += sum(len(output[1] or b"") for output in outputs)
                 if job.discards_output:
                     outputs.clear()
                 if after_each is not None:
-                    job.call = None  # a wait for the broker or the database is an outage
+                    del running_calls[call_id]  # a wait for the broker or the database is an outage
                     after_each(outputs)
             except (Exception, CancelledError) as error:  # noqa: BLE001  the user's code
                 if transaction is not None:
@@ -95,10 +127,12 @@ class HandlerCaller:
                 break
         return CallResults(handled)
 
-    def _finish(self, result: Awaitable[object], reference: Callable[[], ProcessorTransaction | None]) -> None:
+    @contextmanager
+    def _closing(self, result: object, reference: Callable[[], ProcessorTransaction | None]) -> Iterator[None]:
+        """Close the transaction after a block that awaits the handler's result."""
         late_sends: list[ConfigError] = []
         try:
-            self._wait(complete(result, reference, self._job))
+            yield
             late_sends = self.late_sends
         finally:
             if inspect.iscoroutine(result) and inspect.getcoroutinestate(result) == inspect.CORO_CREATED:

@@ -12,7 +12,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Produ
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.confluent_client import MASKS_OF_FATAL_ERRORS, reported_error
 from exactlog.eos.errors import FatalError, FencedError, RetriableError, code_of
-from exactlog.eos.processing.batch import Output
+from exactlog.eos.processing.batch import Output, output_bytes
 from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError
 from exactlog.eos.processing.settings import ProcessorJob, uses_classic_protocol
 
@@ -221,7 +221,7 @@ class ClientPair:
         the largest record, that record is the cause. This needs no permission to read the topic's settings.
         """
         settings = self._settings.producer
-        sizes = [_payload_bytes(output) for output in outputs if output[0] == topic]
+        sizes = [output_bytes(output) for output in outputs if output[0] == topic]
         limit = int(settings.get("batch.size", _BATCH_BYTES_DEFAULT))
         if len(sizes) <= 1 or limit <= max(*sizes, 1):
             return False
@@ -331,12 +331,6 @@ class _ProducerCallbacks:
         """Keep the first cause. A rejection also fails the other records, whose reports can arrive before its own."""
         if self.undelivered is None or self.undelivered[1].name().startswith(("_PURGE", "_STATE")):
             self.undelivered = (topic, error)
-
-
-def _payload_bytes(output: Output) -> int:
-    _, value, key, _, _, headers = output
-    parts = [value, key, *(part for header in headers or () for part in header)]
-    return sum(len(part) for part in parts if isinstance(part, bytes | str))
 
 
 def raise_if_permanent(error: KafkaError, doing: str) -> None:

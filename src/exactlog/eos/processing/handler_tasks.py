@@ -42,7 +42,7 @@ async def complete(result: Awaitable[object], transaction: Callable[[], object],
             try:
                 await _wait_for_senders(tasks, transaction, job)
             finally:
-                job.waits.end(_new_tasks)
+                job.waits.end(id(tasks))
 
 
 async def _wait_for_senders(
@@ -63,7 +63,7 @@ async def _wait_for_senders(
                 break
             if job.is_stopping:
                 raise asyncio.CancelledError  # leaves the record for the next run
-            job.waits.begin(_new_tasks, f"a task that holds the handler's transaction: {holders[0]!r}")
+            job.waits.begin(id(tasks), f"a task that holds the handler's transaction: {holders[0]!r}")
         if holders:
             await asyncio.wait(holders, timeout=1)
         else:

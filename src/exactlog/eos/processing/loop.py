@@ -6,20 +6,21 @@ transaction out, and a failed one has written nothing.
 librdkafka reports a rebalance through callbacks inside a poll. An assignment creates a partition's state, and four
 events end it:
 
-1. The partition is revoked.
+1. The partition is revoked. This member still owns it during the callback, so its handled records can commit.
 2. It is lost, because the group has expelled this member.
 3. With an eager strategy, another assignment arrives. librdkafka skips the revocation if a topic changes while
    `on_assign` runs, so the callbacks do not always alternate.
 4. The loop ends, and its clients are closed or replaced.
 
-Dropping the state loses nothing, because the next owner starts at the group's offset.
+Dropping the state loses nothing, because the next owner starts at the group's offset. In every case the loop first
+waits for the partition's running calls, so that a repeated call cannot overlap the first one.
 """
 
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from enum import Enum, auto
 from time import monotonic
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from confluent_kafka import OFFSET_END, TopicPartition
 
@@ -30,6 +31,7 @@ from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import partition_of
 from exactlog.eos.processing.clients import ClientPair
 from exactlog.eos.processing.committer import BatchCommitter
+from exactlog.eos.processing.concurrent_dispatch import ConcurrentDispatcher
 from exactlog.eos.processing.interruptions import DatabaseOutageError, RestartNeededError
 from exactlog.eos.processing.partition import PartitionState
 from exactlog.eos.processing.positions import StartPoint
@@ -66,7 +68,11 @@ class ProcessingLoop:
         self._sql = run.sql
         self._clients = clients
         self._assignment = Assignment(clients.consumer, run.job.waits, self._handle_event)
-        self._dispatcher = SerialDispatcher(run, self._assignment)
+        self._dispatcher = (
+            SerialDispatcher(run, self._assignment)
+            if run.pool is None
+            else ConcurrentDispatcher(run, self._assignment, run.pool)
+        )
         self._committer = BatchCommitter(run, clients, self._assignment)
         self._state = LoopState.JOINING
         self._began_at = monotonic()
@@ -76,28 +82,32 @@ class ProcessingLoop:
 
     def run(self) -> None:
         self._clients.consumer.subscribe(
-            list(self._job.topics), on_assign=self._on_assign, on_revoke=self._on_lost, on_lost=self._on_lost
+            list(self._job.topics), on_assign=self._on_assign, on_revoke=self._on_revoke, on_lost=self._on_lost
         )
         try:
             while not self._job.is_stopping and not self._has_finished_backlog():
                 self._step()
+            self._drain(list(self._assignment))
             if self._sql is not None and not self._job.waits.oldest():
                 with self._outlasting_database():
                     self._sql.progress.clean(is_forced=True)
         finally:
             self._state = LoopState.CLOSED
             self._positions.discard(self._assignment)
+            self._dispatcher.close()
 
     def _step(self) -> None:
         self._clients.serve_callbacks()
         self._dispatcher.poll()
         self._check_logs()
         try:
-            self._dispatcher.dispatch(is_after_abort=self._state is LoopState.ABORTED)
+            is_commit_due = self._dispatcher.dispatch(is_after_abort=self._state is LoopState.ABORTED)
         except RecordFailedError:
-            if self._committer.commit():
+            if self._drain(list(self._assignment)):
                 raise
             raise RestartNeededError("a transaction was aborted") from None
+        if not is_commit_due:
+            return
         if not self._committer.commit():
             self._state = LoopState.ABORTED
             self._run.back_off()
@@ -106,6 +116,21 @@ class ProcessingLoop:
             self._state = LoopState.PROCESSING
         self._catch_up()
         self._job.waits.log_recovery()
+
+    def _drain(self, partitions: Collection[PartitionState]) -> bool:
+        """Wait for the running calls of some partitions, and commit. Return False if the transaction was aborted.
+
+        It also commits while it waits, because a process that is slow to stop is often killed.
+        """
+        has_committed = True
+        while not self._dispatcher.wait_for_calls(partitions):
+            has_committed = has_committed and self._committer.commit()
+        return self._committer.commit()
+
+    def _restart(self, reason: str) -> NoReturn:
+        """Have the clients replaced, although they still work."""
+        self._drain(list(self._assignment))
+        raise RestartNeededError(reason)
 
     def _has_joined_without_partitions(self) -> bool:
         is_overdue = self._state is LoopState.JOINING and monotonic() >= self._began_at + _JOIN_S_MAX
@@ -144,6 +169,14 @@ class ProcessingLoop:
                 partition.unsaved = start.unsaved
         self._state = LoopState.PROCESSING
 
+    def _on_revoke(self, _consumer: object, revoked: Sequence[TopicPartition]) -> None:
+        if self._state is LoopState.CLOSED:
+            return
+        partitions = self._states_of(revoked)
+        if any(each.has_pending for each in partitions):
+            self._drain(partitions)
+        self._end(partitions)
+
     def _on_lost(self, _consumer: object, lost: Sequence[TopicPartition]) -> None:
         if self._state is not LoopState.CLOSED:
             self._end(self._states_of(lost))
@@ -153,6 +186,8 @@ class ProcessingLoop:
         return [each for each in self._assignment if each.key in keys]
 
     def _end(self, partitions: Collection[PartitionState]) -> None:
+        while not self._dispatcher.wait_for_calls(partitions):
+            self._clients.serve_callbacks()
         self._positions.discard(partitions)
         for partition in partitions:
             self._assignment.end(partition)
@@ -203,16 +238,14 @@ class ProcessingLoop:
             self._positions.check(assignment, {each.partition.key for each in assignment.ready()})
         self._was_idle = is_idle
         if (unstarted := self._unstarted()) and monotonic() >= self._start_retry_at and self._find_starts(unstarted):
-            raise RestartNeededError("a partition or the database is available again")
+            self._restart("a partition or the database is available again")
 
     def _catch_up(self) -> None:
         """Act on the events of the partitions whose earlier records are now all committed."""
         committed = [each for each in self._assignment if each.history is not None and not each.has_pending]
         if any(each.is_out_of_range for each in committed):
             self._positions.check_all(self._assignment)
-            raise RestartNeededError(
-                "an offset is out of range"
-            )  # the next assignment decides whether records are lost
+            self._restart("an offset is out of range")  # the next assignment decides whether records were lost
         if monotonic() >= self._database_retry_at:
             with self._outlasting_database():
                 self._positions.reach_ends(committed)

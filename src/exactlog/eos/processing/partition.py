@@ -20,6 +20,7 @@ from msgspec import Struct
 from exactlog.core.log.positions import PartitionHistory, ReadPosition
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.batch import Output
+from exactlog.eos.processing.call_order import CallOrder
 
 
 class PendingRecord(Struct, eq=False):
@@ -62,6 +63,8 @@ class PartitionState:
         is_out_of_range: whether the log no longer has the consumer's position.
         is_held: whether none of its records may be handled now.
         is_paused: whether the consumer has stopped fetching it.
+        calls: with concurrent calls, the order in which the unhandled records may start.
+        last_turn: with concurrent calls, when it last started one, as a number that grows.
     """
 
     key: PartitionKey
@@ -74,6 +77,8 @@ class PartitionState:
     is_out_of_range: bool = False
     is_held: bool = False
     is_paused: bool = False
+    calls: CallOrder[PendingRecord] = field(default_factory=CallOrder)
+    last_turn: int = 0
 
     @property
     def has_pending(self) -> bool:

@@ -4,9 +4,9 @@ import asyncio
 import logging
 import os
 import threading
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from contextvars import copy_context
 from functools import partial
 from importlib import import_module
@@ -18,11 +18,11 @@ from exactlog.core.model.flags import check_flags
 from exactlog.eos.blocks import uninterrupted
 from exactlog.eos.processing import arguments
 from exactlog.eos.processing.batch import ProcessorTransaction
+from exactlog.eos.processing.event_loops import SubmitCoroutine, own_event_loop
 from exactlog.eos.processing.failures import describe
 from exactlog.eos.processing.settings import (
     NAME,
     ProcessorJob,
-    RunCoroutine,
     client_settings,
     selects,
     transactional_id,
@@ -65,6 +65,9 @@ class Processor:
             `transaction.db` take effect exactly once, like its output.
         connect_timeout_s: how long a run waits for its first connection to a broker. With None, it waits for as long
             as it takes, as it does in every later outage.
+        concurrency: the most calls of the handler that run at the same time: tasks if it is async, and otherwise
+            threads. The calls of one key keep their order, and so does each partition's output. It must be 1 with a
+            database.
 
     Raises:
         ConfigError: an argument is invalid, or a setting could lose or duplicate records.
@@ -84,6 +87,7 @@ class Processor:
         wait_on: type[BaseException] | Iterable[type[BaseException]] = (),
         database: "str | Engine | AsyncEngine | None" = None,
         connect_timeout_s: float | None = 30.0,
+        concurrency: int = 1,
     ) -> None:
         with naming_missing_extra():
             _, librdkafka = import_module("confluent_kafka").libversion()
@@ -104,6 +108,7 @@ class Processor:
                 f"the dead-letter topic {dead_letter_topic} is also an input, so a failure would never end"
             )
         arguments.check_handler(handle)
+        arguments.check_concurrency(concurrency, has_database=database is not None)
         arguments.check_connect_timeout(connect_timeout_s)
         if database is not None:
             arguments.check_database(database, handle)
@@ -121,6 +126,7 @@ class Processor:
             batch_records_max=batch_records_max,
             wait_on=arguments.exception_types(wait_on),
             database=database,
+            concurrency=concurrency,
             connect_timeout_s=connect_timeout_s,
             waits=WaitReasons(group),
         )
@@ -146,22 +152,11 @@ class Processor:
             RetriableError: the broker could not be reached within `connect_timeout_s`.
         """
         check_flags(follow=follow, accept_loss=accept_loss, refill=refill)
-        runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
-
-        def wait(work: Coroutine[Any, Any, object]) -> object:
-            if _has_running_loop():
-                work.close()
-                raise _BlockedLoop
-            return runner.get_loop().run_until_complete(work)
-
-        with self._one_run(accept_loss=accept_loss, refill=refill, is_guest=False), closing(runner):
-            try:
-                self._run(wait, follow=follow)
-            except _BlockedLoop:
-                raise ConfigError(
-                    "run() cannot call an async handler while it blocks an event loop",
-                    hint="Use `await processor.run_async()`.",
-                ) from None
+        with (
+            self._one_run(accept_loss=accept_loss, refill=refill, is_guest=False),
+            own_event_loop(is_concurrent=self._job.concurrency > 1) as submit,
+        ):
+            self._run(submit, follow=follow)
 
     async def run_async(self, *, follow: bool = True, accept_loss: bool = False, refill: bool = False) -> None:
         """Like `run`, but in a thread, with an async handler on the caller's event loop. Cancelling acts as `stop`.
@@ -170,15 +165,12 @@ class Processor:
         """
         check_flags(follow=follow, accept_loss=accept_loss, refill=refill)
         loop = asyncio.get_running_loop()
-
-        def wait(work: Coroutine[Any, Any, object]) -> object:
-            return asyncio.run_coroutine_threadsafe(work, loop).result()
-
+        submit = partial(asyncio.run_coroutine_threadsafe, loop=loop)
         with (
             self._one_run(accept_loss=accept_loss, refill=refill, is_guest=True),
             ThreadPoolExecutor(1, "exactlog-processor") as thread,
         ):
-            run = partial(self._run, wait, follow=follow)
+            run = partial(self._run, submit, follow=follow)
             running = loop.run_in_executor(thread, copy_context().run, run)
             await uninterrupted(running, on_cancel=self.stop)
 
@@ -193,8 +185,8 @@ class Processor:
         job = self._job
         waiting_for = job.waits.oldest()
         is_stuck = False
-        if (call := job.call) is not None:
-            record, began = call
+        if calls := job.running_calls.copy():
+            record, began = min(calls.values(), key=lambda call: call[1])
             age_s = monotonic() - began
             is_stuck = age_s * 1000 > int(job.settings.consumer.get("max.poll.interval.ms", _POLL_INTERVAL_MS_DEFAULT))
             if is_stuck or age_s > _SLOW_CALL_S:
@@ -204,16 +196,16 @@ class Processor:
             is_running=self._running.locked(), waiting_for=waiting_for, error=self._error, is_stuck=is_stuck
         )
 
-    def _run(self, wait: RunCoroutine, *, follow: bool) -> None:
+    def _run(self, submit: SubmitCoroutine, *, follow: bool) -> None:
         from exactlog.eos.processing.run import run  # noqa: PLC0415  imports confluent-kafka
 
-        run(self._job, wait, follow=follow)
+        run(self._job, submit, follow=follow)
 
     def _separate_from_parent(self) -> None:
         """Replace the state that a forked child must not share with its parent and its siblings."""
         job = self._job
         self._running = threading.Lock()
-        job.call = None
+        job.running_calls.clear()
         job.waits.clear()
         if not job.is_named:
             job.settings.producer["transactional.id"] = transactional_id(job.group, None)
@@ -255,15 +247,3 @@ class Processor:
             job.waits.clear()
             job.is_stopping = False
             self._running.release()
-
-
-class _BlockedLoop(BaseException):
-    """Ends a run. It is not an `Exception`, because the loop would take that for the failure of a record."""
-
-
-def _has_running_loop() -> bool:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True

@@ -1,25 +1,27 @@
 """One run of a processor. It replaces the clients and their loop after every error with an unknown outcome."""
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Coroutine, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from time import monotonic
-from typing import Final
+from typing import Any, Final
 
 from confluent_kafka import KafkaError
 
 from exactlog.eos.errors import FencedError
 from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.backlog import InitialBacklog
+from exactlog.eos.processing.call_pool import CallPool
 from exactlog.eos.processing.calls import HandlerCaller
 from exactlog.eos.processing.clients import ClientPair, raise_if_permanent
+from exactlog.eos.processing.event_loops import SubmitCoroutine
 from exactlog.eos.processing.histories import HistoryFetcher
 from exactlog.eos.processing.interruptions import RestartNeededError
 from exactlog.eos.processing.loop import ProcessingLoop
 from exactlog.eos.processing.positions import PositionTracker
 from exactlog.eos.processing.refill import DatabaseRefill
 from exactlog.eos.processing.run_state import RunState
-from exactlog.eos.processing.settings import ProcessorJob, RunCoroutine
+from exactlog.eos.processing.settings import ProcessorJob
 
 _logger = logging.getLogger("exactlog.eos")
 
@@ -27,13 +29,19 @@ _RECLAIM_S: Final = 30.0
 """A predecessor that waited for the same outage reconnects within this time, and thereby fences the successor."""
 
 
-def run(job: ProcessorJob, wait: RunCoroutine, *, follow: bool) -> None:
+def run(job: ProcessorJob, submit: SubmitCoroutine, *, follow: bool) -> None:
+    def wait(work: Coroutine[Any, Any, object]) -> object:
+        return submit(work).result()
+
     with ExitStack() as stack:
         admin = stack.enter_context(closing(TopicAdmin(job.settings.admin)))
         histories = stack.enter_context(closing(HistoryFetcher(job, admin)))
         refill = None
         if job.database is None:
-            state = RunState(job, PositionTracker(job, admin, histories, None), HandlerCaller(job, wait))
+            caller = HandlerCaller(job, wait)
+            state = RunState(job, PositionTracker(job, admin, histories, None), caller)
+            if job.concurrency > 1:
+                state.pool = stack.enter_context(closing(CallPool(caller, job.handle, submit)))
         else:
             from exactlog.eos.processing.sql_calls import SqlHandlerCaller  # noqa: PLC0415  imports the database drivers
 

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from exactlog.eos.blocks import retry_pause_s
 from exactlog.eos.processing.backlog import InitialBacklog
+from exactlog.eos.processing.call_pool import CallPool
 from exactlog.eos.processing.calls import HandlerCaller
 from exactlog.eos.processing.positions import PositionTracker
 from exactlog.eos.processing.settings import ProcessorJob
@@ -21,6 +22,7 @@ class RunState:
     positions: PositionTracker
     calls: "HandlerCaller | SqlHandlerCaller"
     sql: "SqlHandlerCaller | None" = None
+    pool: CallPool | None = None
     backlog: InitialBacklog | None = None
     failures: int = 0
     poll_overruns: int = 0

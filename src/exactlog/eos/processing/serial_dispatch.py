@@ -22,8 +22,8 @@ class SerialDispatcher:
     def poll(self) -> None:
         inbox.poll_batch(self._assignment, self._job.batch_records_max)
 
-    def dispatch(self, *, is_after_abort: bool) -> None:
-        """Handle ready records until the batch is full or old. Raises `RecordFailedError`."""
+    def dispatch(self, *, is_after_abort: bool) -> bool:
+        """Handle records until the batch is full or old, so a commit is always due. Raises `RecordFailedError`."""
         assignment = self._assignment
         deadline = 0.0 if is_after_abort else monotonic() + BATCH_DURATION_S_MAX
         try:
@@ -35,11 +35,19 @@ class SerialDispatcher:
                 if error is not None:
                     self._handle_failure(ready[len(handled)], error)
                 if error is None or monotonic() >= deadline:
-                    return
+                    break
         except DatabaseOutageError as outage:
             for partition in assignment:
                 if partition.unhandled and not partition.is_held:
                     inbox.hold_for_retry(assignment, partition.unhandled[0], str(outage))
+        return True
+
+    def wait_for_calls(self, _partitions: object) -> bool:
+        """Return True, because no call runs outside `dispatch`."""
+        return True
+
+    def close(self) -> None:
+        pass
 
     def _handle_failure(self, pending: PendingRecord, error: BaseException) -> None:
         if retry_later(self._job, self._assignment, pending, error):

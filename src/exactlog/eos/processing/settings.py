@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from time import sleep
 from typing import Any, Final, NamedTuple, TypeAlias
 from uuid import uuid4
@@ -75,13 +75,15 @@ class ProcessorJob:
     batch_records_max: int
     wait_on: tuple[type[BaseException], ...]
     database: object
+    concurrency: int
     connect_timeout_s: float | None
     waits: WaitReasons
     accepts_loss: bool = False
     may_refill: bool = False
     discards_output: bool = False
     is_stopping: bool = False
-    call: tuple[Any, float] | None = None  # the record that is being handled, and the time at which that began
+    running_calls: dict[object, tuple[Any, float]] = field(default_factory=dict)
+    """The record of each running call, and the time at which it began. A reader in another thread copies it first."""
 
     def pause(self, seconds: float) -> None:
         """Sleep, but only until a stop."""

@@ -21,7 +21,7 @@ class ProcessorStatus:
         waiting_for: describes the outage, the retry or the handler call of over five seconds that delays it,
             or is None.
         error: the exception that ended the last run, or None.
-        is_stuck: whether the current call of the handler has outlasted `max.poll.interval.ms`.
+        is_stuck: whether the oldest running call of the handler has outlasted `max.poll.interval.ms`.
     """
 
     is_running: bool
