@@ -7,6 +7,7 @@ strategy, it then calls `on_assign` again without a revocation. A delayed ListOf
 import pytest
 
 from exactlog.eos import FatalError
+from exactlog.eos.processing import admin
 from tests.conformance.eos import processors, test_processor_database
 from tests.conformance.eos.processors import ORDERS, HeldHandler, add_partition, final_invoices
 from tests.support.waiting import TIMEOUT_S, wait_until
@@ -67,3 +68,16 @@ def test_added_partition_is_read_without_a_wait_or_a_restart(broker, start, capl
     assert final_invoices(broker) == [*ORDERS, b"5"]
     assert "orders-1" not in caplog.text
     assert "restarts" not in caplog.text
+
+
+def test_coordinator_that_is_found_late_does_not_abort_the_process(broker, start, books, caplog, monkeypatch):
+    monkeypatch.setattr(admin, "TIMEOUT_S", 0.5)
+
+    with hold(broker, "SyncGroup") as joining:
+        start(books.bill, database=books.url)
+        joining.wait_for_hits(timeout_s=TIMEOUT_S)
+        lookups = hold(broker, "FindCoordinator")
+    wait_until(lambda: "restarts" in caplog.text)
+    lookups.remove()
+
+    assert final_invoices(broker) == ORDERS

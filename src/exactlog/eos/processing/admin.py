@@ -3,6 +3,8 @@
 import logging
 from collections.abc import Collection, Mapping
 from concurrent.futures import Future, wait
+from math import inf
+from time import monotonic
 from typing import Any, Final
 from uuid import UUID
 
@@ -13,6 +15,7 @@ from confluent_kafka.cimpl import NewTopic
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.protocol.messages.list_offsets import DELETED_RECORDS_END
 from exactlog.eos.consumer_state import PartitionKey
+from exactlog.eos.processing.interruptions import RestartNeededError
 from exactlog.eos.processing.settings import RECORD_BYTES_MAX
 
 # ruff: noqa: ANN401  the client's results are not typed
@@ -21,6 +24,7 @@ _logger = logging.getLogger("exactlog.eos")
 
 TIMEOUT_S: Final = 5.0
 _CREATE_TIMEOUT_S: Final = 30.0
+_TIMEOUT_S_MAX: Final = 3600.0
 _KEEP_EVERYTHING: Final = {"retention.ms": "-1", "retention.bytes": "-1", "cleanup.policy": "delete"}
 _REJECTED_SETTING: Final = frozenset({"INVALID_CONFIG", "INVALID_REQUEST", "POLICY_VIOLATION"})
 
@@ -72,10 +76,18 @@ class TopicAdmin:
         return self._result(requests[topic])
 
     def group_offsets(self, group: str) -> list[TopicPartition]:
-        """Return all of a group's committed offsets, without waiting for open transactions."""
+        """Return all of a group's committed offsets, without waiting for open transactions.
+
+        librdkafka aborts the process if it finds the coordinator after this request has timed out. So the request gets
+        the longest timeout, and a slow one is ended by closing the client.
+        """
         wanted = [ConsumerGroupTopicPartitions(group)]
-        requests = self._connected().list_consumer_group_offsets(wanted, request_timeout=TIMEOUT_S)
-        offsets: list[TopicPartition] = self._result(requests[group]).topic_partitions or []
+        request = self._connected().list_consumer_group_offsets(wanted, request_timeout=_TIMEOUT_S_MAX)[group]
+        try:
+            offsets: list[TopicPartition] = self._result(request, TIMEOUT_S).topic_partitions or []
+        except TimeoutError:
+            self.close()
+            raise RestartNeededError(f"the group's coordinator did not respond within {TIMEOUT_S:g} s") from None
         for each in offsets:
             if each.error is not None:
                 raise KafkaException(each.error)
@@ -130,11 +142,12 @@ class TopicAdmin:
             self._client = AdminClient(dict(self._settings))
         return self._client
 
-    def _result(self, request: Future[Any]) -> Any:
+    def _result(self, request: Future[Any], timeout_s: float = inf) -> Any:
+        deadline = monotonic() + timeout_s
         while True:
             self._client.poll(0)  # serves the callbacks for logs and tokens
-            if wait([request], 0.1).done:
-                return request.result()
+            if wait([request], 0.1).done or monotonic() >= deadline:
+                return request.result(0)
 
 
 def _uuid(topic_id: Any) -> str | None:
