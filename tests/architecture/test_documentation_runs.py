@@ -1,6 +1,7 @@
 """Run the examples in the documentation and compare their output with the page."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -57,7 +58,8 @@ def run_script(script: str, folder: Path, timeout_s: float = PAGE_SECONDS) -> st
     watchdog = threading.Timer(timeout_s, os.killpg, (shell.pid, signal.SIGKILL))
     watchdog.start()
     try:
-        return read_to_end(ours).decode().replace("\r\n", "\n")
+        output = read_to_end(ours).decode().replace("\r\n", "\n")
+        return re.sub(r"\r.*\r", "", output)  # a slow command draws a progress line, and erases it
     finally:
         shell.wait()
         watchdog.cancel()
@@ -117,6 +119,10 @@ def test_output_that_differs_from_the_page_is_noticed(tmp_path: Path) -> None:
         True,
         False,
     ]
+
+
+def test_erased_progress_line_is_not_output(tmp_path: Path) -> None:
+    assert run_script(r"printf 'a\n\r1/s\r   \rb\n'", tmp_path) == "a\nb\n"
 
 
 def test_failing_command_stops_the_script(tmp_path: Path) -> None:
