@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from demo.served_broker import ServedBroker
-from tests.architecture.snippets import blocks
+from exactlog.testing import Broker
+from tests.architecture.snippets import USUAL_PORT, blocks
 from tests.architecture.tree import PROJECT, project_files
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -82,11 +83,14 @@ def test_installed_package_runs_a_transaction_through_a_restart_and_the_readme(t
     assert scanner == ("ok" if has_compiler else "warn")
 
     run(*pip, "install", "confluent-kafka", cwd=tmp_path)
-    (example,) = (block.text for block in blocks((PROJECT / "README.md").read_text()) if block.language == "python")
-    for _ in range(2):
-        done = subprocess.run([python, "-c", example], cwd=tmp_path, capture_output=True, text=True, check=False)
-        assert (done.returncode, done.stderr) == (0, "")
-        assert done.stdout == "[b'invoice for tea', b'invoice for cake']\n[]\n"
+    (example,) = (block.text for block in blocks((PROJECT / "README.md").read_text()) if block.file_name)
+    with Broker() as broker:
+        broker.produce("orders", '{"item": "tea", "count": 2, "price": 300}')
+        command = [python, "-c", example.replace(USUAL_PORT, str(broker.port))]
+        for _ in range(2):
+            done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+            assert (done.returncode, done.stderr) == (0, "")
+            assert [invoice.value for invoice in broker.records("invoices")] == [b'{"item": "tea", "cents": 600}']
 
 
 def test_required_compilation_fails_without_a_compiler(tmp_path, clone):
