@@ -26,6 +26,7 @@ from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.schemas.framing import id_prefix
 from exactlog.pipeline.connection import Connection
 from exactlog.testing import Broker
+from tests.architecture.snippets import missing_outputs
 from tests.peers.gate import skip_without_peer
 from tests.peers.spark_jars import spark_avro_jar
 from tests.pipeline.test_spark_page import pieces, program
@@ -280,13 +281,14 @@ def test_rows_of_every_type_come_back_from_the_sink(spark, broker, topic):
     assert (back.schema, back.sort("f").collect()) == (rows.schema, rows.sort("f").collect())
 
 
-def test_documented_examples_run(spark, tmp_path, monkeypatch):
+def test_documented_examples_run(spark, tmp_path, monkeypatch, capfd):
     monkeypatch.chdir(tmp_path)
     with Broker(registry=True) as broker:
         monkeypatch.setenv("EXACTLOG_BOOTSTRAP", broker.bootstrap_servers)
         text = program(pieces("avro-and-protobuf.md")).replace("127.0.0.1:9092", broker.bootstrap_servers)
         (tmp_path / "page.py").write_text(text.replace("http://127.0.0.1:8080", broker.registry_url))
         names = runpy.run_path("page.py")
+        assert missing_outputs(pieces("avro-and-protobuf.md"), capfd.readouterr().out) == []
         with names["registry"], names["producer"]:
             pass  # This closes their connections.
         assert typed(spark, broker, "totals").agg(sf.sum("total")).first()[0] == Decimal("12.50")

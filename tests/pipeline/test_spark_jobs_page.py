@@ -3,7 +3,7 @@
 import pytest
 
 from exactlog.testing import Broker
-from tests.architecture.snippets import blocks
+from tests.architecture.snippets import blocks, missing_outputs
 from tests.peers.gate import skip_without_peer
 from tests.peers.toolchain import PROJECT, require_tools
 from tests.pipeline.test_spark_page import HERE, run_page
@@ -21,6 +21,7 @@ def test_documented_examples_run(tmp_path):
 
     assert done.returncode == 0, done.stderr
     assert len(page) >= 3
+    assert missing_outputs(page, done.stdout) == []
     assert "\tat " not in done.stdout + done.stderr
     assert "batch 1: 1 rows" in done.stderr
     assert '"lag":0' in done.stdout
