@@ -60,13 +60,22 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        workload: [commands, feeds, feeds --real-time, wal]
+        workload: [commands, feeds, feeds --real-time, wal, processor]
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
         with:
           python-version: "3.11"
+      - if: matrix.workload == 'processor'
+        uses: mamba-org/setup-micromamba@v3
       - run: make simulate ARGS='${{ matrix.workload }} --minutes 20 --keep-going' PYTHON=python3.11
+      # These seeds run in real time, so a replay may not fail again.
+      - if: failure() && matrix.workload == 'processor'
+        uses: actions/upload-artifact@v7
+        with:
+          name: processor-search
+          path: .cache/processor-search/
+          include-hidden-files: true
 
   test-full:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
