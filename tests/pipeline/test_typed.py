@@ -1,8 +1,10 @@
 """Typed reads, writes, queries and exports in a real session."""
 
 import json
+import re
 from datetime import UTC, date, datetime
 from decimal import Decimal
+from functools import partial
 
 import pytest
 from confluent_kafka import Producer, TopicPartition
@@ -16,6 +18,8 @@ from exactlog.pipeline.read import inference
 from exactlog.pipeline.read.lost_records import LostRange
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
 from exactlog.testing import Broker
+from tests.support.export_targets import Delta
+from tests.support.waiting import wait_until
 from tests.support.written_topics import committed_in
 
 pytestmark = pytest.mark.peer
@@ -236,3 +240,37 @@ def test_timestamp_column_lets_a_read_select_by_event_time(spark, broker, caplog
     read = spark.read.format("exactlog").options(bootstrap=broker.bootstrap_servers, **period).load()
     assert sorted(row.id for row in read.collect()) == [1, 3]
     assert "5 row(s) written to topic orders" in caplog.text
+
+
+def test_hint_about_two_spellings_keeps_both_values_in_the_same_table(spark, broker, tmp_path):
+    export = partial(export_delta, spark, bootstrap=broker.bootstrap_servers, target=tmp_path)
+    produce(broker, {"net total": 10})
+    export(flatten=True)
+    produce(broker, {"Net Total": 20}, {"net total": 30})
+    with pytest.raises(ValueSchemaError) as raised:
+        export(flatten=True)
+    both = ", ".join(re.findall(r"get_json_object\(.*?'\)", raised.value.hint))
+
+    export(transform=f"SELECT bigint(coalesce({both})) AS `net total`, date(timestamp) AS record_date FROM records")
+
+    assert sorted(Delta(tmp_path).rows()["net total"].to_pylist()) == [10, 20, 30]
+
+
+def test_read_stream_and_transformed_export_each_warn_once_of_another_spelling(spark, broker, tmp_path, caplog):
+    def warnings():
+        return caplog.text.count("'Total' instead of 'total'")
+
+    source = {"bootstrap": broker.bootstrap_servers, "valueSchema": "total INT", "minPartitions": 2}
+    for total in (10, 20):
+        produce(broker, {"Total": total})
+
+    rows = spark.read.format("exactlog").options(**source).load()
+    assert [row.total for row in rows.collect()] == [None, None]
+    wait_until(warnings)
+    stream = spark.readStream.format("exactlog").options(**source, maxOffsetsPerTrigger=1).load()
+    stream.writeStream.format("noop").trigger(availableNow=True).start().awaitTermination()
+    wait_until(lambda: warnings() > 1)
+    query = "SELECT value.total FROM records"
+    export_delta(spark, bootstrap=broker.bootstrap_servers, target=tmp_path, schema="total INT", transform=query)
+
+    assert warnings() == 3

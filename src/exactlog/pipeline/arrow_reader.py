@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Iterator, Sequence
 from datetime import date
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Unpack
 
@@ -108,7 +109,9 @@ def read_arrow(
                 raise
             hint = f"They have {', '.join(COLUMN_NAMES)}. For the fields of the values, pass schema."
             raise InvalidOptionError(f"the rows have no column {fields[0]}: {error}", hint=hint) from error
-        layout = RowLayout(available, options, plan=plan, is_nested=not flatten, selected=columns)
+        layout = RowLayout(
+            available, options, plan=plan, is_nested=not flatten, selected=columns, warn_once=cache(_log.warning)
+        )
         scan = BatchScan(layout, options, warn=_log.warning)
         tasks = scan.plan()
 

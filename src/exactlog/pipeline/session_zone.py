@@ -4,13 +4,11 @@ Spark's own `from_json` and casts use the session's zone, so a ported job would 
 """
 
 import re
-import sys
 import time
 from collections.abc import Sequence
-from functools import lru_cache
 from typing import Final
 
-from exactlog.pipeline.worker_warnings import warn_from_worker
+from exactlog.pipeline.worker_warnings import current_task, warn_once_from_worker
 
 SESSION_ZONE: Final = "spark.sql.session.timeZone"
 
@@ -44,17 +42,10 @@ def warn_of_zoneless_options(names: Sequence[str]) -> None:
 
 
 def _warn_in_task(options: Sequence[str]) -> None:
-    pyspark = sys.modules.get("pyspark")  # A read without Spark must not import it.
-    task = None if pyspark is None else pyspark.TaskContext.get()
+    task = current_task()
     if task is None:
         return
     # Spark passes only the settings that were set. The default is the zone of the machine.
     zone = task.getLocalProperty(SESSION_ZONE) or time.tzname[time.daylight]
-    query = task.getLocalProperty("sql.streaming.queryId") or task.getLocalProperty("spark.sql.execution.id")
     if warning := zone_warning(zone, options):
-        _warn_once(warning, query)
-
-
-@lru_cache(maxsize=64)
-def _warn_once(warning: str, _query: str | None) -> None:
-    warn_from_worker(warning)
+        warn_once_from_worker(warning)

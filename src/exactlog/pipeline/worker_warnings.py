@@ -8,11 +8,17 @@ import logging
 import os
 import sys
 import threading
-from typing import Final
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from pyspark import TaskContext
 
 _log = logging.getLogger("exactlog.pipeline")
 
 _PREFIX: Final = "exactlog warning: "
+_SCOPE: Final = " -- once for query "
+_REMEMBERED_MAX: Final = 256
 _LINES_KEPT: Final = 200
 _DRAIN_TIMEOUT_S: Final = 5.0
 
@@ -21,6 +27,28 @@ def warn_from_worker(message: str) -> None:
     """Emit a one-line warning from a Python process that Spark started."""
     sys.stderr.write(f"{_PREFIX}{message}\n")
     sys.stderr.flush()
+
+
+def warn_once_from_worker(message: str, *, frame_id: str | None = None) -> None:
+    """Emit a warning that every task of a query may repeat. With `frame_id`, all queries of a DataFrame count as one.
+
+    Each worker process writes it once, with the query's id, and `JvmOutput` logs the first of those lines.
+    """
+    query = frame_id
+    if query is None and (task := current_task()) is not None:
+        query = task.getLocalProperty("sql.streaming.queryId") or task.getLocalProperty("spark.sql.execution.id")
+    _write_once(f"{message}{_SCOPE}{query}")
+
+
+def current_task() -> "TaskContext | None":
+    """Return the Spark task that this process is running, if there is one."""
+    pyspark = sys.modules.get("pyspark")  # A read without Spark must not import it.
+    return None if pyspark is None else pyspark.TaskContext.get()
+
+
+@lru_cache(maxsize=_REMEMBERED_MAX)
+def _write_once(line: str) -> None:
+    warn_from_worker(line)
 
 
 class JvmOutput:
@@ -46,9 +74,16 @@ class JvmOutput:
         return "".join(self._lines)
 
     def _read(self, descriptor: int) -> None:
+        @lru_cache(maxsize=_REMEMBERED_MAX)
+        def log_once(text: str) -> None:
+            _log.warning("%s", text.rpartition(_SCOPE)[0])
+
         with open(descriptor, errors="replace") as pipe:
             for line in pipe:
-                if _PREFIX in line:
-                    _log.warning("%s", line.partition(_PREFIX)[2].rstrip())
+                warning = line.partition(_PREFIX)[2].rstrip()
+                if _SCOPE in warning:
+                    log_once(warning)
+                elif warning:
+                    _log.warning("%s", warning)
                 elif len(self._lines) < _LINES_KEPT:
                     self._lines.append(line)

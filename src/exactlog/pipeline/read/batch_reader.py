@@ -4,6 +4,7 @@ Planning runs in a Python process on the driver, and `read` runs in the workers.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from pyspark.sql.datasource import DataSourceReader, InputPartition
@@ -17,7 +18,7 @@ from exactlog.pipeline.read.static_side import StaticSide, TaskRange, task_range
 from exactlog.pipeline.schema import arrow_schema
 from exactlog.pipeline.session_zone import warn_of_zoneless_options
 from exactlog.pipeline.tasks import freeze_modules
-from exactlog.pipeline.worker_warnings import warn_from_worker
+from exactlog.pipeline.worker_warnings import warn_from_worker, warn_once_from_worker
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -58,7 +59,9 @@ class BatchReader(DataSourceReader):
     ) -> None:
         with preserve_hints():
             parsed = parse_read_options(options)
-            self._scan = BatchScan(RowLayout(arrow_schema(schema), parsed, plan=plan), parsed, frame_id=frame_id)
+            warn_once = partial(warn_once_from_worker, frame_id=frame_id)
+            layout = RowLayout(arrow_schema(schema), parsed, plan=plan, warn_once=warn_once)
+            self._scan = BatchScan(layout, parsed, frame_id=frame_id)
         self._frame_id = frame_id
         self._is_fixed = parsed.names_end_or_version or self._scan.options.reads_backup
         self._follows = is_table or parsed.has_kafka_columns

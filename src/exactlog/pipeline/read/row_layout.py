@@ -26,6 +26,7 @@ from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.schema import CODEC, COLUMNS, KAFKA_COLUMNS, Column, ddl_of
 from exactlog.pipeline.typed.ddl import ddl_type, parse_type, type_name
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
+from exactlog.pipeline.typed.spellings import OtherSpellings, spellings_warning
 from exactlog.pipeline.typed.value_conventions import REGISTRY_OPTION
 from exactlog.pipeline.typed.value_schema import (
     CORRUPT,
@@ -41,7 +42,7 @@ from exactlog.pipeline.typed.value_schema import (
     quote,
     split_fields,
 )
-from exactlog.pipeline.worker_warnings import warn_from_worker
+from exactlog.pipeline.worker_warnings import warn_from_worker, warn_once_from_worker
 
 if TYPE_CHECKING:
     from exactlog.pipeline.typed.records import RecordDecoder
@@ -91,6 +92,7 @@ class RowLayout:
         is_stream: whether a field that the registry's schemas have gained is an error.
         is_nested: whether to return the fields in the struct `value`. The log's columns then keep their names.
         selected: the columns to return, by their names in the result. None returns all.
+        warn_once: receives a warning that every task may repeat.
 
     Raises:
         InvalidSchemaError, ValueSchemaError: the schema does not match the options.
@@ -106,7 +108,9 @@ class RowLayout:
         is_stream: bool = False,
         is_nested: bool = False,
         selected: Sequence[str] | None = None,
+        warn_once: Callable[[str], None] = warn_once_from_worker,
     ) -> None:
+        self._warn_once = warn_once
         self._flat_schema = schema
         self._options = options
         has_no_sample = plan is not None and is_inferred(options.value_schema) and CORRUPT not in schema.names
@@ -190,7 +194,8 @@ class RowLayout:
             select: filters the log's rows before their values are decoded.
         """
         guarded = GuardedSource(source, fail_on_data_loss=self._options.fail_on_data_loss)
-        decoder = self._decoder() if self._value_type.names else None
+        spellings: OtherSpellings = {}
+        decoder = self._decoder(spellings) if self._value_type.names else None
         keys = self._key_decoder()
         corrupt_count, example = 0, ""
         where = _named(pieces)
@@ -201,7 +206,10 @@ class RowLayout:
             if keys is not None:
                 read["key"], read[CORRUPT_KEY] = keys.decode(read["key"], read["headers"])
             if decoder is not None:
+                reported = len(spellings)
                 typed = decoder.decode(read["value"], read.get("headers"))
+                if new := list(spellings.items())[reported:]:  # Not after the loop, which a LIMIT never finishes.
+                    self._warn_once(f"in {_topics(pieces)}, {spellings_warning(new)}")
                 columns = dict(zip(self._value_type.names, typed.columns, strict=True))
                 read |= {CORRUPT: typed.corrupt, DELETED: typed.is_deleted}
                 if self._options.warns_on_corrupt and (count := len(typed.corrupt) - typed.corrupt.null_count):
@@ -227,7 +235,7 @@ class RowLayout:
         arrays = [columns[f.name] if f.name in columns else pa.nulls(row_count, f.type) for f in self.schema]
         return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
 
-    def _decoder(self) -> "RecordDecoder":
+    def _decoder(self, spellings: OtherSpellings | None = None) -> "RecordDecoder":
         from exactlog.pipeline.typed.records import RecordDecoder  # noqa: PLC0415  only typed reads need it
 
         options = self._options
@@ -235,7 +243,12 @@ class RowLayout:
         derived = is_derived(options.value_schema)
         marks = derived and not self._is_projection
         return RecordDecoder(
-            self._value_type, options.value_format, is_inferred=derived, marks_unknown=marks, registry=plan
+            self._value_type,
+            options.value_format,
+            is_inferred=derived,
+            marks_unknown=marks,
+            registry=plan,
+            spellings=spellings,
         )
 
     def _key_decoder(self) -> "KeyDecoder | None":

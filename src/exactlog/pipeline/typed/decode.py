@@ -21,6 +21,7 @@ from exactlog.pipeline.typed.json_objects import (
     Json,
     Number,
     by_halves,
+    has_data,
     leaves,
     load_object,
     parse_objects,
@@ -30,6 +31,8 @@ from exactlog.pipeline.typed.json_objects import (
     select_objects,
 )
 from exactlog.pipeline.typed.shapes import is_column_name
+from exactlog.pipeline.typed.spelling_search import SpellingSearch
+from exactlog.pipeline.typed.spellings import OtherSpellings
 from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
 from exactlog.pipeline.typed.value_schema import CORRUPT
 
@@ -56,6 +59,7 @@ class ValueDecoder:
     Args:
         is_exact: see `CellRules`.
         marks_unknown: whether a value is corrupt if it has data in a field that the schema lacks.
+        spellings: receives the dropped fields that have a column's name in another case.
     """
 
     def __init__(
@@ -65,6 +69,7 @@ class ValueDecoder:
         *,
         is_exact: bool = False,
         marks_unknown: bool = False,
+        spellings: OtherSpellings | None = None,
     ) -> None:
         self._schema = schema
         self._marks_unknown, self._row_type = marks_unknown, pa.struct(schema)
@@ -73,9 +78,17 @@ class ValueDecoder:
         self._nulls = pa.array(value_format.nulls, pa.string())
         self._has_map = any(map(pa.types.is_map, _leaf_types(pa.struct(schema))))  # Arrow's reader has no maps.
         self._parsed: pa.DataType | None = None
+        self._spellings = SpellingSearch({} if spellings is None else spellings)
+        self._may_drop_fields = False
 
     def decode(self, values: pa.Array) -> Decoded:
         """Return one row for each value. A NULL value has NULL fields and is not corrupt."""
+        decoded = self._decode(values)
+        if self._may_drop_fields and not self._marks_unknown and len(values):
+            self._spellings.check(values, self._schema.names, decoded.columns)
+        return decoded
+
+    def _decode(self, values: pa.Array) -> Decoded:
         mask, objects = select_objects(values)
         ranges = [(objects, None)] if self._has_map else list(by_halves(objects, self._with_arrow))
         if len(objects) == len(values) and len(ranges) == 1 and ranges[0][1] is not None:
@@ -83,6 +96,7 @@ class ValueDecoder:
         parts = [decoded for _, decoded in ranges if decoded is not None]
         is_parsed = np.repeat([decoded is not None for _, decoded in ranges], [len(some) for some, _ in ranges])
         rejected = [value for some, decoded in ranges if decoded is None for value in some.to_pylist()]
+        self._may_drop_fields |= bool(rejected)
         # The parts hold the rows from Arrow, then those from Python, then one row for all values that are not objects.
         parts.append(self._with_python([*rejected, b""]))
         rows = np.flatnonzero(mask.to_numpy(zero_copy_only=False))
@@ -100,7 +114,7 @@ class ValueDecoder:
 
     def unknown_field(self, found: "dict[str, Json]") -> str | None:
         """Return the path of a field without a column that makes one object corrupt, or None."""
-        if self._rules.is_exact and _has_data(found.get(CORRUPT)):
+        if self._rules.is_exact and has_data(found.get(CORRUPT)):
             return CORRUPT
         return next(_unknown_paths(found, self._row_type, ""), None) if self._marks_unknown else None
 
@@ -123,8 +137,8 @@ class ValueDecoder:
             reject_quoted_decimals(objects, schema)
         if self._rules.is_exact and pc.match_substring_regex(objects, _OWN_CORRUPT_FIELD).true_count:
             raise pa.ArrowInvalid("a field cannot have a column")
-        table = parse_objects(objects, schema, unknown="error" if self._marks_unknown else "ignore")
-        parsed = [chunks.combine_chunks() for chunks in table.columns]
+        table = self._parse(objects, schema)
+        parsed = [chunks.chunk(0) if chunks.num_chunks == 1 else chunks.combine_chunks() for chunks in table.columns]
         doubles = [leaf for column in parsed for leaf in leaves(column) if leaf.type == pa.float64()]
         if self._rules.is_exact:
             reject_inexact_doubles(objects, doubles)
@@ -136,6 +150,16 @@ class ValueDecoder:
         is_corrupt = np.zeros(len(objects), bool)
         columns = [self._convert(raw, field.type, is_corrupt) for raw, field in zip(parsed, self._schema, strict=True)]
         return Decoded(columns, pa.array(is_corrupt))
+
+    def _parse(self, objects: pa.Array, schema: pa.Schema) -> pa.Table:
+        """Parse strictly for as long as that succeeds, which proves at no cost that no name has another case."""
+        if self._marks_unknown:
+            return parse_objects(objects, schema, unknown="error")
+        if not self._may_drop_fields:
+            with suppress(pa.ArrowInvalid):
+                return parse_objects(objects, schema, unknown="error")
+            self._may_drop_fields = True
+        return parse_objects(objects, schema, unknown="ignore")
 
     def _convert(self, column: pa.Array, data_type: pa.DataType, is_corrupt: np.ndarray | None = None) -> pa.Array:
         """Convert a parsed column to its final type. Mark misfits in `is_corrupt`, or else raise `pa.ArrowInvalid`."""
@@ -228,7 +252,7 @@ def _unknown_paths(value: Json, data_type: pa.DataType, prefix: str) -> Iterator
     if isinstance(value, dict) and pa.types.is_struct(data_type):
         for name, member in value.items():
             index = data_type.get_field_index(name) if is_column_name(name) else -1
-            if index < 0 and _has_data(member):
+            if index < 0 and has_data(member):
                 yield prefix + name
             elif index >= 0 and isinstance(member, dict | list):
                 yield from _unknown_paths(member, data_type.field(index).type, f"{prefix}{name}.")
@@ -238,17 +262,6 @@ def _unknown_paths(value: Json, data_type: pa.DataType, prefix: str) -> Iterator
     elif isinstance(value, list) and pa.types.is_list(data_type):
         for member in value:
             yield from _unknown_paths(member, data_type.value_type, prefix)
-
-
-def _has_data(value: Json) -> bool:
-    """Return whether a value is more than nulls and empty containers, from which no type can be inferred."""
-    pending = [value]  # Recursion would fail on a deeply nested value.
-    while pending:
-        if isinstance(each := pending.pop(), dict | list):
-            pending += each.values() if isinstance(each, dict) else each
-        elif each is not None:
-            return True
-    return False
 
 
 def _parsed_type(data_type: pa.DataType, example: Json, previous: pa.DataType | None) -> pa.DataType:

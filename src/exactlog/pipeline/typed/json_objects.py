@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal, InvalidOperation
 from typing import Final, Literal, TypeAlias, TypeVar
 
-import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.json
@@ -57,18 +56,23 @@ _DECODER: Final = json.JSONDecoder(parse_float=Number, parse_int=Number, parse_c
 
 def select_objects(values: pa.Array) -> tuple[pa.Array, pa.Array]:
     """Return a mask of the binary values that look like JSON objects, and those values without outer whitespace."""
+    if (mask := _has_braces(values)).false_count == 0:
+        return mask, values.view(pa.binary())  # Trimming would copy them.
     trimmed = pc.ascii_trim(values.view(pa.string()), _WHITESPACE).view(pa.binary())
-    mask = pc.and_(pc.starts_with(trimmed, "{"), pc.ends_with(trimmed, "}")).fill_null(fill_value=False)
+    mask = _has_braces(trimmed)
     return mask, trimmed if mask.false_count == 0 else trimmed.filter(mask)
+
+
+def _has_braces(values: pa.Array) -> pa.Array:
+    return pc.and_(pc.starts_with(values, "{"), pc.ends_with(values, "}")).fill_null(fill_value=False)
 
 
 def parse_objects(objects: pa.Array, schema: pa.Schema, *, unknown: Literal["ignore", "error"]) -> pa.Table:
     """Parse a non-empty result of `select_objects`. Raise `pa.ArrowInvalid` unless every value fits the schema."""
     objects.cast(pa.string())  # Arrow's reader does not check the encoding.
-    whole = pa.ListArray.from_arrays(np.array([0, len(objects)], dtype=np.int32), objects)
-    text = pc.binary_join(whole, b"\n")[0].as_buffer()
     # The reader cuts a block at its last newline, which must not lie inside a value.
-    content = pa.py_buffer(b"".join((text, b"\n")))
+    lines = pc.binary_join_element_wise(objects, b"", b"\n")
+    content = lines.buffers()[2][: lines.total_values_length]
     table = pa.json.read_json(
         pa.BufferReader(content),
         read_options=pa.json.ReadOptions(use_threads=False, block_size=content.size + 1),
@@ -165,3 +169,14 @@ def load_object(value: bytes) -> "dict[str, Json] | None":
     except (ValueError, RecursionError):
         return None
     return found if isinstance(found, dict) and not is_too_deep(value, _NESTING_MAX) else None
+
+
+def has_data(value: Json) -> bool:
+    """Return whether a value is more than nulls and empty containers, from which no type can be inferred."""
+    pending = [value]  # Recursion would fail on a deeply nested value.
+    while pending:
+        if isinstance(each := pending.pop(), dict | list):
+            pending += each.values() if isinstance(each, dict) else each
+        elif each is not None:
+            return True
+    return False

@@ -12,6 +12,7 @@ from exactlog.pipeline.typed.ddl import type_name
 from exactlog.pipeline.typed.debezium import EVENT_FACTS, Change, ChangeReader
 from exactlog.pipeline.typed.decode import ValueDecoder
 from exactlog.pipeline.typed.json_objects import load_object
+from exactlog.pipeline.typed.spellings import OtherSpellings
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 
 
@@ -32,10 +33,18 @@ class JsonRows:
     """Decodes JSON into the fields of a schema. Raises `ValueSchemaError` for an unsupported type."""
 
     def __init__(
-        self, schema: pa.Schema, value_format: ValueFormat, *, is_inferred: bool, marks_unknown: bool = False
+        self,
+        schema: pa.Schema,
+        value_format: ValueFormat,
+        *,
+        is_inferred: bool,
+        marks_unknown: bool = False,
+        spellings: OtherSpellings | None = None,
     ) -> None:
         self._format = value_format
-        self._values = ValueDecoder(schema, value_format, is_exact=is_inferred, marks_unknown=marks_unknown)
+        self._values = ValueDecoder(
+            schema, value_format, is_exact=is_inferred, marks_unknown=marks_unknown, spellings=spellings
+        )
         self._changes = None if value_format.unwrap is None else ChangeReader(None if is_inferred else schema)
 
     def rows(self, values: pa.Array) -> Rows:

@@ -13,6 +13,7 @@ from exactlog.pipeline.typed.json_objects import load_object, select_objects
 from exactlog.pipeline.typed.json_rows import JsonRows, rows_of
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
 from exactlog.pipeline.typed.shapes import Fields, shape_ddl
+from exactlog.pipeline.typed.spellings import OtherSpellings
 from exactlog.pipeline.typed.types_header_format import declarations_in, parse_declaration
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 
@@ -44,6 +45,7 @@ class RecordDecoder:
         is_inferred: whether the schema was inferred or came from the registry, so that the user did not choose it.
         marks_unknown: whether a value is corrupt if it has a field that the schema lacks.
         registry: decodes the values that have a schema id. The others are JSON, or corrupt if `is_inferred`.
+        spellings: receives the dropped fields that have a column's name in another case.
     """
 
     def __init__(
@@ -54,14 +56,23 @@ class RecordDecoder:
         is_inferred: bool,
         marks_unknown: bool = False,
         registry: RegistryPlan | None = None,
+        spellings: OtherSpellings | None = None,
     ) -> None:
-        self._json = JsonRows(schema, value_format, is_inferred=is_inferred, marks_unknown=marks_unknown)
+        self._json = JsonRows(
+            schema, value_format, is_inferred=is_inferred, marks_unknown=marks_unknown, spellings=spellings
+        )
         self._framed = None
         if registry is not None:
             from exactlog.pipeline.typed.registry.decoder import FramedDecoder  # noqa: PLC0415  JSON does not need it
 
             self._framed = FramedDecoder(
-                schema, value_format, registry, is_key=False, is_derived=is_inferred, marks_unknown=marks_unknown
+                schema,
+                value_format,
+                registry,
+                is_key=False,
+                is_derived=is_inferred,
+                marks_unknown=marks_unknown,
+                spellings=spellings,
             )
 
     @property

@@ -11,6 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.pipeline.typed.json_objects import is_exact_double
+from exactlog.pipeline.typed.spellings import FieldPath, two_spellings_error
 from exactlog.pipeline.typed.value_schema import CORRUPT, ValueSchemaError, quote
 
 FIELDS_MAX: Final = 10_000
@@ -121,23 +122,21 @@ def item_of(shape: "MapOf | Fields") -> Shape:
     return item
 
 
-def fields_ddl(fields: Fields, *, unknown: str | None) -> str:
+def fields_ddl(fields: Fields, *, unknown: str | None, path: FieldPath = ()) -> str:
     """Print the fields as Spark DDL, which is empty if there are none.
 
     Args:
         unknown: the type of a field that was only seen as NULL or empty. None leaves such a field out.
+        path: where the fields are in the value, for an error.
 
     Raises:
         ValueSchemaError: two names differ only in case.
     """
-    types = {name: shape_ddl(shape, unknown) for name, shape in fields.items() if is_column_name(name)}
+    types = {name: shape_ddl(shape, unknown, (*path, name)) for name, shape in fields.items() if is_column_name(name)}
     spellings: dict[str, str] = {}
     for name in types:
         if spellings.setdefault(name.lower(), name) != name:
-            raise ValueSchemaError(
-                f"cannot infer the value schema: the fields {spellings[name.lower()]} and {name} differ only in case",
-                hint="Give the schema as DDL, with one of them.",
-            )
+            raise two_spellings_error((*path, spellings[name.lower()]), name)
     return ", ".join(f"{quote(name)} {text}" for name, text in types.items() if text)
 
 
@@ -146,17 +145,17 @@ def is_column_name(name: str) -> bool:
     return name not in {"", CORRUPT} and name.encode(errors="replace").decode() == name
 
 
-def shape_ddl(shape: Shape, unknown: str | None = None) -> str | None:
-    """Print the type of one shape. `fields_ddl` explains `unknown`."""
+def shape_ddl(shape: Shape, unknown: str | None = None, path: FieldPath = ()) -> str | None:
+    """Print the type of one shape. `fields_ddl` explains the other arguments."""
     match shape:
         case dict():
-            members = fields_ddl(shape, unknown=unknown)
+            members = fields_ddl(shape, unknown=unknown, path=path)
             return f"struct<{members}>" if members else unknown
         case list():
-            element = shape_ddl(shape[0], unknown)
+            element = shape_ddl(shape[0], unknown, (*path, None))
             return element and f"array<{element}>"
         case MapOf():
-            item = shape_ddl(shape.item, unknown)
+            item = shape_ddl(shape.item, unknown, (*path, None))
             return item and f"map<string,{item}>"
         case Numbers():
             return "string" if shape.has_others else shape.numeric_ddl() or "string"

@@ -26,6 +26,7 @@ from exactlog.pipeline.typed.shapes import (
     merge,
     shape_ddl,
 )
+from exactlog.pipeline.typed.spellings import FieldPath, two_spellings_error
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
 
 _INTEGER_DIGITS: Final = {"tinyint": 3, "smallint": 5, "int": 10, "bigint": 19}
@@ -113,7 +114,7 @@ def _in_stored_order(wanted: DataType, stored: DataType) -> DataType:
     return wanted
 
 
-def evolved(stored: StructType | None, fields: Fields, *, can_widen: bool) -> StructType | None:
+def evolved(stored: StructType | None, fields: Fields, *, can_widen: bool, path: FieldPath = ()) -> StructType | None:
     """Return the stored type with the inferred fields added, or None if there is no field yet.
 
     A field that has only been NULL or empty is not added. A stored field keeps its type unless it is a number that must
@@ -127,17 +128,14 @@ def evolved(stored: StructType | None, fields: Fields, *, can_widen: bool) -> St
     for name, shape in fields.items():
         old = members.get(name)
         data_type = (
-            _evolved(None if old is None else old.dataType, shape, can_widen=can_widen)
+            _evolved(None if old is None else old.dataType, shape, (*path, name), can_widen=can_widen)
             if is_column_name(name)
             else None
         )
         if data_type is None:
             continue
         if spellings.setdefault(name.lower(), name) != name:
-            raise ValueSchemaError(
-                f"the new field {name} differs from the field {spellings[name.lower()]} only in case",
-                hint="Give the schema as DDL, without the new field.",
-            )
+            raise two_spellings_error((*path, spellings[name.lower()]), name)
         members[name] = StructField(name, data_type, metadata=None if old is None else old.metadata)
     return StructType(list(members.values())) if members else None
 
@@ -155,7 +153,8 @@ def extended(stored: DataType | None, wanted: DataType, *, can_widen: bool) -> D
             if old.name != field.name:
                 raise ValueSchemaError(
                     f"the new field {field.name} differs from the field {old.name} only in case",
-                    hint="Give the schema as DDL, without the new field.",
+                    hint=f"Name it {old.name} in the DDL or the transform. If records have both spellings, also export "
+                    f"them into a second table, with {field.name} in its DDL.",
                 )
             data_type = extended(old.dataType, field.dataType, can_widen=can_widen)
             members[field.name.lower()] = StructField(old.name, data_type, metadata=old.metadata)
@@ -245,14 +244,16 @@ def _is_wider(wide: DataType, narrow: DataType) -> bool:
     return digits is not None and _INTEGER_DIGITS.get(wide.simpleString(), 0) > digits
 
 
-def _evolved(stored: DataType | None, shape: Shape, *, can_widen: bool) -> DataType | None:
+def _evolved(stored: DataType | None, shape: Shape, path: FieldPath, *, can_widen: bool) -> DataType | None:
     if isinstance(shape, dict) and isinstance(stored, StructType | None):
-        return evolved(stored, shape, can_widen=can_widen)
+        return evolved(stored, shape, can_widen=can_widen, path=path)
     if isinstance(shape, list) and isinstance(stored, ArrayType | None):
-        element = _evolved(None if stored is None else stored.elementType, shape[0], can_widen=can_widen)
+        element = _evolved(None if stored is None else stored.elementType, shape[0], (*path, None), can_widen=can_widen)
         return None if element is None else ArrayType(element)
     if isinstance(shape, MapOf | dict) and isinstance(stored, MapType | None):
-        item = _evolved(None if stored is None else stored.valueType, item_of(shape), can_widen=can_widen)
+        item = _evolved(
+            None if stored is None else stored.valueType, item_of(shape), (*path, None), can_widen=can_widen
+        )
         return None if item is None else MapType(t.StringType(), item)
     if stored is None:
         return _scalar(shape_ddl(shape))

@@ -73,7 +73,11 @@ class _VersionDecoder:
         self._wanted = arrow_schema(columns.value_type)
         self._own = arrow_schema(StructType(list(map(self._own_field, columns.value_type))))
         self._decoder = RecordDecoder(
-            self._own, columns.value_format, is_inferred=columns.is_inferred, registry=columns.value_registry
+            self._own,
+            columns.value_format,
+            is_inferred=columns.is_inferred,
+            registry=columns.value_registry,
+            spellings=columns.other_spellings,
         )
 
     def decode(self, records: pa.RecordBatch) -> TypedRows:

@@ -44,6 +44,7 @@ from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.source import Slice
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.tasks import SparkTasks, collect_results
+from exactlog.pipeline.typed.spellings import spellings_warning
 from exactlog.pipeline.typed.value_schema import (
     corrupt_message,
     corruption_cause,
@@ -276,6 +277,7 @@ class Export:
 
     def _run_wave(self, work: Wave, *, is_last: bool) -> None:
         files, counts = self._write(work.slices)
+        self._warn_of_spellings(counts)  # Before the commit, because no later run reads these records again.
         files = self._with_applicable_events(files)
         self._positions.check_tombstones(work.reached, self._source.histories)
         self._commit(files, work.reached, is_last=is_last)
@@ -287,6 +289,11 @@ class Export:
             if self._tally.is_new_warning(corruption_cause(example)):
                 self._warn_of_corrupt(sum(each.corrupt_count for each in counts), example)
                 break
+
+    def _warn_of_spellings(self, counts: Sequence[RecordCounts | WrittenFile]) -> None:
+        found = {path: other for each in counts for path, other in each.other_spellings.items()}
+        if new := [(path, other) for path, other in found.items() if self._tally.is_new_warning(f"spelling {path}")]:
+            _log.warning("in the export to %s, %s", self._tally.target, spellings_warning(new))
 
     def _count_incomplete_rows(self, count: int) -> None:
         self._tally.corrupt += count

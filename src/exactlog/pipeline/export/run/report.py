@@ -96,7 +96,7 @@ class Tally:
         self.error: ExactlogError | None = None
         self.lost: dict[tuple[str, int, int, str], LostRange] = {}
         self.notices: tuple[MirrorNotice, ...] = ()
-        self._target = target
+        self.target = target
         self._bytes = 0
         self._parts: dict[TopicPartition, LogPart] = {}
         self._records: Counter[TopicPartition] = Counter()
@@ -140,7 +140,7 @@ class Tally:
 
     def succeeded(self) -> None:
         if self.error is not None:
-            _log.warning("the export to %s has resumed", self._target)
+            _log.warning("the export to %s has resumed", self.target)
         self.error = None
         self.succeeded_at = time.time()
 

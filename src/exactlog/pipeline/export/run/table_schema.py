@@ -239,7 +239,7 @@ class TableSchema:
             fields = {name: _exact(shape, stored.get(name)) for name, shape in fields.items() if name in only}
         for name in stored.keys() & self._partition_fields():
             fields.pop(name, None)  # A partition column keeps its type, so a value that needs a wider one is corrupt.
-        untyped = {name for name in fields.keys() - stored.keys() if shape_ddl(fields[name]) is None}
+        untyped = {name for name in fields.keys() - stored.keys() if shape_ddl(fields[name], path=(name,)) is None}
         if unreported := sorted(untyped - self._untyped):
             _log.warning(
                 "these fields have only been NULL or empty, and get columns with their first values or with DDL: %s",

@@ -78,7 +78,8 @@ def arrow_type(value_type: ValueType) -> pa.DataType:
             for field in value_type.fields:
                 if (other := spellings.setdefault(field.name.lower(), field.name)) != field.name:
                     raise ValueSchemaError(
-                        f"the fields {other} and {field.name} differ only in case, which Spark ignores", hint=_DDL_HINT
+                        f"the fields {other} and {field.name} differ only in case, which Spark ignores",
+                        hint=f"{_DDL_HINT} To keep both, read the topic once with {other} and once with {field.name}.",
                     )
             return pa.struct([(field.name, arrow_type(field.type)) for field in value_type.fields])
         case ListOf():

@@ -25,6 +25,7 @@ from exactlog.pipeline.typed.registry.fast_paths import fast_path
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
 from exactlog.pipeline.typed.registry.raw_cells import RawCells
 from exactlog.pipeline.typed.registry.raw_columns import convert_member
+from exactlog.pipeline.typed.spellings import OtherSpellings
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 from exactlog.schemas.values.resolver import Framed, Resolver, UnknownIdError, WriterName, has_schema_id
 from exactlog.schemas.values.value_types import Record, Scalar
@@ -86,6 +87,7 @@ class FramedDecoder:
     Args:
         is_derived: whether the schema came from the registry. Otherwise content without a schema id is read as JSON.
         marks_unknown: whether content is corrupt if it has a field that the schema lacks.
+        spellings: receives the dropped fields that have a column's name in another case.
 
     Attributes:
         dropped: the fields that the writers' schemas had and the planned columns lack.
@@ -100,11 +102,15 @@ class FramedDecoder:
         is_key: bool,
         is_derived: bool,
         marks_unknown: bool = False,
+        spellings: OtherSpellings | None = None,
     ) -> None:
         self.dropped: dict[str, None] = {}
         self._schema, self._cells = schema, RawCells(CellRules(value_format, is_exact=is_derived))
         self._resolver, self._planned = Resolver(plan.open_lookup().find), plan.key if is_key else plan.value
-        self._json = JsonRows(schema, value_format, is_inferred=is_derived, marks_unknown=marks_unknown)
+        self._json = JsonRows(
+            schema, value_format, is_inferred=is_derived, marks_unknown=marks_unknown, spellings=spellings
+        )
+        self._spellings = {} if spellings is None else spellings
         self._takes_plain_json, self._marks_unknown = not is_derived, marks_unknown
         self._is_key, self._unwraps = is_key, value_format.unwrap is not None
         self._decoders: dict[WriterName, PayloadDecoder] = {}
@@ -148,6 +154,8 @@ class FramedDecoder:
             if writer.format != "JSON":
                 binary = _BinaryDecoder(writer, self._schema, self._cells, self._planned)
                 self._decoders[framed.name] = _Marked(binary, missing) if missing and self._marks_unknown else binary
+                if row is not None and not self._marks_unknown:
+                    self._spellings.update(self._cells.other_spellings(row, pa.struct(self._schema), self._planned))
             else:
                 self._decoders[framed.name] = _Wrapped(self._json) if row and row.names == WRAPPER else self._json
         return self._decoders[framed.name]

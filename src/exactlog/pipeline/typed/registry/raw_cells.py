@@ -5,7 +5,7 @@ value, or the conversion raises one of `MISFITS`.
 """
 
 import struct
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
 
 import pyarrow as pa
@@ -13,6 +13,7 @@ import pyarrow as pa
 from exactlog.pipeline.typed.cells import CellRules
 from exactlog.pipeline.typed.json_objects import Number
 from exactlog.pipeline.typed.registry.columns import as_union
+from exactlog.pipeline.typed.spellings import FieldPath
 from exactlog.pipeline.typed.value_conventions import EPOCH_UNITS
 from exactlog.schemas.values.json_form import json_text, scalar_text
 from exactlog.schemas.values.value_types import (
@@ -62,6 +63,24 @@ class RawCells:
         names = {target.name for target in targets}
         numbers = {field.number for field in planned.values() if not field.owners.isdisjoint(record.names)} - {None}
         return [self._member(record, target, planned.get(target.name), names, numbers) for target in targets]
+
+    def other_spellings(
+        self, written: ValueType, target: pa.DataType, wanted: ValueType | None, path: FieldPath = ()
+    ) -> Iterator[tuple[FieldPath, str]]:
+        """Yield each column that a writer's type has only in another letter case, with the writer's name for it."""
+        item = wanted.item if isinstance(wanted, ListOf | MapOf) else None
+        if isinstance(written, ListOf) and pa.types.is_list(target):
+            yield from self.other_spellings(written.item, target.value_type, item, (*path, None))
+        elif isinstance(written, MapOf) and pa.types.is_map(target):
+            yield from self.other_spellings(written.item, target.item_type, item, (*path, None))
+        elif isinstance(written, Record) and pa.types.is_struct(target):
+            names = {field.name.lower(): field.name for field in written.fields}
+            for column, member in zip(target, self.members(written, list(target), wanted), strict=True):
+                inner = (*path, column.name)
+                if member.written is not None:
+                    yield from self.other_spellings(member.written.type, column.type, member.wanted, inner)
+                elif (other := names.get(column.name.lower(), column.name)) != column.name:
+                    yield inner, other
 
     def _member(
         self,

@@ -1,0 +1,55 @@
+"""Words the errors and the warning about a field whose name differs from a column's only in letter case.
+
+Spark and the table formats ignore the case of names, so `total` and `Total` cannot both be columns. The decoders do
+not join them either, because some feeds use `t` and `T` for different things. Only the user knows which is meant.
+"""
+
+from collections.abc import Sequence
+from typing import Final, TypeAlias
+
+from exactlog.pipeline.typed.value_schema import ValueSchemaError
+
+FieldPath: TypeAlias = tuple[str | None, ...]
+"""The names that lead from a value to one of its fields. None stands for each item of an array or a map."""
+OtherSpellings: TypeAlias = dict[FieldPath, str]
+"""The columns that were NULL although a value had data under the name in another case, each with that name."""
+
+_NAMED_MAX: Final = 20
+_GUIDE: Final = "See 'Names in another case' in docs/typed-values.md."
+
+
+def two_spellings_error(path: FieldPath, other: str) -> ValueSchemaError:
+    """Return the error of an inference that has found a field both at `path` and under the name `other`."""
+    fields = f"{_shown(path)} and {_shown((*path[:-1], other))}"
+    return ValueSchemaError(
+        f"cannot infer the value schema: the fields {fields} differ only in case", hint=_how_to_keep_both(path, other)
+    )
+
+
+def spellings_warning(found: Sequence[tuple[FieldPath, str]]) -> str:
+    """Word one warning for some items of `OtherSpellings`."""
+    pairs = [f"{_shown((*path[:-1], other))} instead of {_shown(path)}" for path, other in found[:_NAMED_MAX]]
+    if len(found) > _NAMED_MAX:
+        pairs.append(f"and {len(found) - _NAMED_MAX} more such fields")
+    return (
+        f"some values have {', '.join(pairs)}. Names are case-sensitive, so the column is NULL in those rows. "
+        f"{_how_to_keep_both(*found[0])}"
+    )
+
+
+def _how_to_keep_both(path: FieldPath, other: str) -> str:
+    first, second = (f"get_json_object(string(value), {_json_path(each)!r})" for each in (path, (*path[:-1], other)))
+    return (
+        f"To keep both, read plain JSON as bytes, and select {first} and {second}. For that, give `pipeline sql` "
+        "--raw, and an export --sql without --schema or --flatten. Otherwise, read the topic once with each spelling "
+        f"in the DDL. {_GUIDE}"
+    )
+
+
+def _shown(path: FieldPath) -> str:
+    return repr(".".join(name for name in path if name is not None))
+
+
+def _json_path(path: FieldPath) -> str:
+    steps = ("[*]" if name is None else f"['{name}']" if {".", "["} & set(name) else f".{name}" for name in path)
+    return "$" + "".join(steps)
