@@ -1,4 +1,13 @@
-"""A processor's producer and consumer, which are created and replaced together."""
+"""A processor's producer and consumer, which are created and replaced together.
+
+Two workers can briefly both believe that they own a partition, for example if one was frozen. The group's coordinator
+decides between them: each transaction includes the offsets and the consumer's membership, and the coordinator rejects
+those of a former member or generation. The output then aborts with them. So every transaction must carry offsets, and
+a membership that the coordinator can check.
+
+An error before the commit request is followed by an abort, which makes the outcome certain. An error of the commit
+request itself proves nothing, because librdkafka may have repeated a request whose first attempt had succeeded.
+"""
 
 import logging
 from collections.abc import Callable, Sequence
@@ -139,7 +148,9 @@ class ClientPair:
             self._input_topic = partitions[0].topic
         previous_id, self._member_id = self._member_id, self.consumer.memberid()
         if self._is_static and previous_id and previous_id != self._member_id:
-            self._check_producer()  # a static member that rejoins without its id displaces even its successor
+            # A consumer that rejoins under its name displaces whichever process has that name, even its successor.
+            # The successor has fenced this producer, so the producer shows which of the two must stop.
+            self._check_producer()
 
     def commit(self, outputs: Sequence[Output], offsets: list[TopicPartition]) -> None:
         """Commit a batch's output and offsets in one transaction. Raises `AbortedError` or `KafkaException`."""

@@ -1,4 +1,8 @@
-"""One run of a processor. It replaces the clients and their loop after every error with an unknown outcome."""
+"""One run of a processor. It replaces the clients and their loop after every error with an unknown outcome.
+
+The new producer has the same transactional id, so its initialization makes the broker finish the old transaction, by a
+commit or an abort. Only then does the new consumer read the group's offsets, which now match the committed output.
+"""
 
 import logging
 from collections.abc import Coroutine, Iterator

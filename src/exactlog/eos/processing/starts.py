@@ -1,4 +1,16 @@
-"""Decides where a processor starts in a partition, from the group's offset, the database and the log."""
+"""Decides where a processor starts in a partition, from the group's offset, the database and the log.
+
+Without a database, the group's offset is the start. With one, a batch commits twice: first its rows and its output in
+SQL, and then that output and the offset in the log. A crash between the two leaves the database ahead, so normally
+
+    stored.sent <= the group's offset <= stored.position
+
+The worker then sends the stored output from the group's offset on, and calls the handler from `stored.position` on.
+Starting the handler at the group's offset would write rows twice, and sending all stored output would double records.
+
+Any other order means that one side has changed without the other. A group that is ahead shows a restored database, and
+one that is behind `sent` shows a restored log. Those stop the run unless it accepts the loss.
+"""
 
 import logging
 import shlex
