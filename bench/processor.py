@@ -4,7 +4,7 @@ import json
 import re
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -20,17 +20,31 @@ from tests.peers.postgresql import PostgreSQL
 _ORDER: Final = json.dumps({"quantity": 3, "unit_cents": 250, "note": "x" * 50})
 
 
-@cache
-def _backlog(session: Session, count: int) -> str:
-    address = shared_broker(session).address
-    topic = create_topic(address)
+def fill_topic(address: str, records: Iterable[tuple[str, str]], *, partitions: int = 1) -> str:
+    """Create a topic with these keys and values, and return its name."""
+    topic = create_topic(address, partitions=partitions)
     producer = Producer(client_settings(address) | {"queue.buffering.max.messages": 0})
-    for number in range(count):
-        producer.produce(topic, _ORDER, str(number))
+    for key, value in records:
+        producer.produce(topic, value, key)
         producer.poll(0)
     if producer.flush(TIMEOUT_S):
         raise MeasurementError("the backlog was not delivered")
     return topic
+
+
+def run_worker(command: Sequence[str], address: str, source: str, count: int) -> Figures:
+    """Run a module that copies a backlog to a new topic, and return the figures that it prints."""
+    target = create_topic(address)
+    figures: Figures = json.loads(_python(*command, address, source, target, str(count)))
+    if end_offset(address, target) < count:
+        raise MeasurementError("some orders have no invoice")
+    delete_topic(address, target)
+    return figures
+
+
+@cache
+def _backlog(session: Session, count: int) -> str:
+    return fill_topic(shared_broker(session).address, ((str(number), _ORDER) for number in range(count)))
 
 
 @cache
@@ -55,15 +69,10 @@ def _copying(
         source = _backlog(session, count)
 
         def run(_seconds: float) -> Figures:
-            target = create_topic(address)
             worker = (
                 ["bench.processor_worker"] if database is None else ["bench.sql_processor_worker", database(session)]
             )
-            figures: Figures = json.loads(_python(*worker, loop, address, source, target, str(count)))
-            if end_offset(address, target) < count:
-                raise MeasurementError("some orders have no invoice")
-            delete_topic(address, target)
-            return figures
+            return run_worker([*worker, loop], address, source, count)
 
         return run
 

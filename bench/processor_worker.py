@@ -69,9 +69,13 @@ def main() -> None:
 
 
 def report(count: int, seconds: float, **figures: float) -> None:
+    print(json.dumps({"value": (count - BATCH_RECORDS) / seconds, "peak_mb": peak_mb(), **figures}))
+
+
+def peak_mb() -> float:
     # getrusage would include the peak of the parent process.
     [peak_kib] = re.findall(r"VmHWM:\s*(\d+)", Path("/proc/self/status").read_text())
-    print(json.dumps({"value": (count - BATCH_RECORDS) / seconds, "peak_mb": int(peak_kib) * 1024 / 1e6, **figures}))
+    return int(peak_kib) * 1024 / 1e6
 
 
 if __name__ == "__main__":
