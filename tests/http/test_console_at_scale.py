@@ -50,7 +50,7 @@ def test_one_of_2000_topics_is_found_configured_and_deleted(http, page, expect, 
     click(page, "Change retention.ms")
     page.get_by_label("New value").fill("3600000")
     page.keyboard.press("Enter")
-    expect(page.get_by_role("row").filter(has_text="set on the topic")).to_contain_text("3600000")
+    expect(page.get_by_role("row").filter(has_text="set on the topic")).to_contain_text("1 hour")
     click(page, "Change retention.ms")
     click(page, "Restore the default", "button")
     click(page, "Add partitions…")

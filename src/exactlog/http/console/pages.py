@@ -14,6 +14,7 @@ from typing import Final
 from starlette.responses import Response
 
 from exactlog.client.transactions import OPEN_STATES, TransactionDescription
+from exactlog.core.config.listeners import format_address
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.security.acls import Acl, AclFilter, AclOperation, AclResource, PatternType, Permission
 from exactlog.http.console import (
@@ -72,6 +73,7 @@ async def _overview(exchange: Exchange) -> Response:
         exchange,
         "overview",
         services=services,
+        address=format_address(services.advertised().host, services.advertised().port),
         notes=health_notes(services),
         topics=topics.list_topics(caller),
         groups=await groups.list_groups(caller),

@@ -13,6 +13,7 @@ from exactlog import __version__
 from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.http.console import change_events, charts, formats
 from exactlog.http.console.rights import Rights
+from exactlog.http.console.topic_settings import in_words
 from exactlog.http.exchange import Exchange, convert
 from exactlog.http.models import Input, Limit, Name, ShortText, TopicName
 from exactlog.http.problems import ProblemError, invalid
@@ -134,6 +135,7 @@ def _environment() -> Environment:
         formats.time,
         formats.content,
         formats.readable,
+        in_words,
         change_events.summary,
     )
     environment.filters.update({function.__name__: function for function in filters})

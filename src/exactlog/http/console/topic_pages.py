@@ -7,7 +7,6 @@ from typing import Final, Literal
 from starlette.responses import Response
 
 from exactlog.broker.topics.topic_registry import Topic
-from exactlog.core.config.topic_configs import find_topic_config_key
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.errors import NotFoundError
 from exactlog.http.caller import Caller
@@ -23,6 +22,7 @@ from exactlog.http.console.rendering import (
     sort_rows,
     topic_name,
 )
+from exactlog.http.console.topic_settings import RETENTION_CHOICES_MS, settings_of
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.models import (
     Count,
@@ -82,6 +82,8 @@ class _SettingForm(_Confirmation, frozen=True):
 class _TopicForm(Input, frozen=True):
     name: TopicName
     partitions: PartitionCount
+    cleanup: Literal["", "delete", "compact", "compact,delete"] = ""
+    retention_ms: ShortText = ""
 
 
 class _PartitionsForm(_Confirmation, frozen=True):
@@ -99,7 +101,15 @@ async def _topics(exchange: Exchange) -> Response:
     keys = [topics.partitions_of(topic) for topic in page.items]
     await caller.open([key for of_topic in keys for key in of_topic], wait_s=OPENING_WAIT_S)
     partitions = [[topics.describe_partition(caller, key) for key in of_topic] for of_topic in keys]
-    return render(exchange, "topics", query=query, page=page, rows=zip(page.items, partitions, strict=True))
+    return render(
+        exchange,
+        "topics",
+        query=query,
+        page=page,
+        rows=zip(page.items, partitions, strict=True),
+        defaults=caller.services.config.topic_defaults,
+        retentions_ms=RETENTION_CHOICES_MS,
+    )
 
 
 async def _sorted(caller: Caller, found: list[Topic], sort: str) -> list[Topic]:
@@ -118,7 +128,11 @@ async def _sorted(caller: Caller, found: list[Topic], sort: str) -> list[Topic]:
 
 async def _create(exchange: Exchange) -> Response:
     form = await exchange.form(_TopicForm)
-    await topics.create_topic(exchange.caller, NewTopic(name=form.name, partitions=form.partitions))
+    chosen = {"cleanup.policy": form.cleanup, "retention.ms": form.retention_ms}
+    new = NewTopic(
+        name=form.name, partitions=form.partitions, config={key: text for key, text in chosen.items() if text}
+    )
+    await topics.create_topic(exchange.caller, new)
     tab = "" if exchange.caller.allows(Operation.READ, ResourceType.TOPIC, form.name) else "/details"
     return redirect(exchange, f"/topics/{form.name}{tab}")
 
@@ -150,7 +164,7 @@ async def _details(exchange: Exchange) -> Response:
         page=page,
         partitions=[topics.describe_partition(caller, key) for key in page.items],
         traffic=charts.trend(exchange.server.trends.traffic.get(topic.topic_id)),
-        configs=await topics.describe_configs(caller, name),
+        settings=settings_of(await topics.describe_configs(caller, name)),
         may_configure=caller.allows(Operation.ALTER_CONFIGS, ResourceType.TOPIC, name),
         may_grow=_may_change(caller, Operation.ALTER, topic),
         may_delete=_may_change(caller, Operation.DELETE, topic),
@@ -168,12 +182,13 @@ def _check_is_same_topic(caller: Caller, name: str, form: _Confirmation, operati
 
 async def _edit_setting(exchange: Exchange) -> Response:
     caller, name, wanted = exchange.caller, topic_name(exchange), exchange.query(_SettingQuery).key
-    topic, key = caller.topic(name, Operation.DESCRIBE_CONFIGS), find_topic_config_key(wanted)
-    current = next((each for each in await topics.describe_configs(caller, name) if each.name == wanted), None)
-    if key is None or current is None:
+    topic = caller.topic(name, Operation.DESCRIBE_CONFIGS)
+    settings = settings_of(await topics.describe_configs(caller, name))
+    current = next((each for each in settings if each.key.name == wanted), None)
+    if current is None:
         raise NotFoundError(f"a topic has no setting {wanted}")
-    can_delete = any(part in key.name for part in _DELETING_KEYS)
-    return render(exchange, "topic_setting", topic=topic, key=key, current=current, can_delete=can_delete)
+    can_delete = any(part in wanted for part in _DELETING_KEYS)
+    return render(exchange, "topic_setting", topic=topic, key=current.key, current=current, can_delete=can_delete)
 
 
 async def _change_setting(exchange: Exchange) -> Response:
