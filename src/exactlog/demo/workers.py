@@ -1,5 +1,7 @@
 """The two billing workers. Each writes one invoice for every order, and neither knows that it will be killed."""
 
+# mypy: disable-error-code="unused-awaitable"
+
 import json
 import sys
 from contextlib import suppress

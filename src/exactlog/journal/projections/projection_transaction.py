@@ -123,7 +123,7 @@ class ProjectionTransaction(JournalTransaction):
 
     def produce(self, topic: str, value: Data, *, key: Data = None, headers: Mapping[str, str] = NO_HEADERS) -> None:
         """Call `send`. This is its earlier name."""
-        self.send(topic, value, key=key, headers=headers)
+        _ = self.send(topic, value, key=key, headers=headers)
 
     def note_repeat(self, key: JournalKey, idempotency_key: str | None) -> None:
         """Allow other writes without keys, because the position shows that they are new. This is internal."""
