@@ -7,20 +7,23 @@ for ordinary engines runs unchanged, in a greenlet on the event loop instead of 
 import asyncio
 import inspect
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import contextmanager
-from typing import Any, TypeVar
+from contextlib import contextmanager, suppress
+from typing import Any, Final, TypeVar
 
 from sqlalchemy import Connection
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from exactlog.core.journal.errors import Retriable
+from exactlog.extras import install_command
 from exactlog.sql.database import Database
 from exactlog.sql.engine_database import EngineDatabase, PostgresEngine, SqliteEngine, for_driver
 from exactlog.sql.errors import DriverMissingError, RejectedError
 from exactlog.sql.runner import HandlerRunner, contained
 
 Result = TypeVar("Result")
+
+_CLOSE_TIMEOUT_S: Final = 5.0
 
 
 def async_engine_database(engine: AsyncEngine) -> Database:
@@ -98,12 +101,28 @@ class _AsyncDatabase(EngineDatabase):
         self._statements.clear()
         return lost
 
+    def close(self) -> None:
+        """Close the driver's connection too, because it may still hold the workers' lock.
+
+        SQLAlchemy only forgets a detached connection after a cancelled statement, and with psycopg it always does.
+        """
+        driver = self._driver
+        try:
+            super().close()
+        finally:
+            if driver is not None:
+                self._close_driver(driver)
+
+    def _close_driver(self, driver: Any) -> None:  # noqa: ANN401  the driver's connection
+        await_only(driver.close())
+
 
 class _Aiosqlite(_AsyncDatabase, SqliteEngine):
     def _configure(self) -> None:
         if not hasattr(self._driver, "set_authorizer"):
             raise DriverMissingError(
-                "an AsyncEngine for SQLite needs aiosqlite 0.22 or later", hint="pip install -U aiosqlite"
+                "an AsyncEngine for SQLite needs aiosqlite 0.22 or later",
+                hint=f"Run `{install_command('aiosqlite>=0.22')}`.",
             )
         await_only(self._driver.rollback())
         for pragma in self._pragmas():
@@ -112,14 +131,6 @@ class _Aiosqlite(_AsyncDatabase, SqliteEngine):
 
 
 class _AsyncPsycopg(_AsyncDatabase, PostgresEngine):
-    def close(self) -> None:
-        driver = self._driver
-        try:
-            super().close()
-        finally:
-            if driver is not None:  # SQLAlchemy leaves a detached connection of this driver open
-                await_only(driver.close())
-
     def _configure(self) -> None:
         self._driver.prepare_threshold = None  # a pooler may give each transaction another session
 
@@ -130,14 +141,19 @@ class _Asyncpg(_AsyncDatabase, PostgresEngine):
         return bool(self._driver.is_in_transaction())
 
     def is_outage(self, error: Exception) -> bool:
-        is_closed = self._driver is not None and self._driver.is_closed()
-        return super().is_outage(error) or (is_closed and not isinstance(error, RejectedError))
+        is_lost = self._driver is not None and self._driver.is_closed() and not self._has_idled_too_long()
+        return super().is_outage(error) or (is_lost and not isinstance(error, RejectedError))
 
     def _connect(self) -> Connection:
         try:
             return super()._connect()
         except OSError as error:  # SQLAlchemy does not wrap it
             raise Retriable(f"{self.label}: {error}", hint="check that the database is available") from error
+
+    def _close_driver(self, driver: Any) -> None:  # noqa: ANN401  the driver's connection
+        # This waits until the server has cancelled a running statement. After any error, asyncpg drops the socket.
+        with suppress(Exception):
+            await_only(driver.close(timeout=_CLOSE_TIMEOUT_S))
 
     def _with_placeholders(self, statement: str) -> str:
         for number in range(1, statement.count("?") + 1):

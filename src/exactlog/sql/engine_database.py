@@ -4,7 +4,9 @@ import sqlite3
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from math import inf
 from pathlib import Path
+from time import monotonic
 from typing import Any, Final
 
 from sqlalchemy import Connection, Engine, Result, StaticPool, event, exc
@@ -111,8 +113,8 @@ class EngineDatabase(ABC):
                 yield
                 is_committing = True
         except exc.DBAPIError as error:
-            if is_committing and not self.is_outage(error):  # a deferred constraint or trigger
-                raise RejectedError(error) from error
+            if is_committing and not self.is_outage(error) and not self.is_denied(error):
+                raise RejectedError(error) from error  # by a deferred constraint or trigger
             raise
 
     @contextmanager
@@ -146,7 +148,7 @@ class EngineDatabase(ABC):
         self.guard.note_error(error, state)
         # SQLAlchemy also disconnects after a handler's own cancellation or timeout, which is not an outage.
         is_lost = is_disconnect and isinstance(error, Exception) and self.is_outage(error)
-        if is_lost and state not in postgres_rules.LIMITS:
+        if is_lost and not self.guard.fatal_limit and state not in postgres_rules.LIMITS:
             self.guard.failure = Retriable(f"{self.label}: {error}", hint="check that the database is available")
 
     def sqlstate(self, error: BaseException) -> str:
@@ -164,6 +166,9 @@ class EngineDatabase(ABC):
 
     @abstractmethod
     def is_outage(self, error: Exception) -> bool: ...
+
+    @abstractmethod
+    def is_denied(self, error: Exception) -> bool: ...
 
     @abstractmethod
     def _is_idle(self) -> bool:
@@ -197,10 +202,13 @@ class EngineDatabase(ABC):
             self._leave_autocommit(self._connection)
             self._driver = self._connection.connection.driver_connection
             self._connection.detach()
-            event.listen(self._connection, "commit", self._check_commit)
-            event.listen(self._connection, "before_cursor_execute", self._check_statement)
+            self._watch(self._connection)
             self._configure()
         return self._connection
+
+    def _watch(self, connection: Connection) -> None:
+        event.listen(connection, "commit", self._check_commit)
+        event.listen(connection, "before_cursor_execute", self._check_statement)
 
     def _check_statement(self, _db: Connection, _cursor: object, statement: str, *_: object) -> None:
         if self._is_lent and self._is_idle():  # some drivers would now commit each write on its own
@@ -270,6 +278,10 @@ class PostgresEngine(EngineDatabase):
 
     _placeholder = "%s"
     _has_table = postgres_rules.HAS_TABLE
+    _idle_since = inf
+    """When the last statement ended. It is infinite while a statement runs that began within the idle limit."""
+    _survived: BaseException | None = None
+    """The last error after which the connection was still open."""
 
     def identity(self, table: str) -> str:
         return str([tuple(self.execute(postgres_rules.IDENTITY, [table]).one())])
@@ -284,15 +296,45 @@ class PostgresEngine(EngineDatabase):
     def is_in_transaction(self) -> bool:
         return bool(self._driver.info.transaction_status == _IN_TRANSACTION)
 
+    def note_error(self, error: BaseException, *, is_disconnect: bool) -> None:
+        if not is_disconnect:
+            self._survived = error
+            self._note_response()
+        elif self._has_idled_too_long():
+            self.guard.fatal_limit = postgres_rules.IDLE_TIMEOUT
+        super().note_error(error, is_disconnect=is_disconnect)
+
     def is_outage(self, error: Exception) -> bool:
+        cause = _driver_error(error)
         if state := self.sqlstate(error):
-            return state.startswith(postgres_rules.OUTAGES)
+            return postgres_rules.is_outage(state, cause)
         if isinstance(error, exc.DBAPIError) and error.connection_invalidated:
             return True
-        return isinstance(_driver_error(error), self._engine.dialect.loaded_dbapi.OperationalError)
+        # psycopg has one class for a failed connection and for a statement that it cannot send.
+        return isinstance(cause, self._engine.dialect.loaded_dbapi.OperationalError) and cause is not self._survived
 
     def is_denied(self, error: Exception) -> bool:
-        return self.sqlstate(error) == postgres_rules.DENIED
+        return postgres_rules.is_denied(self.sqlstate(error), _driver_error(error))
+
+    def _has_idled_too_long(self) -> bool:
+        """Return whether the server has ended a handler's transaction for its lack of statements.
+
+        The server sends an error before it closes the connection, but asyncpg drops an error that belongs to no
+        request. Only the time then distinguishes a slow handler from an outage.
+        """
+        return self._is_lent and (monotonic() - self._idle_since) * 1000 >= postgres_rules.IDLE_MS_MAX
+
+    def _check_statement(self, db: Connection, cursor: object, statement: str, *_: object) -> None:
+        super()._check_statement(db, cursor, statement)
+        if not self._has_idled_too_long():
+            self._idle_since = inf
+
+    def _note_response(self, *_: object) -> None:
+        self._idle_since = monotonic()
+
+    def _watch(self, connection: Connection) -> None:
+        super()._watch(connection)
+        event.listen(connection, "after_cursor_execute", self._note_response)
 
     def _connect(self) -> Connection:
         try:

@@ -68,11 +68,17 @@ def blaming_handler(database: Database) -> Iterator[None]:
         yield
     except Exception as error:
         check_not_interrupted(database, error)
-        if database.sqlstate(error) in LIMITS:
+        if exceeded_limit(database, error):
             raise RejectedError(error, is_limit=True) from error
         if is_outage(error) or database.is_outage(error) or database.is_denied(error):
             raise
         raise RejectedError(error) from error
+
+
+def exceeded_limit(database: Database, error: BaseException) -> str:
+    """Return the SQLSTATE of the limit of time or size that has caused a handler's error, or an empty text."""
+    sqlstate = database.guard.fatal_limit or database.sqlstate(error)
+    return sqlstate if sqlstate in LIMITS else ""
 
 
 def check_not_interrupted(database: Database, error: BaseException) -> None:

@@ -8,7 +8,7 @@ from typing import Final
 
 from exactlog.core.journal.errors import Retriable
 from exactlog.sql.errors import LockTimeoutError, SerializationError
-from exactlog.sql.postgres_rules import CONFLICTS, LOCK_NOT_AVAILABLE
+from exactlog.sql.postgres_rules import CONFLICTS, FATAL_LIMITS, LOCK_NOT_AVAILABLE
 
 LOCK_WAIT_MS_MAX: Final = 5_000
 """A worker ends a wait for a lock after this long, so that it can report the wait and notice a stop."""
@@ -33,6 +33,8 @@ class Guard:
         scope: the role and the search path with which that batch began, or None in SQLite.
         has_ended: whether the transaction has ended while a handler had the connection.
         failure: why the transaction must be repeated, whatever the handler did about it.
+        fatal_limit: the SQLSTATE of the time limit that has closed the connection, or an empty text. Every later error
+            looks like an outage, but the same input would exceed the limit again.
     """
 
     def __init__(self, label: str) -> None:
@@ -43,6 +45,7 @@ class Guard:
         self.scope: tuple[str, str] | None = None
         self.has_ended = False
         self.failure: Retriable | None = None
+        self.fatal_limit = ""
         self._label = label
         self._statement_began_at = inf
         self._owner = label
@@ -59,6 +62,7 @@ class Guard:
         """Forget a transaction that was rolled back."""
         self.has_ended = False
         self.failure = None
+        self.fatal_limit = ""
 
     def note_statement(self) -> None:
         self._statement_began_at = monotonic()
@@ -69,6 +73,8 @@ class Guard:
         waited_s = monotonic() - self._statement_began_at
         if sqlstate in CONFLICTS:
             self.failure = SerializationError(self._label, error)
+        elif sqlstate in FATAL_LIMITS:
+            self.fatal_limit = sqlstate
         elif sqlstate == LOCK_NOT_AVAILABLE and waited_s >= self.own_timeout_s * _CLOCK_TOLERANCE:
             self.failure = LockTimeoutError(self._label, error, is_for_turn=self.is_taking_turn)
 

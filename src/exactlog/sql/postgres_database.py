@@ -99,8 +99,8 @@ class PostgresDatabase:
                 yield
                 is_committing = True
         except psycopg.Error as error:
-            if is_committing and not self.is_outage(error):  # a deferred constraint or trigger
-                raise RejectedError(error) from error
+            if is_committing and not self.is_outage(error) and not self.is_denied(error):
+                raise RejectedError(error) from error  # by a deferred constraint or trigger
             raise
         finally:
             if connection.pgconn.transaction_status == psycopg.pq.TransactionStatus.IDLE:
@@ -132,7 +132,7 @@ class PostgresDatabase:
         """See `Database`."""
         if isinstance(error, RejectedError) or self._connection is None:
             return False
-        return self._connection.broken or self.sqlstate(error).startswith(rules.OUTAGES)
+        return self._connection.broken or rules.is_outage(self.sqlstate(error), error)
 
     def sqlstate(self, error: BaseException) -> str:
         """See `Database`."""
@@ -140,7 +140,7 @@ class PostgresDatabase:
 
     def is_denied(self, error: Exception) -> bool:
         """See `Database`."""
-        return isinstance(error, psycopg.errors.InsufficientPrivilege)
+        return rules.is_denied(self.sqlstate(error), error)
 
     def close(self) -> None:
         """See `Database`."""

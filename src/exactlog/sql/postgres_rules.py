@@ -15,9 +15,15 @@ OUTAGES: Final = ("08", "25P03", "25006", "40", "53", "55P03", "57", "58")
 CONFLICTS: Final = {"40001", "40P01"}
 """A serialization failure and a deadlock."""
 LOCK_NOT_AVAILABLE: Final = "55P03"
-LIMITS: Final = {"25P03", "25P04", "53200", "53400", "57014"}
+IDLE_TIMEOUT: Final = "25P03"
+FATAL_LIMITS: Final = {IDLE_TIMEOUT, "25P04"}
+"""The timeouts of an idle and of a long transaction. The server also closes the connection."""
+LIMITS: Final = {*FATAL_LIMITS, "53200", "53400", "57014"}
 """In a handler, these are not outages: it was too slow, or needed too many locks or too much space."""
-DENIED: Final = "42501"
+_DENIED: Final = "42501"
+_PROTOCOL_VIOLATION: Final = "08P01"
+_ROW_CHECKS: Final = {"ExecWithCheckOptions", "exec_stmt_raise"}
+"""The server's routines that apply a row security policy, and that run a trigger's or a function's RAISE."""
 
 HAS_TABLE: Final = "SELECT 1 WHERE to_regclass(?) IS NOT NULL"
 IDENTITY: Final = "SELECT current_database(), to_regclass(?)::oid"
@@ -36,6 +42,35 @@ _REJECTIONS: Final = (
     (r"certificate|does not support SSL", "check the options sslmode and sslrootcert, and the server's TLS settings"),
 )
 """libpq reports a failed connection without an error code, so the cause is recognized by its English message."""
+
+
+def is_outage(sqlstate: str, error: BaseException | None) -> bool:
+    """Return whether a driver's error with this SQLSTATE is due to the state of the server.
+
+    A pooler reports its outages as protocol violations. The server reports one if it cannot parse a request, for
+    example because a statement contains a NUL, and only the server names a routine.
+    """
+    if sqlstate == _PROTOCOL_VIOLATION and _routine_of(error).startswith("pq_"):
+        return False
+    return sqlstate.startswith(OUTAGES)
+
+
+def is_denied(sqlstate: str, error: BaseException | None) -> bool:
+    """Return whether a driver's error is due to a missing privilege, which would fail every input.
+
+    The rejection of a single row has the same SQLSTATE. Its message depends on the server's language, so the routine
+    that raised the error distinguishes the two.
+    """
+    return sqlstate == _DENIED and _routine_of(error) not in _ROW_CHECKS
+
+
+def _routine_of(error: BaseException | None) -> str:
+    if error is None:
+        return ""
+    if diagnostics := getattr(error, "diag", None):  # psycopg and psycopg2
+        return diagnostics.source_function or ""
+    # SQLAlchemy replaces asyncpg's error, and keeps it as the cause.
+    return getattr(error, "server_source_function", None) or _routine_of(error.__cause__)
 
 
 def cannot_connect(label: str, error: BaseException) -> str:

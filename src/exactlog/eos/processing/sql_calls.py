@@ -16,16 +16,15 @@ from exactlog.eos.processing.output_checks import OutputValidator
 from exactlog.eos.processing.settings import ProcessorJob, RunCoroutine
 from exactlog.eos.processing.sql_progress import SqlProgress
 from exactlog.sql.errors import RejectedError, SerializationError
-from exactlog.sql.failures import REPEATS_MAX, check_not_interrupted
+from exactlog.sql.failures import REPEATS_MAX, check_not_interrupted, exceeded_limit
 from exactlog.sql.locations import database_at, is_async_engine
-from exactlog.sql.postgres_rules import IDLE_MS_MAX, LIMITS
+from exactlog.sql.postgres_rules import IDLE_MS_MAX, IDLE_TIMEOUT
 
 if TYPE_CHECKING:
     from exactlog.sql.engine_database import EngineDatabase
 
 _logger = logging.getLogger("exactlog.eos")
 
-_IDLE_TIMEOUT: Final = "25P03"
 _SAVEPOINT: Final = "SAVEPOINT exactlog_record"
 _NEXT_SAVEPOINT: Final = (f"RELEASE {_SAVEPOINT}", _SAVEPOINT)
 
@@ -126,20 +125,20 @@ class SqlHandlerCaller:
         if self._engine is not None:
             self._engine.take_lost_write(has_failed=True)  # a failed record's writes are discarded anyway
         check_not_interrupted(database, error)
-        if database.sqlstate(error) == _IDLE_TIMEOUT:
+        limit = exceeded_limit(database, error)
+        if limit == IDLE_TIMEOUT:
             slow = RuntimeError(
                 f"the handler held its SQL transaction for over {IDLE_MS_MAX // 1000} s without a statement; "
                 "give its calls a shorter timeout, or move them to a processor without a database"
             )
             raise RejectedError(slow) from error
-        is_limit = database.sqlstate(error) in LIMITS
-        if not is_limit and (database.is_outage(error) or database.is_denied(error)):
+        if not limit and (database.is_outage(error) or database.is_denied(error)):
             raise error
         try:
             database.execute(f"ROLLBACK TO {_SAVEPOINT}")
         except Exception as second:
             # The handler may have hidden a lost connection behind an error of its own.
-            if not is_limit and database.is_outage(second) and database.sqlstate(second) != _IDLE_TIMEOUT:
+            if not limit and not database.guard.fatal_limit and database.is_outage(second):
                 raise
             raise RejectedError(error) from second
         if is_first:  # there is nothing to commit, and `lent` explains an error that a forbidden commit has caused
