@@ -140,15 +140,16 @@ class Faults:
 
     def grow_during_assignment(self):
         """Keep the workers in `on_assign` until librdkafka notices the growth. It then rejoins without a revocation."""
+        delay = self._broker.faults.delay
         members = self._plan.workers
-        with self._broker.faults.delay("OffsetFetch" if self._plan.kind == "blocks" else "ListOffsets", 4_000) as slow:
+        # In an assignment, a processor reads the group's offsets, and then those of the log.
+        with delay("OffsetFetch", 0) as assigning, delay("ListOffsets", 4_500, when=lambda _: assigning.hits) as slow:
             self.rebalance()
-            self._workers.watch(1)
-            self._service.wait_at_most(1, lambda: slow.hits >= members)
-            self._orders.place()
-            rejoin = self._broker.faults.delay(self._join_api, self._random.choice([0, 1_000, 1_500]), times=members)
+            self._service.wait_at_most(2 * TIMEOUT_S if self._plan.protocol == "eager" else 0, lambda: slow.hits)
+            rejoin = delay(self._join_api, self._random.choice([0, 1_500, 2_500]), times=members)
             self.grow()
-            self._service.wait_at_most(2, lambda: rejoin.hits)
+            self._orders.place()
+            self._service.wait_at_most(TIMEOUT_S, lambda: rejoin.hits)
 
     def redrive(self):
         """Send the letters back, usually after a fix of the handler. Another fault may interrupt the command."""
