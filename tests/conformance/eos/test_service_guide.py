@@ -5,6 +5,7 @@ import re
 import sqlite3
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from types import SimpleNamespace
 
@@ -13,17 +14,19 @@ from confluent_kafka import Producer
 from fastapi.testclient import TestClient
 from sqlalchemy.ext.asyncio import create_async_engine
 
+from exactlog.eos import RecordFailedError
 from exactlog.testing import Broker
 from tests.architecture.snippets import blocks
 from tests.architecture.tree import PROJECT
 from tests.conformance.eos import processors
 from tests.conformance.eos.client_adapters import Judge
 from tests.conformance.eos.processors import ORDERS, copy, fail_at_two, final_invoices, invoices, processor
+from tests.contract.positions.logs import ChangingLog
 from tests.http.support import Http
 from tests.peers.debian_programs import unpacked
 from tests.peers.gate import skip_without_peer
 from tests.peers.pgbouncer import pgbouncer
-from tests.support.waiting import wait_until
+from tests.support.waiting import TIMEOUT_S, wait_until
 
 broker = processors.broker
 start = processors.start
@@ -32,6 +35,13 @@ GUIDE = PROJECT / "docs/run-a-service.md"
 DJANGO_SETTINGS = """
 INSTALLED_APPS = ["shop"]
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db"}}
+"""
+DJANGO_RUN = """
+from django.core.management import call_command
+from shop.management.commands.bill import Processor, bill
+
+call_command("migrate", run_syncdb=True)
+Processor({"bootstrap.servers": input()}, group="billing", topics=["orders"], handle=bill).run(follow=False)
 """
 
 
@@ -46,28 +56,68 @@ def module(part, broker=None):
     return SimpleNamespace(**names)
 
 
-def test_unit_test_passes():
-    module("create_autospec").test_order_is_billed_in_cents()
+def test_mocked_transaction_records_the_output():
+    module("create_autospec").transaction.send.assert_called_once_with("invoices", "700", key=b"ada")
+
+
+def test_health_response_has_the_error_and_its_hint(broker):
+    service = module("FastAPI", broker)
+    service.app.state.processor = failing = processor(broker, fail_at_two, retries=0)
+    with pytest.raises(RecordFailedError):
+        failing.run()
+
+    response = TestClient(service.app).get("/health")
+
+    assert (response.status_code, response.json()) == (503, json.loads(quoted("no price")))
 
 
 @pytest.mark.slow
-def test_health_check_fails_once_the_run_has_ended(broker):
+def test_service_is_healthy_before_its_broker_starts_and_until_its_run_ends(broker, caplog):
     app = module("FastAPI", broker).app
+    broker.kill()
     with TestClient(app) as client:
+        wait_until(lambda: "waits for the broker" in caplog.text)  # only a processor without a timeout logs this
+        assert client.get("/health").status_code == 200
+        broker.restart()
         assert final_invoices(broker) == ORDERS
         assert client.get("/health").status_code == 200
         app.state.processor.stop()
         wait_until(lambda: client.get("/health").status_code == 503)
 
 
+def create_django_project(folder, broker):
+    (folder / "shop/management/commands").mkdir(parents=True)
+    (folder / "settings.py").write_text(DJANGO_SETTINGS)
+    for path in ("shop/models.py", "shop/management/commands/bill.py"):
+        (folder / path).write_text(quoted(path, broker))
+
+
+@pytest.mark.slow
+@pytest.mark.quick
+def test_django_handler_bills_a_new_order_at_the_offset_of_a_lost_one(tmp_path):
+    def bill_until_the_end():
+        command = [sys.executable, "-m", "django", "shell", "--settings=settings", "--command", DJANGO_RUN]
+        subprocess.run(command, cwd=tmp_path, input=log.broker.bootstrap_servers, text=True, check=True)
+
+    with closing(ChangingLog(tmp_path)) as log:
+        create_django_project(tmp_path, log.broker)
+        log.broker.produce("orders", 10)
+        restore = log.back_up()
+        log.broker.produce("orders", 20)
+        bill_until_the_end()
+        restore()
+        log.broker.produce("orders", 30)
+
+        bill_until_the_end()
+
+        assert [tuple(json.loads(each).values()) for each in invoices(log.broker)] == [(1, 10), (3, 30)]
+
+
 @pytest.mark.slow
 @pytest.mark.exactlog_sweep(faults=["after_handler", "freeze"], requests=["EndTxn"])
 def test_django_command_bills_once(exactlog_sweep, tmp_path):
     broker = exactlog_sweep.broker
-    (tmp_path / "shop/management/commands").mkdir(parents=True)
-    (tmp_path / "settings.py").write_text(DJANGO_SETTINGS)
-    for path in ("shop/models.py", "shop/management/commands/bill.py"):
-        (tmp_path / path).write_text(quoted(path, broker))
+    create_django_project(tmp_path, broker)
     django = [sys.executable, "-m", "django"]
     subprocess.run([*django, "migrate", "--run-syncdb", "--settings=settings"], cwd=tmp_path, check=True)
     for cents in (10, 20, 30):
@@ -99,6 +149,28 @@ def test_order_that_the_relay_sends_twice_is_billed_once(tmp_path):
 
         assert [each.value for each in broker.records("orders")] == [b"10", b"10", b"20"]
         assert invoices(broker) == [b"10", b"20"]
+
+
+def test_slower_of_two_relays_does_not_delete_a_new_order(tmp_path):
+    def relay(name):
+        producer = Producer({**broker.client_config(), "transactional.id": name, "log_level": 0})
+        producer.list_topics("orders")
+        with closing(sqlite3.connect(tmp_path / "shop.db")) as own:
+            shop.relay(own, producer)
+
+    shop = module("outbox")
+    with Broker() as broker, closing(sqlite3.connect(tmp_path / "shop.db")) as db, ThreadPoolExecutor() as threads:
+        db.executescript(shop.TABLES)
+        shop.place_order(db, 10)
+        with broker.faults.delay("EndTxn", TIMEOUT_S * 1_000, transactional_id="slow") as commit:
+            slow = threads.submit(relay, "slow")
+            commit.wait_for_hits()
+            relay("quick")
+            shop.place_order(db, 20)
+        slow.result()
+        relay("quick")
+
+        assert [each.value for each in broker.records("orders", 3)] == [b"10", b"10", b"20"]
 
 
 @pytest.mark.peer
