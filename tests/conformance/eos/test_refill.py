@@ -17,7 +17,7 @@ from exactlog.client.redrive import Redrive
 from exactlog.client.redrive_plan import plan_redrive
 from exactlog.core.group.share.dead_letter_format import processor_letter_headers
 from exactlog.core.record.batch_builder import NewRecord
-from exactlog.eos import ConfigError, DataLossError, LogChangedError, Processor, RecordFailedError
+from exactlog.eos import ConfigError, DataLossError, LogChangedError, Processor, RecordFailedError, transaction_sync
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import group_offsets, invoices, processor, trim
 from tests.conformance.eos.test_processor_database import Books
@@ -134,6 +134,7 @@ def test_failing_record_stops_a_refill_which_leaves_the_group_and_can_continue(b
 
 
 @pytest.mark.slow
+@pytest.mark.quick
 def test_restored_output_is_not_sent_again(broker, books):
     def handle(record, transaction):
         if record.offset() == 2:
@@ -149,6 +150,7 @@ def test_restored_output_is_not_sent_again(broker, books):
 
 
 @pytest.mark.slow
+@pytest.mark.quick
 def test_only_a_committed_letter_of_this_group_for_this_record_skips_it(broker, books):
     books.lose_five_orders(broker)
     add_letter(broker, 5, "5", group="shipping")
@@ -162,6 +164,7 @@ def test_only_a_committed_letter_of_this_group_for_this_record_skips_it(broker, 
 
 
 @pytest.mark.slow
+@pytest.mark.quick
 @pytest.mark.parametrize("first", [7, 10])
 def test_deleted_input_stops_a_refill_until_it_is_accepted(broker, books, first):
     books.lose_five_orders(broker)
@@ -175,6 +178,7 @@ def test_deleted_input_stops_a_refill_until_it_is_accepted(broker, books, first)
 
 
 @pytest.mark.slow
+@pytest.mark.quick
 def test_deleted_letter_stops_a_refill_until_it_is_accepted(broker, books):
     books.failing = {6, 8}
     books.lose_five_orders(broker, **LETTERS)
@@ -202,6 +206,7 @@ def test_deleted_letter_from_before_the_backup_does_not_stop_a_refill(broker, bo
 
 
 @pytest.mark.slow
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("change", "error", "calls"), [("recreate", LogChangedError, []), ("compact", DataLossError, [2])]
 )
@@ -263,6 +268,7 @@ def test_refill_needs_a_database_with_a_position(broker, books):
 
 
 @pytest.mark.slow
+@pytest.mark.quick
 def test_record_waits_for_the_rows_of_another_partition_and_new_records_wait_for_all(broker, books):
     def handle(record, transaction):
         number = int(record.value())
@@ -320,6 +326,7 @@ def test_worker_stops_if_only_the_partition_of_another_went_back(broker, books, 
 
 
 @pytest.mark.slow
+@pytest.mark.quick
 def test_running_worker_refills_a_database_that_goes_back(broker, books):
     books.run(broker)
     books.back_up()
@@ -336,3 +343,73 @@ def test_running_worker_refills_a_database_that_goes_back(broker, books):
             billing.stop()
 
     assert books.rows() == sent(broker) == TEN
+
+
+def test_status_names_a_record_that_waits_in_a_refill_and_accept_loss_does_not_skip_it(broker, books):
+    def reason():
+        return billing.status().waiting_for or ""
+
+    books.lose_five_orders(broker)
+    books.failing = {7}
+    billing = processor(broker, books.bill, database=books.url, retries=0, wait_on=AssertionError)
+    with ThreadPoolExecutor() as threads:
+        running = threads.submit(billing.run, follow=False, refill=True, accept_loss=True)
+        try:
+            wait_until(lambda: "offset 7 of orders-0: AssertionError" in reason() or running.done())
+            assert "the refill of" in reason()
+        finally:
+            books.failing = ()
+        running.result(TIMEOUT_S)
+
+    assert books.rows() == TEN
+
+
+def test_record_that_fails_during_a_stop_is_left_for_the_next_refill(broker, books):
+    def shut_down(_record, _transaction):
+        billing.stop()
+        raise RuntimeError("the application has closed its clients")
+
+    books.lose_five_orders(broker)
+    billing = processor(broker, shut_down, database=books.url, retries=0)
+    billing.run(refill=True, accept_loss=True)
+
+    books.run(broker, refill=True)
+
+    assert books.rows() == TEN
+
+
+def test_refill_waits_for_a_letter_behind_an_open_transaction(broker, books):
+    books.lose_five_orders(broker)
+    other = Producer({**broker.client_config(), "transactional.id": "other", "log_level": 0})
+    other.list_topics("failed")
+    with ThreadPoolExecutor() as threads, transaction_sync(other) as open_transaction:
+        open_transaction.send("failed", "not a letter")
+        other.flush()
+        add_letter(broker, 6, "6")
+        fetches = broker.faults.delay("Fetch", 0, topic="failed")
+        running = threads.submit(books.run, broker, refill=True, **LETTERS)
+        wait_until(lambda: fetches.hits >= 5 or running.done())
+    running.result()
+
+    assert books.calls == [5, 7, 8, 9]
+
+
+@pytest.mark.slow
+@pytest.mark.quick
+@pytest.mark.parametrize(("change", "error"), [("recreate", LogChangedError), ("compact", DataLossError)])
+def test_topic_that_changes_during_a_refill_stops_it_before_the_next_batch(books, tmp_path, change, error):
+    def handle(record, transaction):
+        books.bill(record, transaction)
+        if books.calls == [5] and change == "recreate":
+            log.recreate(["orders"])
+        elif books.calls == [5]:
+            log.compact(["orders"], removes_tombstones=False)
+
+    with closing(ChangingLog(tmp_path)) as log:
+        log.create(["orders", "invoices"])
+        books.lose_five_orders(log.broker)
+
+        with pytest.raises(error):
+            books.run(log.broker, handle, refill=True, batch_records_max=1)
+
+    assert books.rows() == [5]

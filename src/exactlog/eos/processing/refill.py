@@ -1,8 +1,19 @@
 """Writes the rows that a restored database lacks, before the worker joins its group.
 
-A refill never writes to the log, and has no state of its own. Each batch moves the database's position toward the
-group's offset, so after a kill the remaining gap is found like the first one. Several workers may try at the same time:
-the check of positions in each SQL transaction lets one of them continue, and the others wait while it advances.
+A batch commits in the database before it commits in the log, so the database's position is normally at or after the
+group's offset. A restore moves the position back. The records between the two form a *gap*: the log has their output,
+but the database has lost their rows. A refill calls the handler for them again, and discards the output.
+
+The invariant is the usual one: the database has the rows of exactly the records before its position. Each batch moves
+the position together with its rows, so a refill needs no state of its own. After a kill, the next run finds a smaller
+gap. If several workers refill at the same time, the comparison of positions in `sql_progress.py` lets one continue.
+
+The result is right only if the refill handles the same records as the first run. Three things would break that:
+
+- A record became a dead letter, and left no rows. If it succeeded now, its redriven copy would write them again.
+- Retention or compaction has removed records, or the topic was recreated. The consumer may silently read whatever is
+  there now, so the log is checked at the start, and again between each poll and its batch.
+- The refill passes the group's offset. The output of such a record was never sent, and would now be discarded.
 """
 
 import logging
@@ -74,12 +85,17 @@ class DatabaseRefill:
         stored = self._progress.load(groups)
         if not (gaps := gaps_between(stored, groups)):
             return False
-        job.waits.begin("refill", f"the refill of {label}", is_logged=False)
+        self._show_in_status(None)
         try:
             self._fill(gaps, stored)
         except PositionsChangedError:
             self._wait_for_other_worker(gaps)
         return True
+
+    def _show_in_status(self, retry: str | None) -> None:
+        """Include a record's retry, because the status shows only the oldest wait, and that is the refill itself."""
+        refill = f"the refill of {self._progress.label}"
+        self._job.waits.begin("refill", refill if retry is None else f"{refill}, and {retry}", is_logged=False)
 
     def _wait_for_other_worker(self, gaps: Mapping[PartitionKey, RowGap]) -> None:
         self._job.waits.begin("refill", f"another worker's refill of {self._progress.label}", is_logged=False)
@@ -98,7 +114,9 @@ class DatabaseRefill:
         starts = {each: self._start_of(each, gap, histories[each]) for each, gap in gaps.items()}
         ranges = {each: range(starts[each].offset, gap.end.offset) for each, gap in gaps.items()}
         letters = self._read_letters(ranges)
-        # The restored output was sent long ago. `sent` stays, so that this changes no row of a running refill.
+        # A backup can hold output that was unsent at its time. The group has committed that since, so it is dropped.
+        # `sent` keeps its value. If another worker is already refilling, this save then leaves its rows as they are.
+        # Otherwise that worker would find its positions changed, and the two would keep interrupting each other.
         sent = {each: min(stored[each].sent, start.offset) if each in stored else 0 for each, start in starts.items()}
         self._progress.save({each: Progress(start, sent[each], []) for each, start in starts.items()})
         _logger.info(
@@ -110,6 +128,8 @@ class DatabaseRefill:
                 reader.poll()
                 self._check_unchanged({each: gaps[each] for each in reader.unfinished if ranges[each]}, histories)
                 batches.handle_ready()
+                self._show_in_status(batches.pending_retry())
+                # A gap can end with markers or aborted records, and no batch moves the position past those.
                 if ends := {each: gaps[each].end for each in reader.take_finished()}:
                     self._progress.save({each: Progress(end, end.offset, []) for each, end in ends.items()})
             if not reader.unfinished:
@@ -131,8 +151,10 @@ class DatabaseRefill:
         return start if start.offset >= history.start_offset else history.advance(start, history.start_offset)
 
     def _intact_from(self, partition: PartitionKey, history: PartitionHistory) -> int:
+        """Return the offset from which no record was deleted or compacted."""
         is_compacted = "compact" in self._admin.configs(partition[0]).get("cleanup.policy", "")
-        # Only exactlog says how far it has compacted, in the response that has the epochs.
+        # exactlog reports how far it has compacted, in the same response as the leader epochs. With another broker, or
+        # without that response, any record of a compacted topic may be missing.
         if is_compacted and not (history.epochs and self._admin.is_exactlog(partition)):
             return history.end_offset
         return history.intact_from

@@ -1,4 +1,11 @@
-"""Calls the handler for the records of a refill, and decides about those that fail."""
+"""Calls the handler for the records of a refill, and decides about those that fail.
+
+Each of these records has succeeded before, and its output is committed. So a failure cannot become a dead letter, whose
+redrive would send that output again. The refill must retry the record, stop, or leave out its rows with `accept_loss`.
+
+The log does not record how the first run interleaved the partitions. A payment may therefore now come before the order
+whose row it needs. A record is given up only when every unfinished partition has failed since the last new rows.
+"""
 
 import logging
 from collections import Counter
@@ -38,6 +45,11 @@ class RefillDispatcher:
         self._letters = letters
         self._begun: set[PartitionKey] = set()
         self._failures: Counter[PartitionKey] = Counter()  # of each partition's first record, since the last new rows
+        self._retry_reasons: dict[PartitionKey, str] = {}
+
+    def pending_retry(self) -> str | None:
+        """Describe a record that waits for its retry, with its error."""
+        return next((self._retry_reasons[each.key] for each in self._assignment if each.retries), None)
 
     def handle_ready(self) -> None:
         has_letter = self._letters.has_one_for
@@ -78,6 +90,7 @@ class RefillDispatcher:
         self._failures[partition] += not is_awaited
         if self._failures[partition] <= job.retries or self._reader.unfinished - self._failures.keys():
             reason = f"a retry of {failures.describe(record)}: {failures.reason_of(error)}"
+            self._retry_reasons[partition] = reason
             inbox.hold_for_retry(self._assignment, pending, reason)
         elif job.accepts_loss:
             _logger.error("The refill leaves out the rows of %s.", failures.describe(record), exc_info=error)

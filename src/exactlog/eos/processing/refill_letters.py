@@ -1,4 +1,12 @@
-"""Finds the records of a refill that became dead letters. They left no rows, and a redrive brings their copies."""
+"""Finds the records of a refill that became dead letters, so that the refill skips them.
+
+Such a record left no rows, and a redrive appends a copy of it to the input. If a fixed handler got both the record and
+its copy, it would write the rows twice.
+
+The lack of a letter proves a success only if no letter for that record can have been deleted. A partition of letters
+loses its oldest ones first, and the letters of one input partition are written in order. So the deleted letters are
+harmless if a remaining one is for an earlier record, or was written before the refill's first record existed.
+"""
 
 from collections.abc import Mapping
 from typing import Any, Final

@@ -1,4 +1,9 @@
-"""Reads fixed ranges of partitions for a refill, without joining the group."""
+"""Reads fixed ranges of partitions for a refill, without joining the group.
+
+The last offset of a range may hold a marker, which a consumer never returns. So a range is complete when a record or an
+end-of-partition event has an offset at or past its end. An earlier event only means that the consumer has reached an
+open transaction, and committed records can follow that.
+"""
 
 from collections.abc import Mapping
 from typing import Any
