@@ -4,7 +4,8 @@ import asyncio
 import shutil
 import sqlite3
 import time
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 
 import pytest
 import sqlalchemy as sql
@@ -124,6 +125,69 @@ def test_stored_output_is_sent_without_the_handler_or_its_input(broker, books, s
     assert fields == [("é".encode(), (("a", b"\xff"), ("b", None)), 1_000)] * 5
     [row] = books.execute("SELECT value FROM exactlog_projections")
     assert decode_progress(row).unsent == []
+
+
+def test_stored_output_stays_stored_while_only_a_part_of_it_is_committed(broker, books):
+    def stop_at_five(order, transaction):
+        books.bill(order, transaction)
+        if order.offset() == 5:
+            billing.stop()
+
+    def passes_order_one(request):
+        return request.topics[0].partitions[0].committed_offset > 2
+
+    billing = processor(broker, stop_at_five, database=books.url)
+    with (
+        ThreadPoolExecutor() as threads,
+        broker.faults.fail("TxnOffsetCommit", "ILLEGAL_GENERATION", when=passes_order_one),
+    ):
+        running = threads.submit(billing.run)
+        try:
+            wait_until(lambda: invoices(broker))  # each abort halves the transaction, until its first part commits
+        finally:
+            broker.produce("orders", "5")
+        running.result(TIMEOUT_S)
+
+    books.run(broker)
+
+    assert invoices(broker) == [*ORDERS, b"5"]
+
+
+def test_dead_letter_is_stored_like_other_output(broker, books):
+    def handle(order, transaction):
+        books.bill(order, transaction)
+        assert order.offset() != 2
+
+    with broker.faults.fail("Produce", "TOPIC_AUTHORIZATION_FAILED", topic="failed"), pytest.raises(FatalError):
+        books.run(broker, handle, dead_letter_topic="failed")
+
+    books.run(broker)
+
+    assert_only_order_two_failed(broker, books)
+
+
+def test_record_whose_letter_is_too_large_is_left_for_a_fixed_handler(broker, books):
+    configure(broker, "failed", {"max.message.bytes": "100"})
+    with pytest.raises(RecordFailedError):
+        books.run(broker, processors.fail_at_two, dead_letter_topic="failed")
+
+    books.run(broker)
+
+    assert invoices(broker) == ORDERS
+
+
+def test_batch_with_a_late_send_commits_no_rows(broker, books):
+    def handle(order, transaction):
+        books.bill(order, transaction)
+        transactions.append(transaction)
+        with suppress(ConfigError):
+            transactions[0].send("invoices", "late, from the second order on")
+
+    transactions = []
+    with pytest.raises(ConfigError):
+        books.run(broker, handle)
+
+    assert 1 not in books.rows()
 
 
 @pytest.mark.parametrize("how", ["fail", "fail_after"])
