@@ -1,4 +1,12 @@
-"""A connection from an application's SQLAlchemy engine, to SQLite or PostgreSQL."""
+"""A connection from an application's SQLAlchemy engine, to SQLite or PostgreSQL.
+
+The application uses the same engine for its own work. A worker changes its connection's settings, and a handler may
+leave it in any state, so the worker detaches it from the pool and never returns it.
+
+SQLAlchemy's view of a transaction can differ from the database's. After a handler's raw ROLLBACK, for example, it still
+believes that the transaction is open, and later writes could commit without the earlier ones. So a listener asks the
+driver itself before each statement, and another passes each error to the `Guard`.
+"""
 
 import sqlite3
 from abc import ABC, abstractmethod

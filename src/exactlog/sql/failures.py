@@ -1,4 +1,16 @@
-"""Decides whether an error is due to an outage, another worker, the configuration or a handler."""
+"""Decides whether an error is due to an outage, another worker, the configuration or a handler.
+
+Each cause has its own remedy, and a wrong choice is costly. If a bad input passes for an outage, it is repeated without
+end. If an outage or a missing privilege passes for a bad input, every input is given up in turn. One error can fit
+several causes, so a handler's error is tested in this order:
+
+1. The guard has seen a conflict, our lock timeout or a lost connection: the batch is repeated.
+2. The handler has exceeded a limit of time or size: its input fails. This precedes the test for an outage, because the
+   server enforces some limits by closing the connection.
+3. The database is unavailable: the worker waits.
+4. A privilege is missing: the worker stops.
+5. Otherwise the input fails.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -42,7 +54,9 @@ def translating_errors(database: Database, *, owner: str, table: str) -> Iterato
         failure = database.guard.failure
         cause = getattr(error, "orig", None) or error  # SQLAlchemy's message adds the parameters, such as the output
         if isinstance(failure, SerializationError) and database.guard.isolation_level in SNAPSHOT_LEVELS:
-            database.guard.reset()  # conflicts are routine there, and a new session's slow start would cause the next
+            # Conflicts are routine at these levels, so the connection stays open. The first transaction of a new
+            # session is slow, which would give other writers the time to cause the next conflict.
+            database.guard.reset()
         else:
             database.close()  # a handler may have left it in any state
         if failure is not None and failure is not error and isinstance(error, Exception):

@@ -1,4 +1,12 @@
-"""Watches the statements and errors of one connection, including the errors that a handler catches or wraps."""
+"""Watches the statements and errors of one connection, including the errors that a handler catches or wraps.
+
+The exception that leaves a handler does not show what happened to its transaction. A handler may catch a deadlock in a
+savepoint and return, so the position would commit without its write. It may replace a lost connection's error with its
+own, so a good input would be blamed. Or it may continue after a rollback, when each write would commit on its own.
+
+Each driver's adapter therefore reports errors here before the handler sees them. Once the guard knows that the
+transaction must not commit, `check` fails every further statement, and the batch, until the transaction is rolled back.
+"""
 
 import logging
 import re

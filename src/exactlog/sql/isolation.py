@@ -1,5 +1,8 @@
 """Opens a PostgreSQL transaction that holds a named lock alone, and sees every earlier holder's writes.
 
+Handlers often read a row and write it back. If two workers did that at the same time, one update would be lost. So the
+workers *take turns*: each batch first waits for the advisory lock of its group or projection.
+
 The transaction keeps the isolation level of the engine or the server. At READ COMMITTED, taking the lock is enough.
 At a stricter level, the statement that waits for the lock has already fixed the snapshot, which then lacks the
 previous holder's writes. So the transaction starts again once it has the lock. It does not release the lock for that,

@@ -1,4 +1,15 @@
-"""Calls the handler inside a SQL transaction, which commits the rows, the positions and the output together."""
+"""Calls the handler inside a SQL transaction, which commits the rows, the positions and the output together.
+
+A batch shares one transaction, because commits are slow, but a record must fail alone. The invariant is that a commit
+has the rows and the output of exactly the records that `handle` returns. A failure takes one of three paths:
+
+1. Usually the record's savepoint is rolled back, and the records before it commit.
+2. If the failure has ended the whole transaction, the records before it are handled again in a new one.
+3. If the commit itself fails on a deferred constraint, the batch is halved until one record remains.
+
+Once its rows have committed, a record can no longer become a dead letter, because a redrive would write them again. So
+its output is checked against the topic's limits while its savepoint can still be rolled back.
+"""
 
 import asyncio
 import logging

@@ -1,9 +1,22 @@
 """Keeps a processor's positions and unsent output in its database.
 
-Every transaction holds the group's lock alone, so several workers give the result of one, whatever their handlers read.
-Under that lock, a worker compares its partitions' rows with the values that it last saw. A difference means that
-another worker has advanced, that a commit with an unknown outcome succeeded, or that the database was restored. The
-worker then starts again from the stored state, before any handler runs.
+No transaction spans the database and the log, so a batch commits twice. The SQL transaction comes first, and stores the
+handler's rows, the new position and the output. The log's transaction then sends that output with the group's offset:
+
+    sent  <=  the group's offset  <=  position
+
+The database has the rows of all records before `position`, and the output of those from `sent` on. After a crash
+between the two commits, the next owner sends the stored output from the group's offset on, without calling the handler.
+Output may therefore leave the database only after the log has committed it.
+
+The group's coordinator cannot fence a write to the database. Suppose that worker A polls a record and freezes, worker B
+takes the partition and commits the record, and A continues. A must not write the rows again. So every transaction holds
+the group's lock alone, and first compares its partitions' stored progress with the values that this worker last saw.
+A difference means that another worker has advanced, that a commit with an unknown outcome succeeded, or that the
+database was restored. The worker then starts again from the stored state, before any handler runs.
+
+The lock also makes several workers give the result of one, whatever their handlers read. A *turn* is one
+transaction under that lock.
 """
 
 import logging
@@ -72,7 +85,10 @@ class SqlProgress:
             self._job.waits.end("turn")
 
     def _wait_for_turn(self, work: Callable[[], Result]) -> Result:
-        """Report a long wait for the group's lock, and queue again. After a pause, a slow worker would retake it."""
+        """Report a long wait for the group's lock, and queue for it again almost immediately.
+
+        A busy worker releases the lock only for a moment. One that backed off, as in an outage, would keep missing it.
+        """
         while self._timeout is None or not self._job.is_stopping:
             self._timeout = None
             try:
@@ -106,7 +122,7 @@ class SqlProgress:
 
     def load(self, partitions: Collection[PartitionKey]) -> dict[PartitionKey, Progress]:
         def read() -> dict[PartitionKey, str | None]:
-            with self._database.transaction(""):  # the lock that projections take for this
+            with self._database.transaction(""):  # projections create the same table under this lock
                 if not self._table.exists():
                     self._table.create()
             with self._database.transaction(self._name):
@@ -186,7 +202,9 @@ class SqlProgress:
             unsent = [each for each in old.unsent if each[0] >= committed.offset]
             self._progress[partition] = Progress(old.position, committed.offset, unsent)
             self._outdated.add(partition)
-            # While a row has `replaces`, a reset of the group to that offset would not be noticed.
+            # `replaces` names an old offset of the group that the next start must tolerate, in case this commit never
+            # happened. It has happened now. If the row kept the field and an operator reset the group to that very
+            # offset, the next start would ignore the reset instead of reporting it. So the row is rewritten soon.
             self._is_cleaning_urgent |= bool(old.replaces)
 
     def clean(self, *, is_forced: bool) -> None:
