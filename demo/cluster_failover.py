@@ -3,7 +3,6 @@
 import filecmp
 import itertools
 import sys
-import tempfile
 import threading
 import time
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import Any, Self
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
 from demo.etcd import Etcd, find_etcd
+from demo.preparation import temporary_folder
 from demo.served_cluster import WAIT_SECONDS_MAX, ServedCluster
 from demo.story import DemoFailedError, Story, run_to_end
 
@@ -127,9 +127,9 @@ def run(story: Story) -> dict[str, Any]:
     story.title("exactlog: three members, one etcd, and a leader that is killed")
     story.step("Start etcd and three members")
     with (
-        tempfile.TemporaryDirectory(prefix="exactlog-demo-") as folder,
-        Etcd(find_etcd(), Path(folder)) as etcd,
-        ServedCluster(Path(folder), etcd.url) as cluster,
+        temporary_folder(story) as folder,
+        Etcd(find_etcd(), folder) as etcd,
+        ServedCluster(folder, etcd.url) as cluster,
     ):
         old = cluster.wait_in_sync()
         story.detail(f"node {old} leads; nodes {cluster.in_sync} are in sync")
@@ -160,4 +160,4 @@ def run(story: Story) -> dict[str, Any]:
 
 
 if __name__ == "__main__":
-    sys.exit(run_to_end(run))
+    sys.exit(run_to_end(run, target="demo-cluster"))

@@ -10,11 +10,12 @@ from typing import Any, Final, NamedTuple, Self
 from confluent_kafka import Consumer, KafkaError, TopicPartition
 
 from demo.delay_worker import delays_by_carrier
-from demo.exchange import CLIENT_SECONDS_MAX, SILENT, TOPIC, create_topic
+from demo.exchange import SILENT, TOPIC, create_topic
 from demo.flight_table import Flight
-from demo.group_reading import Committed, wait_until
+from demo.group_reading import Committed
 from demo.served_broker import ServedBroker
 from demo.story import DemoFailedError, Story
+from demo.waiting import SAMPLE_SECONDS, IdleTimer, wait_until
 from exactlog.demo.child_program import ChildProgram
 
 GROUP: Final = "delay-statistics"
@@ -52,11 +53,12 @@ class RunningWorker(ChildProgram):
         held: the number of flights in the transaction that it holds open, or 0.
     """
 
-    def __init__(self, address: str, *, batch: int, hold_at: int | None = None) -> None:
+    def __init__(self, broker: ServedBroker, *, batch: int, hold_at: int | None = None) -> None:
         self.committed: list[int] = []
         self.held = 0
         hold = [] if hold_at is None else ["--hold-at", str(hold_at)]
-        super().__init__("demo.delay_worker", [address, TOPIC, SUMS_TOPIC, GROUP, "--batch", str(batch), *hold])
+        arguments = [broker.address, TOPIC, SUMS_TOPIC, GROUP, "--batch", str(batch), *hold]
+        super().__init__("demo.delay_worker", arguments, log=broker.log.with_name("worker.log"))
 
     def holds_or_has_ended(self) -> bool:
         """Return True if the worker will commit nothing more."""
@@ -75,12 +77,12 @@ class Supervisor:
     librdkafka can hang in `send_offsets_to_transaction` after its coordinator restarts (librdkafka issue 5511).
     """
 
-    def __init__(self, address: str, *, batch: int) -> None:
-        self._address = address
+    def __init__(self, broker: ServedBroker, *, batch: int) -> None:
+        self._broker = broker
         self._batch = batch
-        self._timeout_seconds = SILENCE_SECONDS_MAX
-        self._workers = [RunningWorker(address, batch=batch)]
-        self._progress_at, self._progress_count = time.monotonic(), 0
+        self._silence = IdleTimer(SILENCE_SECONDS_MAX)
+        self._workers = [RunningWorker(broker, batch=batch)]
+        self._progress_count = 0
 
     def __enter__(self) -> Self:
         return self
@@ -98,15 +100,14 @@ class Supervisor:
     def check(self, story: Story) -> None:
         """Replace the worker if it has stalled."""
         if self.transactions != self._progress_count:
-            self._progress_at, self._progress_count = time.monotonic(), self.transactions
-        elif time.monotonic() - self._progress_at > self._timeout_seconds:
+            self._silence, self._progress_count = IdleTimer(self._silence.seconds), self.transactions
+        elif self._silence.has_expired():
             story.detail(
-                f"the worker committed nothing for {self._timeout_seconds} s: kill -9, and a new one takes over"
+                f"the worker committed nothing for {self._silence.seconds} s: kill -9, and a new one takes over"
             )
             self._workers[-1].kill()
-            self._workers.append(RunningWorker(self._address, batch=self._batch))
-            self._timeout_seconds *= 2  # on a busy machine, a new worker may need longer just to start
-            self._progress_at = time.monotonic()
+            self._workers.append(RunningWorker(self._broker, batch=self._batch))
+            self._silence = IdleTimer(2 * self._silence.seconds)  # a new worker may have to wait for a rebalance
 
 
 def sum_up_exactly_once(story: Story, broker: ServedBroker, flights: Sequence[Flight]) -> ExactlyOnce:
@@ -120,7 +121,7 @@ def sum_up_exactly_once(story: Story, broker: ServedBroker, flights: Sequence[Fl
     batch = min(FLIGHTS_PER_TRANSACTION_MAX, len(flights) // TRANSACTIONS_MIN)
     transactions = summed_up = 0
     for hold_at in HOLDS_AT:
-        worker = RunningWorker(broker.address, batch=batch, hold_at=hold_at)
+        worker = RunningWorker(broker, batch=batch, hold_at=hold_at)
         try:
             wait_until(worker.holds_or_has_ended, "the worker to open a transaction")
         finally:
@@ -132,7 +133,7 @@ def sum_up_exactly_once(story: Story, broker: ServedBroker, flights: Sequence[Fl
         story.detail(
             f"kill -9 of the worker after {summed_up:,} flights, with {worker.held:,} more in an open transaction"
         )
-    with Supervisor(broker.address, batch=batch) as supervisor:
+    with Supervisor(broker, batch=batch) as supervisor:
         away_seconds = _finish(story, broker, committed, supervisor, total=len(flights))
     transactions += supervisor.transactions
     sums, aborted = read_sums(broker)
@@ -144,20 +145,17 @@ def sum_up_exactly_once(story: Story, broker: ServedBroker, flights: Sequence[Fl
 def _finish(story: Story, broker: ServedBroker, committed: Committed, supervisor: Supervisor, *, total: int) -> float:
     """Kill the broker while the last worker finishes. Return the broker's downtime in seconds."""
     progress = story.progress("summed", total=total)
-    wait_until(
-        lambda: committed.count() >= BROKER_KILLED_AFTER * total,
-        "the worker to make progress",
-        lambda: progress.reached(committed.last),
-    )
+
+    def on_poll() -> None:
+        progress.reached(committed.last)
+        supervisor.check(story)
+
+    wait_until(lambda: committed.count() >= BROKER_KILLED_AFTER * total, "the worker to make progress", on_poll)
     killed_at = time.monotonic()
     broker.kill()
     broker.start()
     away_seconds = time.monotonic() - killed_at
     story.detail(f"kill -9 of the broker after {committed.last:,} flights; back after {away_seconds:.2f} s")
-
-    def on_poll() -> None:
-        progress.reached(committed.last)
-        supervisor.check(story)
 
     wait_until(lambda: committed.count() == total, "the worker to finish", on_poll)
     progress.done(total)
@@ -195,12 +193,12 @@ def _read(broker: ServedBroker, topic_partitions: list[TopicPartition], isolatio
     consumer.assign(topic_partitions)
     found: list[tuple[bytes, bytes]] = []
     ended: set[int | None] = set()
+    timer = IdleTimer()
     try:
         while len(ended) < len(topic_partitions):
             # Use poll: consume(n) would wait for its whole timeout, because fewer than n records exist.
-            message = consumer.poll(CLIENT_SECONDS_MAX)
-            if message is None:
-                raise DemoFailedError(f"timed out reading topic {topic_partitions[0].topic}")
+            while (message := consumer.poll(SAMPLE_SECONDS)) is None:
+                timer.check(f"the records of topic {topic_partitions[0].topic}")
             error = message.error()
             if error is None:
                 found.append((message.key() or b"", message.value() or b""))

@@ -11,10 +11,11 @@ from confluent_kafka.cimpl import NewTopic
 from demo.flight_table import Flight
 from demo.served_broker import ServedBroker
 from demo.story import DemoFailedError, Story
+from demo.waiting import SAMPLE_SECONDS, IdleTimer, wait_until
 
 TOPIC = "flights"
 PARTITIONS = 6
-CLIENT_SECONDS_MAX = 30  # the timeout for a request, and for making no progress
+CLIENT_SECONDS_MAX = 30  # the timeout for a request
 RECORDS_BETWEEN_POLLS = 500
 RECORDS_PER_POLL = 10_000
 
@@ -85,13 +86,7 @@ class Sender:
         Raises:
             DemoFailedError: a delivery failed, or the broker does not respond.
         """
-        progress_at, progress_count = time.monotonic(), -1
-        while len(self._producer) > 0:
-            self._poll(0.1)
-            if self._acknowledged != progress_count:
-                progress_at, progress_count = time.monotonic(), self._acknowledged
-            elif time.monotonic() - progress_at > CLIENT_SECONDS_MAX:
-                raise DemoFailedError(f"timed out with {len(self._producer):,} records still unacknowledged")
+        wait_until(lambda: len(self._producer) == 0, "the last acknowledgements", lambda: self._poll(0))
         self._progress.done(self._acknowledged)
 
     def _try_send(self, flight: Flight) -> bool:
@@ -135,10 +130,11 @@ def _read_to(ends: Sequence[int], *, consumer: Consumer, story: Story) -> list[l
     progress = story.progress("read back", total=total)
     partitions: list[list[Flight]] = [[] for _ in ends]
     count = 0
+    timer = IdleTimer()
     while count < total:
-        messages = consumer.consume(min(RECORDS_PER_POLL, total - count), timeout=CLIENT_SECONDS_MAX)
+        messages = consumer.consume(min(RECORDS_PER_POLL, total - count), timeout=SAMPLE_SECONDS)
         if not messages:
-            raise DemoFailedError(f"timed out after reading {count:,} of {total:,} records")
+            timer.check(f"the last {total - count:,} of {total:,} records")
         for message in messages:
             _take(message, partitions)
         count += len(messages)

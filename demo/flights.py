@@ -5,21 +5,23 @@ Run by `make demo`. It ends with a summary and a `DEMO OK {json}` line, or with 
 
 import argparse
 import json
+import os
+import shlex
 import shutil
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from demo import journal_flights, wal_flights
 from demo.backup_stage import backup_options, lose_and_restore
-from demo.exactly_once import ExactlyOnce, sum_up_exactly_once
+from demo.exactly_once import SUMS_TOPIC, ExactlyOnce, sum_up_exactly_once
 from demo.exchange import PARTITIONS, TOPIC, Crash, Sender, create_topic, read_back
 from demo.flight_table import Flight
 from demo.group_reading import GroupReading, read_as_group
 from demo.preparation import load_flights, temporary_folder
-from demo.served_broker import ServedBroker
+from demo.served_broker import EXACTLOG, ServedBroker
 from demo.spark_stage import SparkStage, run_spark, spark_unavailable_reason
 from demo.story import DemoFailedError, Story, run_to_end
 from demo.versions import Version, append_expecting, audit, read_as_of, versions_of
@@ -62,12 +64,24 @@ def run_and_keep(story: Story, *, keep: Path | None, flight_count: int | None, w
         DemoFailedError: a check failed, or `keep` already exists.
     """
     require_new_path(keep)
-    with temporary_folder() as folder:
+    with temporary_folder(story) as folder:
         summary = run(story, folder=folder, flight_count=flight_count, with_spark=with_spark)
         if keep is not None:
             shutil.move(folder / "data", keep)
-            story.detail(f"The data directory is in {keep}")
+    story.advise(*how_to_explore(keep))
     return summary
+
+
+def how_to_explore(keep: Path | None) -> Iterator[str]:
+    """Yield the lines that say how to keep the data, and how to open it in the console."""
+    if keep is None:
+        keep = Path("flights-data")
+        yield "The data was deleted. To keep it and browse it, run:"
+        yield f"   make demo ARGS='--keep {keep}'"
+    else:
+        yield f"The data directory is in {keep}. To browse it, run:"
+    yield "   " + shlex.join([os.path.relpath(EXACTLOG), "serve", "--data-dir", str(keep), "--http-port", "8080"])
+    yield f"The console then shows the committed and aborted sums at http://127.0.0.1:8080/topics/{SUMS_TOPIC}"
 
 
 def run(story: Story, *, folder: Path, flight_count: int | None, with_spark: bool) -> dict[str, Any]:
@@ -269,7 +283,9 @@ def read_with_spark(
     Raises:
         DemoFailedError: a check failed.
     """
-    story.step("Stream the log with Spark, write back exactly once, and export to Delta Lake")
+    story.step(
+        "Stream the log with Spark, write back exactly once, and export to Delta Lake", command="make demo-spark"
+    )
     missing = spark_unavailable_reason()
     if missing is not None:
         story.detail(f"skipped: {missing}")

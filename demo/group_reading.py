@@ -2,7 +2,7 @@
 
 import time
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -15,6 +15,7 @@ from demo.flight_table import Flight
 from demo.group_member import ENTRY
 from demo.served_broker import ServedBroker
 from demo.story import DemoFailedError, Story
+from demo.waiting import wait_until
 from exactlog.demo.child_program import ChildProgram
 
 GROUP: Final = "flight-readers"
@@ -23,8 +24,6 @@ KILL_AFTER: Final = 0.3
 
 CLIENTS_MAX: Final = 3
 """How many clients in turn try to fetch the group's offsets."""
-POLL_SECONDS: Final = 0.05
-MEMBER_SECONDS_MAX: Final = 60
 
 
 class GroupReading(NamedTuple):
@@ -41,7 +40,7 @@ class GroupMember(ChildProgram):
     def __init__(self, address: str, read_log: Path) -> None:
         self.read_log = read_log
         self.assigned: list[int] = []
-        super().__init__("demo.group_member", [address, TOPIC, GROUP, str(read_log)])
+        super().__init__("demo.group_member", [address, TOPIC, GROUP, str(read_log)], log=read_log.with_suffix(".log"))
 
     def start_reading(self) -> None:
         self.send_line("go")
@@ -64,7 +63,11 @@ def read_as_group(
         members = [GroupMember(broker.address, folder / f"member-{number}") for number in (1, 2)]
         for member in members:
             stack.callback(member.stop)
-        wait_until(lambda: all(len(member.assigned) == PARTITIONS // 2 for member in members), "both members to join")
+        wait_until(
+            lambda: all(len(member.assigned) == PARTITIONS // 2 for member in members),
+            "both members to join",
+            needs=members,
+        )
         shares = " and ".join(f"partitions {', '.join(map(str, member.assigned))}" for member in members)
         story.detail(f"group {GROUP}: {shares}")
         for member in members:
@@ -75,14 +78,20 @@ def read_as_group(
             lambda: committed.count() >= KILL_AFTER * total,
             "the group to commit",
             lambda: progress.reached(committed.last),
+            needs=members,
         )
         members[0].kill()
         killed_at = time.monotonic()
         story.detail(f"kill -9 of the first member with {committed.count():,} of {total:,} records committed")
-        wait_until(lambda: len(members[1].assigned) == PARTITIONS, "the other member to take over")
+        wait_until(lambda: len(members[1].assigned) == PARTITIONS, "the other member to take over", needs=members[1:])
         away_seconds = time.monotonic() - killed_at
         story.detail(f"the other member has all {PARTITIONS} partitions {away_seconds:.1f} s later")
-        wait_until(lambda: committed.count() == total, "the group to finish", lambda: progress.reached(committed.last))
+        wait_until(
+            lambda: committed.count() == total,
+            "the group to finish",
+            lambda: progress.reached(committed.last),
+            needs=members[1:],
+        )
         progress.done(total)
     return _compare(partitions, [member.read_log for member in members], away_seconds=away_seconds)
 
@@ -121,26 +130,6 @@ class Committed:
 
     def _connect(self) -> AdminClient:
         return AdminClient({"bootstrap.servers": self._address} | SILENT)
-
-
-def wait_until(
-    until: Callable[[], bool],
-    what: str,
-    on_poll: Callable[[], None] = lambda: None,
-    *,
-    seconds_max: float = MEMBER_SECONDS_MAX,
-) -> None:
-    """Poll until the condition `until` holds, calling `on_poll` between polls.
-
-    Raises:
-        DemoFailedError: the wait timed out.
-    """
-    give_up_at = time.monotonic() + seconds_max
-    while not until():
-        if time.monotonic() > give_up_at:
-            raise DemoFailedError(f"timed out after {seconds_max} s waiting for {what}")
-        on_poll()
-        time.sleep(POLL_SECONDS)
 
 
 def _compare(partitions: Sequence[Sequence[Flight]], read_log: Sequence[Path], *, away_seconds: float) -> GroupReading:

@@ -34,7 +34,7 @@ CONCURRENCY: Final = 32
 """How many event journals are written concurrently."""
 SHORT_FLEET: Final = 200
 SAMPLE: Final = 40
-REPLICATION_SECONDS_MAX: Final = 300
+NO_REPLICATION_SECONDS_MAX: Final = 300
 
 Fleet = dict[str, list[str]]
 """The flights of each aircraft as JSON, in order."""
@@ -61,7 +61,7 @@ def evolve(aircraft: Aircraft, event: object) -> Aircraft:
 
 def main() -> int:
     argparse.ArgumentParser(description=__doc__).parse_args()
-    return run_to_end(run)
+    return run_to_end(run, target="demo-journal")
 
 
 def run(story: Story) -> dict[str, Any]:
@@ -72,7 +72,7 @@ def run(story: Story) -> dict[str, Any]:
     """
     story.title("exactlog: an event journal for each aircraft, with a replicated store.")
     flights = load_flights(story)
-    with temporary_folder() as folder, ServedBroker(folder / "data", log=folder / "broker.log") as broker:
+    with temporary_folder(story) as folder, ServedBroker(folder / "data", log=folder / "broker.log") as broker:
         create_topic(broker, TOPIC, partitions=PARTITIONS)
         return asyncio.run(Demo(story, broker, folder / "aircraft.sqlite", fleet_of(flights)).run())
 
@@ -233,11 +233,11 @@ class Demo:
 
     async def _wait_for_store(self, journals: Journals) -> float:
         """Wait until the store has every acknowledged append. Return the elapsed seconds."""
-        began = time.monotonic()
+        began = progress_at = time.monotonic()
         pending = set(self._last)
         progress = self._story.progress("aircraft replicated", total=len(pending))
         while pending:
-            if time.monotonic() - began > REPLICATION_SECONDS_MAX:
+            if time.monotonic() - progress_at > NO_REPLICATION_SECONDS_MAX:
                 raise DemoFailedError(f"{len(pending)} aircraft are not replicated")
             for tail in sorted(pending):
                 # With the append itself as `at_least`, each read would also look it up in the log.
@@ -249,6 +249,7 @@ class Demo:
                     await asyncio.sleep(0.2)
                     break
                 pending.discard(tail)
+                progress_at = time.monotonic()
                 progress.reached(len(self._last) - len(pending))
         progress.done(len(self._last))
         return time.monotonic() - began

@@ -1,17 +1,15 @@
 """Replicates the log to a second store with Spark, and checks that both stores have the same rows."""
 
-import json
 import sqlite3
-import subprocess
 import time
 from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from demo.served_broker import EXACTLOG
 from demo.story import DemoFailedError, Story
+from demo.waiting import wait_until
+from exactlog.demo.child_program import ChildProgram
 
-SPARK_SECONDS_MAX: Final = 300
 ROWS: Final = {
     "journal": "topic, id, seq_nr, timestamp, segment, partition, offset, event_id, tags, metadata, payload_type, "
     "payload_txt, payload_bin",
@@ -30,12 +28,15 @@ def replicate_by_spark(story: Story, *, address: str, topic: str, embedded: Path
     job = ["replicate-journal", "-b", address, "--topic", topic]
     locations = ["--store", f"sqlite:///{store}", "--checkpoint", str(folder / "checkpoint")]
     began = time.monotonic()
-    command = [str(EXACTLOG), "pipeline", *job, *locations, "--json"]
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=SPARK_SECONDS_MAX, check=False)
+    spark = ChildProgram("exactlog", ["pipeline", *job, *locations, "--json"], log=folder / "spark.log")
+    try:
+        wait_until(lambda: spark.has_ended, "the Spark replication job")
+    finally:
+        spark.stop()
     seconds = time.monotonic() - began
-    if ended.returncode != 0:
-        raise DemoFailedError(f"the Spark replication job failed: {ended.stderr[-2_000:]}")
-    report = json.loads(ended.stdout.splitlines()[-1])
+    if spark.exit_code != 0:
+        raise DemoFailedError(f"the Spark replication job exited with {spark.exit_code}")
+    report = spark.reported
     rows = {table: compare_rows(table, columns, embedded, store) for table, columns in ROWS.items()}
     story.detail(
         f"{report['actions']:,} actions in {report['batches']} micro-batches, {seconds:.1f} s including Spark's "

@@ -25,10 +25,14 @@ def load_flights(story: Story, *, count: int | None = None) -> list[Flight]:
 
 
 @contextmanager
-def temporary_folder() -> Iterator[Path]:
-    """Yield a temporary folder that is deleted however the demo ends."""
+def temporary_folder(story: Story) -> Iterator[Path]:
+    """Yield a temporary folder that is deleted however the demo ends. After a failure, the story keeps its logs."""
     folder = Path(tempfile.mkdtemp(prefix="exactlog-demo-"))
     try:
         yield folder
+    except Exception:
+        for log in sorted(folder.glob("*.log")):
+            story.attach(log.name, log.read_text(errors="replace"))
+        raise
     finally:
         shutil.rmtree(folder, ignore_errors=True)

@@ -2,10 +2,10 @@
 
 import json
 import os
+import selectors
 import signal
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -13,9 +13,10 @@ from types import MappingProxyType, TracebackType
 from typing import IO, Any, Self
 
 from demo.story import DemoFailedError
+from demo.waiting import SAMPLE_SECONDS, IdleTimer
 
 EXACTLOG = Path(sys.executable).with_name("exactlog")
-READY_SECONDS_MAX = 30
+READY_IDLE_SECONDS_MAX = 30
 STOP_SECONDS_MAX = 10
 
 
@@ -59,7 +60,7 @@ class ServedBroker:
         self.ready: dict[str, Any] = {}
         self.start_seconds = 0.0
         self._data_directory = data_directory
-        self._log = log
+        self.log = log
         self._options = options
         self._command = command
         self._environment = dict(environment)
@@ -100,7 +101,7 @@ class ServedBroker:
         began = time.monotonic()
         where = ("--data-dir", str(self._data_directory), "--port", str(self.port))
         environment = os.environ | self._environment | ({} if kill_at is None else {"EXACTLOG_KILL_AT": kill_at})
-        with self._log.open("ab") as log:
+        with self.log.open("ab") as log:
             self._process = subprocess.Popen(
                 [*self._command, "serve", *where, "--print-ready", "json", *self._options],
                 stdin=subprocess.DEVNULL,
@@ -134,17 +135,17 @@ class ServedBroker:
         if code is None:
             self.kill()
         if code != -signal.SIGKILL:
-            story = self._log.read_text(errors="replace").strip()
+            story = self.log.read_text(errors="replace").strip()
             raise DemoFailedError(f"the broker was not killed, its exit code is {code}; its log:\n{story}")
 
     def _wait_ready(self, output: IO[bytes]) -> dict[str, Any]:
-        """Read the ready line. A timer kills a broker that prints nothing, which ends the blocking read."""
-        assert self._process is not None
-        watchdog = threading.Timer(READY_SECONDS_MAX, self._process.kill)
-        watchdog.start()
-        line = output.readline()
-        is_late = watchdog.finished.is_set()
-        watchdog.cancel()
+        """Read the ready line, and kill a broker that has stopped working without printing it."""
+        timer, is_late = IdleTimer(READY_IDLE_SECONDS_MAX), False
+        with selectors.DefaultSelector() as selector:
+            selector.register(output, selectors.EVENT_READ)
+            while not is_late and not selector.select(SAMPLE_SECONDS):
+                is_late = timer.has_expired()
+        line = b"" if is_late else output.readline()
         try:
             ready = json.loads(line)
         except ValueError:
@@ -152,7 +153,7 @@ class ServedBroker:
         if ready.get("event") != "ready":
             was_killed = not line and not is_late and self._wait_ended() == -signal.SIGKILL
             self.kill()
-            story = self._log.read_text(errors="replace").strip()
+            story = self.log.read_text(errors="replace").strip()
             said = f"{line.decode(errors='replace')}{story}"
             raise NotReadyError(f"the broker did not start; its output:\n{said}", was_killed=was_killed)
         return dict(ready)

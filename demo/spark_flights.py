@@ -17,7 +17,7 @@ from demo.story import DemoFailedError, Story, run_to_end
 
 def main() -> int:
     argparse.ArgumentParser(description=__doc__).parse_args()
-    return run_to_end(run)
+    return run_to_end(run, target="demo-spark")
 
 
 def run(story: Story) -> dict[str, Any]:
@@ -32,7 +32,7 @@ def run(story: Story) -> dict[str, Any]:
     story.title("exactlog: real flights as an Apache Spark table.")
     flights = load_flights(story)
     with (
-        temporary_folder() as folder,
+        temporary_folder(story) as folder,
         ServedBroker(folder / "data", log=folder / "broker.log") as broker,
     ):
         serve(story, broker)

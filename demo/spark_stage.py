@@ -2,7 +2,7 @@
 
 import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -10,10 +10,10 @@ from demo.delay_worker import delays_by_carrier
 from demo.exactly_once import Sums, compare_sums, read_sums
 from demo.exchange import TOPIC, create_topic
 from demo.flight_table import Flight
-from demo.group_reading import wait_until
 from demo.served_broker import ServedBroker
 from demo.story import DemoFailedError, Story
 from demo.versions import Version
+from demo.waiting import wait_until
 from exactlog.core.model.errors import ExactlogError
 from exactlog.demo.child_program import ChildProgram
 
@@ -24,8 +24,6 @@ MICRO_BATCHES_MIN: Final = 3
 """Enough for one micro-batch before the replayed one and one after it. Each has a fixed cost of seconds."""
 STAGES: Final = ("session", "streamed", "table", "as_of", "exported")
 """The keys that a complete run reports, in order."""
-SPARK_SECONDS_MAX: Final = 240
-"""The timeout for one Spark run, with room for a busy machine."""
 
 
 class SparkStage(NamedTuple):
@@ -48,7 +46,7 @@ class RunningSpark(ChildProgram):
     def __init__(self, broker: ServedBroker, data: Path, folder: Path, *, options: Sequence[str]) -> None:
         self.batches: list[int] = []
         locations = [broker.address, str(data), TOPIC, SUMS_TOPIC, str(folder)]
-        super().__init__("demo.spark_program", [*locations, *options])
+        super().__init__("demo.spark_program", [*locations, *options], log=broker.log.with_name("spark.log"))
 
     def on_report(self, reported: dict[str, Any]) -> None:
         """Record a progress report."""
@@ -89,7 +87,7 @@ def run_spark(
     progress = story.progress("Spark stages finished:", total=len(STAGES))
     spark = RunningSpark(broker, data, work, options=[*batch, "--as-of", str(as_of.number)])
     try:
-        _wait(
+        wait_until(
             lambda: spark.has_ended,
             "Spark to finish",
             lambda: progress.reached(sum(stage in spark.reported for stage in STAGES)),
@@ -120,7 +118,7 @@ def _stream_and_kill(
     progress = story.progress("micro-batches written:", total=HOLD_AT)
     spark = RunningSpark(broker, data, work, options=[*options, "--hold-at", str(HOLD_AT)])
     try:
-        _wait(
+        wait_until(
             lambda: len(spark.batches) >= HOLD_AT or spark.has_ended,
             "Spark's first micro-batches",
             lambda: progress.reached(len(spark.batches)),
@@ -165,7 +163,3 @@ def _check_export(story: Story, target: Path, reported: dict[str, Any], expected
     if found != expected or reported["exported"] != len(rows):
         raise DemoFailedError("the Delta table differs from the log")
     story.detail(f"exported {len(rows):,} rows to Delta Lake; read without Spark, they give the same sums")
-
-
-def _wait(condition: Callable[[], bool], what: str, on_poll: Callable[[], None]) -> None:
-    wait_until(condition, what, on_poll, seconds_max=SPARK_SECONDS_MAX)

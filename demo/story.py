@@ -2,9 +2,12 @@
 
 import json
 import os
+import shlex
 import signal
 import sys
+import tempfile
 import time
+import traceback
 from collections.abc import Callable
 from types import FrameType
 from typing import Any, NoReturn, TextIO
@@ -30,6 +33,10 @@ class Story:
         self._began = time.monotonic()
         self._step = 0
         self._summary: list[tuple[str, str]] = []
+        self._advice: list[str] = []
+        self._transcript: list[str] = []
+        self._step_name = "before the first step"
+        self._step_command: str | None = None
 
     @property
     def seconds(self) -> float:
@@ -39,9 +46,10 @@ class Story:
     def title(self, text: str) -> None:
         self._print(text)
 
-    def step(self, text: str) -> None:
-        """Begin the next numbered step."""
+    def step(self, text: str, *, command: str | None = None) -> None:
+        """Begin the next numbered step. `command` runs it without the other steps, if that is possible."""
         self._step += 1
+        self._step_name, self._step_command = f"{self._step}. {text}", command
         self._print(f"\n{self._step}. {text}")
 
     def detail(self, text: str) -> None:
@@ -52,6 +60,24 @@ class Story:
         """Add a row to the summary that `end` prints."""
         self._summary.append((subject, result))
 
+    def advise(self, *lines: str) -> None:
+        """Add lines that `end` prints after the summary."""
+        self._advice += lines
+
+    def attach(self, name: str, text: str) -> None:
+        """Add a section to the log that a failure leaves."""
+        self._transcript.append(f"\n===== {name} =====\n{text}")
+
+    def report_failure(self, error: BaseException, *, command: str) -> None:
+        """Save the output and the processes' logs in one file, and print where and how to repeat the step."""
+        self.attach("error", "".join(traceback.format_exception(error)))
+        with tempfile.NamedTemporaryFile(prefix="exactlog-demo-", suffix=".log", delete=False) as log:
+            log.write("\n".join(self._transcript).encode(errors="replace"))
+        facts = {"Step": self._step_name, "Log": log.name, "Repeat": self._step_command or command}
+        print(f"\nDEMO FAILED: {error}", file=sys.stderr)
+        for label, fact in facts.items():
+            print(f"   {label:<8}{fact}", file=sys.stderr)
+
     def end(self, line: str) -> None:
         """Print the summary and the final line."""
         if self._summary:
@@ -59,6 +85,8 @@ class Story:
             width = max(len(subject) for subject, _ in self._summary)
             for subject, result in self._summary:
                 self.detail(f"{subject:<{width}}  {result}")
+        if self._advice:
+            self._print("\n" + "\n".join(self._advice))
         self._print(f"\n{line}")
 
     def progress(self, doing: str, *, total: int) -> "Progress":
@@ -66,15 +94,17 @@ class Story:
         return Progress(doing, total=total, out=self._out)
 
     def _print(self, text: str) -> None:
+        self._transcript.append(text)
         over_a_bar = "\r\x1b[K" if self._out.isatty() else ""  # the bar is redrawn on the next line
         print(over_a_bar + text, file=self._out, flush=True)
 
 
-def run_to_end(run: Callable[[Story], dict[str, Any]]) -> int:
+def run_to_end(run: Callable[[Story], dict[str, Any]], *, target: str = "demo") -> int:
     """Run a demo, print its result, and return the exit code.
 
     Args:
         run: runs the demo and returns the entries of the `DEMO OK` line.
+        target: the demo's name in the Makefile.
     """
     isolate(os.environ)
     story = Story()
@@ -94,8 +124,9 @@ def run_to_end(run: Callable[[Story], dict[str, Any]]) -> int:
         if is_interrupted:
             print("\nDEMO INTERRUPTED", file=sys.stderr)
             return EXIT_INTERRUPTED
+        arguments = f" ARGS={shlex.quote(shlex.join(sys.argv[1:]))}" if sys.argv[1:] else ""
+        story.report_failure(ending, command=f"make {target}{arguments}")
         if isinstance(ending, DemoFailedError):
-            print(f"\nDEMO FAILED: {ending}", file=sys.stderr)
             return EXIT_FAILED
         raise
     story.end(f"DEMO OK {json.dumps({**summary, 'seconds': round(story.seconds, 1)})}")

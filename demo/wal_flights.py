@@ -9,20 +9,18 @@ import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
 from demo.flight_table import Flight
-from demo.group_reading import wait_until
 from demo.preparation import load_flights, temporary_folder
 from demo.served_broker import ServedBroker
 from demo.story import DemoFailedError, Story, run_to_end
+from demo.waiting import wait_until
 from demo.wal_writer import NAMESPACE, REGIONS, Tables, carriers_of, region_of, tables_of
 from exactlog.demo.child_program import ChildProgram
 from exactlog.wal import CleanResult, Region, RegionFenced, Wal
-
-WRITER_SECONDS_MAX: Final = 120
 
 
 class Replay(NamedTuple):
@@ -40,7 +38,7 @@ class RunningWriter(ChildProgram):
         self.is_done = False
         file = folder / "tables.msgpack"
         file.write_bytes(msgspec.msgpack.encode(tables))
-        super().__init__("demo.wal_writer", [broker.address, str(file)])
+        super().__init__("demo.wal_writer", [broker.address, str(file)], log=folder / "wal-writer.log")
 
     @property
     def count(self) -> int:
@@ -55,7 +53,7 @@ class RunningWriter(ChildProgram):
 
 def main() -> int:
     argparse.ArgumentParser(description=__doc__).parse_args()
-    return run_to_end(run)
+    return run_to_end(run, target="demo-wal")
 
 
 def run(story: Story) -> dict[str, Any]:
@@ -66,7 +64,7 @@ def run(story: Story) -> dict[str, Any]:
     """
     story.title("exactlog: real flights in a write-ahead log that many tables share.")
     flights = load_flights(story)
-    with temporary_folder() as folder, ServedBroker(folder / "data", log=folder / "broker.log") as broker:
+    with temporary_folder(story) as folder, ServedBroker(folder / "data", log=folder / "broker.log") as broker:
         return run_on(story, broker, flights, folder=folder)
 
 
@@ -114,11 +112,7 @@ def write_until_killed(story: Story, broker: ServedBroker, tables: Tables, *, fo
     # The last entries are withheld, so that even a late kill leaves work for the next writer.
     writer = RunningWriter(broker, {table: entries[:-1] for table, entries in tables.items()}, folder=folder)
     try:
-        wait_until(
-            lambda: writer.count >= total // 2 or writer.has_ended,
-            "the writer to get halfway",
-            seconds_max=WRITER_SECONDS_MAX,
-        )
+        wait_until(lambda: writer.count >= total // 2 or writer.has_ended, "the writer to get halfway")
     finally:
         writer.kill()
     story.detail(f"kill -9 of the writer after {writer.count:,} of {total:,} entries were acknowledged")
@@ -177,7 +171,7 @@ def write_the_rest(story: Story, broker: ServedBroker, tables: Tables, *, folder
     story.step("The writer restarts and resumes each table")
     writer = RunningWriter(broker, tables, folder=folder)
     try:
-        wait_until(lambda: writer.is_done or writer.has_ended, "the writer to finish", seconds_max=WRITER_SECONDS_MAX)
+        wait_until(lambda: writer.is_done or writer.has_ended, "the writer to finish")
     finally:
         writer.stop()
     if not writer.is_done:

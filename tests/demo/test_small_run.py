@@ -33,7 +33,7 @@ def test_demo_without_spark_survives_every_kill_and_prints_a_summary(
     out = io.StringIO()
     story = Story(out)
 
-    results = flights.run(story, folder=tmp_path, flight_count=COUNT, with_spark=False)
+    results = flights.run_and_keep(story, keep=tmp_path / "kept", flight_count=COUNT, with_spark=False)
     story.end("DEMO OK")
 
     assert (results["records"], results["duplicates"], results["missing"]) == (COUNT, 0, 0)
@@ -46,4 +46,6 @@ def test_demo_without_spark_survives_every_kill_and_prints_a_summary(
     assert "delta_rows" not in results
     summary = out.getvalue().partition("\nSummary")[2].splitlines()
     assert "4,000 flights" in summary[1]
+    assert f"serve --data-dir {tmp_path / 'kept'} --http-port" in summary[-4]
+    assert (tmp_path / "kept" / f"topic={summary[-3].rpartition('/')[2]}-part=0").is_dir()
     assert summary[-1] == "DEMO OK"

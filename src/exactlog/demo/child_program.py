@@ -8,30 +8,25 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, Any, Final
+from typing import Any, Final
 
 _STOP_S_MAX: Final = 30
 
 
 class ChildProgram:
-    """Runs a module that prints one JSON object per line. Its standard error is written to `log`, if that is given.
+    """Runs a module that prints one JSON object per line. Its standard error is appended to `log`.
 
     Attributes:
         reported: the latest value of every reported key.
     """
 
-    def __init__(
-        self, module: str, arguments: Sequence[str], *, log: IO[str] | None = None, cwd: Path | None = None
-    ) -> None:
+    def __init__(self, module: str, arguments: Sequence[str], *, log: Path, cwd: Path | None = None) -> None:
         self.reported: dict[str, Any] = {}
-        self._process = subprocess.Popen(  # noqa: S603  a module of the demo
-            [sys.executable, "-m", module, *arguments],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=log,
-            cwd=cwd,
-            text=True,
-        )
+        command = [sys.executable, "-m", module, *arguments]
+        with log.open("ab") as errors:
+            self._process = subprocess.Popen(  # noqa: S603  a module of the demo
+                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, cwd=cwd, text=True
+            )
         self.pid = self._process.pid
         self._reader = threading.Thread(target=self._read_reports, daemon=True)
         self._reader.start()

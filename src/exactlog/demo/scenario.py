@@ -158,8 +158,7 @@ class Scenario:
     def _start(self, name: str, module: str, *arguments: str) -> ChildProgram:
         if name in self._processes:
             self._processes[name].kill()  # it is dead, but its pipes are still open
-        with (self._folder / f"{name}.log").open("w") as log:
-            self._processes[name] = ChildProgram(module, arguments, log=log, cwd=self._folder)
+        self._processes[name] = ChildProgram(module, arguments, log=self._folder / f"{name}.log", cwd=self._folder)
         return self._processes[name]
 
     def _check_processes(self) -> None:
