@@ -665,6 +665,10 @@ class Client(Admin, GroupAdmin, TransactionAdmin, Producer, Transactional, Consu
     def security(self) -> SecurityAdmin:
         """Manages users and ACLs."""
 
+    @property
+    def deadline_s(self) -> float:
+        """The limit for one operation, including its retries. This is internal."""
+
     async def close(self) -> None:
         """Close every connection."""
 

@@ -1,12 +1,12 @@
 """The components that all journals of one `Journals` share."""
 
-import asyncio
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 from weakref import WeakValueDictionary
 
 from msgspec import Struct, field
 
+from exactlog.client.outage_lock import OutageLock
 from exactlog.client.ports import Client
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import Writer
@@ -59,7 +59,7 @@ class Parts(Struct, frozen=True, kw_only=True):
     earlier_folds: dict[JournalKey, list[Fold]] = {}  # the other folds that have loaded them, newest first
     unlisted: dict[JournalKey, set[str]] = {}  # the event classes that their loads have lacked, oldest first
     varying_folds: set[tuple[str, str]] = set()  # the names of the folds whose unusable snapshots have been reported
-    update_locks: WeakValueDictionary[JournalKey, asyncio.Lock] = field(default_factory=WeakValueDictionary)
+    update_locks: WeakValueDictionary[JournalKey, OutageLock] = field(default_factory=WeakValueDictionary)
 
     @property
     def row_bytes_max(self) -> int | None:

@@ -4,16 +4,17 @@ import asyncio
 import logging
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final, Protocol, TypeAlias, Unpack
 from uuid import UUID
 
+from exactlog.client.outage_lock import OutageLock
 from exactlog.core.journal.append_outcome import Appended
 from exactlog.core.journal.commands import IDEMPOTENCY_HEADER, CommandId, command_id
 from exactlog.core.journal.conflict import Conflict
-from exactlog.core.journal.errors import EventIdReused, JournalInputError, Retriable
+from exactlog.core.journal.errors import EventIdReused, JournalBusyError, JournalInputError
 from exactlog.core.journal.expectation import Expectation
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import NewEvent
@@ -33,8 +34,8 @@ _BACKOFF_S: Final = Backoff(first=0.01, longest=1.28)
 
 Decision: TypeAlias = Iterable[object] | None
 
-_deciding: Final[ContextVar[tuple[list[asyncio.Lock], ...]]] = ContextVar("exactlog_deciding", default=())
-"""The turns of the enclosing calls of `decide`. Each list is emptied afterwards, because a task may inherit it."""
+_deciding: Final[ContextVar[tuple[list[OutageLock], ...]]] = ContextVar("exactlog_deciding", default=())
+"""The locks of the enclosing calls of `decide`. Each list is emptied afterwards, because a task may inherit it."""
 
 
 class UpdateOptions(AppendOptions, total=False):
@@ -100,31 +101,33 @@ class Update:
             if self.command.key is not None:
                 options["headers"] = {**check_headers(options.get("headers", {})), IDEMPOTENCY_HEADER: self.command.key}
         self._conflicts = 0
+        self._requests: AbstractContextManager[None] = nullcontext()  # reports an outage to the updates that wait
         self._loaded: tuple[Entity[Any], Expectation] | None = None
 
     @asynccontextmanager
     async def turn(self) -> AsyncIterator[None]:
         """Wait for this process's earlier updates of the entity, with which this one could only conflict."""
         key = self._journal.key
-        lock = self._parts.update_locks.setdefault(key, asyncio.Lock())
+        lock = self._parts.update_locks.setdefault(key, OutageLock(self._parts.log.deadline_s))
         held = [each for turn in _deciding.get() for each in turn]
         if lock in held:
             raise JournalInputError(
                 f"cannot update journal {key} inside the decide function of its own update",
                 hint="return all events from the outer decide, or run this update after it",
             )
+        turn = self._requests = lock.turn()
         try:  # two nested updates can wait for each other
             async with asyncio.timeout(self._parts.settings.no_progress_ms / 1000 if held else None):
-                await lock.acquire()
+                await turn.acquire()
         except TimeoutError:
-            raise Retriable(
+            raise JournalBusyError(
                 f"cannot update journal {key} inside a decide function, because another update of it does not end",
                 hint="update both entities in one transaction",
             ) from None
         try:
             yield
         finally:
-            lock.release()
+            turn.release()
 
     @contextmanager
     def deciding(self) -> Iterator[None]:
@@ -139,7 +142,8 @@ class Update:
 
     async def load(self, queued: Sequence[NewEvent] = (), step: Step | None = None) -> Entity[Any]:
         """Return the entity to decide from. If it has `appended`, it is the result of an earlier attempt instead."""
-        self._loaded = await self._journal.load_entity(self._fold, queued, self.command, step)
+        with self._requests:
+            self._loaded = await self._journal.load_entity(self._fold, queued, self.command, step)
         return self._loaded[0]
 
     def apply(self, events: Decision) -> tuple[list[NewEvent], Expectation]:
@@ -161,7 +165,8 @@ class Update:
         if not encoded:
             return True
         try:
-            entity.appended = await self._journal.append(encoded, expect, **self.options)
+            with self._requests:
+                entity.appended = await self._journal.append(encoded, expect, **self.options)
         except Conflict as conflict:
             await self._back_off(conflict)
             return False
@@ -170,7 +175,8 @@ class Update:
                 raise
             return False  # another process has just executed this command, and decided on other payloads
         if entity.appended.seq_nr != entity.seq_nr:  # the ids of its envelopes repeat an earlier append
-            current, _ = await self._journal.load_entity(self._fold)
+            with self._requests:
+                current, _ = await self._journal.load_entity(self._fold)
             entity.state = current.state
             entity.seq_nr = current.seq_nr
         elif self.is_snapshot_due:
@@ -190,7 +196,8 @@ class Update:
         assert self._loaded is not None, "the entity is loaded"
         save = partial(self._journal.replace_snapshot, self._loaded[0], self._fold)
         try:
-            await retry_after_delete(self._journal.key, save)
+            with self._requests:
+                await retry_after_delete(self._journal.key, save)
         except Exception as error:  # noqa: BLE001  raising it would make the caller repeat a command that has succeeded
             _log.warning("journal %s: the command is written, but its snapshot failed: %s", self._journal.key, error)
 
@@ -205,7 +212,7 @@ class Update:
     async def _back_off(self, conflict: Conflict) -> None:
         self._conflicts += 1
         if self._conflicts >= self._parts.settings.append_attempts_max:
-            raise Retriable(
+            raise JournalBusyError(
                 f"cannot update journal {self._journal.key}: other writers were first in {self._conflicts} attempts",
                 hint="retry later, or route the writes of this entity through one process",
             ) from conflict

@@ -4,11 +4,15 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from threading import Event
+from types import SimpleNamespace
+from unittest.mock import patch
 from uuid import uuid4
 
 import pytest
 from eventsourcing.persistence import IntegrityError, OperationalError, StoredEvent
 
+from exactlog.client import outage_lock
+from exactlog.errors import UnavailableError
 from tests.conformance.eventsourcing.backend_mixins import Embedded, OnABroker
 from tests.support.waiting import wait_until
 
@@ -69,7 +73,25 @@ class GroupCases:
 
 
 class TestOnABroker(OnABroker, GroupCases):
-    pass
+    def test_saves_of_one_aggregate_do_not_each_wait_for_a_deadline_in_an_outage(self):
+        recorder = self.new_factory().application_recorder()
+        journals = recorder.recorded._log_reference.log.journals.original
+        attempts = []
+
+        async def time_out(*arguments):
+            attempts.append(arguments)
+            clock.now += journals.parts.log.deadline_s
+            raise UnavailableError("no response")
+
+        clock = SimpleNamespace(now=0, monotonic=lambda: clock.now)
+        with (
+            patch.object(outage_lock, "time", clock),
+            patch.object(journals, "commit", time_out),
+            queued_together(recorder, [[event("a", 0)]] * 5) as futures,
+        ):
+            assert [type(future.exception()) for future in futures] == [OperationalError] * 5
+        assert len(attempts) == 1
+        assert recorder.insert_events([event("a", 0)]) == [1]
 
 
 class TestEmbedded(Embedded, GroupCases):

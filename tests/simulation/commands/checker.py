@@ -154,6 +154,8 @@ class Checker:
             case "OutcomeUnknownError":
                 return self._world.had_loss(call) or self._is_untraceable(command)
             case "Retriable" | "UnavailableError":
+                return self._world.had_loss(call)
+            case "JournalBusyError":  # after a loss, a transaction can stay open
                 return self._world.had_loss(call) or self._was_overtaken(command, has_rival=has_rival)
         return False
 

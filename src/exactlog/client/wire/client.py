@@ -97,6 +97,11 @@ class WireClient:
     async def __aexit__(self, *exception: object) -> None:
         await self.close()
 
+    @property
+    def deadline_s(self) -> float:
+        """See `Client`."""
+        return self._settings.deadline_ms / 1000
+
     async def close(self) -> None:
         """See `Client`."""
         await self._cluster.close()

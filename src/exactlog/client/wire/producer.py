@@ -1,6 +1,5 @@
 """Produces outside transactions, idempotently with acks=all."""
 
-import asyncio
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
@@ -8,6 +7,7 @@ from typing import Final
 import msgspec
 
 from exactlog.client.arguments import check_integer, check_write
+from exactlog.client.outage_lock import OutageLock
 from exactlog.client.ports import ACKS_ALL, ACKS_LEADER, ClientSettings
 from exactlog.client.produced import ProducedRecord, ProducerIdentity
 from exactlog.client.transactions import OutcomeUnknownError
@@ -71,7 +71,7 @@ class WireProducer:
         self._settings = settings
         self._distributor = RecordDistributor(cluster, settings)
         self._session: IdempotentSession | None = None
-        self._session_lock = asyncio.Lock()
+        self._session_lock = OutageLock(settings.deadline_ms / 1000)
 
     async def produce(
         self,
@@ -199,7 +199,9 @@ class WireProducer:
         return Offset(response.base_offset)
 
     async def _current_session(self, topic: str) -> IdempotentSession:
-        async with self._session_lock:
+        if self._session is not None:
+            return self._session
+        async with self._session_lock.turn():
             if self._session is None:
                 self._session = IdempotentSession(await self.identity_for(topic))
             return self._session

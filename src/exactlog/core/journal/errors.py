@@ -72,6 +72,13 @@ class Retriable(JournalError):  # noqa: N818  public name
     retryable = True
 
 
+class JournalBusyError(Retriable):
+    """The log and the store respond, but other writers or a trim kept this call from finishing.
+
+    Applications catch it as `Retriable`. Unlike an outage, it does not fail the calls that wait behind this one.
+    """
+
+
 class ForkedJournalError(JournalError):
     """Two events of one journal incarnation have the same sequence number."""
 

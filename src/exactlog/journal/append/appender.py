@@ -8,7 +8,6 @@ that event to be the last. If another writer got there first, readers ignore the
 numbers.
 """
 
-import asyncio
 import time
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
@@ -20,11 +19,12 @@ from weakref import WeakValueDictionary
 
 from msgspec import Struct
 
+from exactlog.client.outage_lock import OutageLock, Turn
 from exactlog.core.journal.actions import ActionRecord, Append
 from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, Overtaken, append_outcome, original_result
 from exactlog.core.journal.commands import IDEMPOTENCY_HEADER, CommandId
 from exactlog.core.journal.conflict import Conflict
-from exactlog.core.journal.errors import ForkedJournalError, JournalInputError, Retriable
+from exactlog.core.journal.errors import ForkedJournalError, JournalBusyError, JournalInputError
 from exactlog.core.journal.event_rows import rows_of
 from exactlog.core.journal.events import RecordMetadata
 from exactlog.core.journal.expectation import ANY, Expectation
@@ -95,14 +95,15 @@ class _CacheEntry(Struct, frozen=True):
 class StateCache:
     """The last known states of recently written journals, and a lock for each journal."""
 
-    def __init__(self, journals_max: int) -> None:
+    def __init__(self, journals_max: int, deadline_s: float) -> None:
+        self._deadline_s = deadline_s
         self._journals_max = journals_max
         self._known: OrderedDict[JournalKey, _CacheEntry] = OrderedDict()
-        self._locks: WeakValueDictionary[JournalKey, asyncio.Lock] = WeakValueDictionary()  # only locks in use are kept
+        self._locks: WeakValueDictionary[JournalKey, OutageLock] = WeakValueDictionary()  # only locks in use are kept
 
-    def lock(self, key: JournalKey) -> asyncio.Lock:
-        """Return the lock that serializes this process's writes to a journal. Concurrent ones would only conflict."""
-        return self._locks.setdefault(key, asyncio.Lock())
+    def lock(self, key: JournalKey) -> Turn:
+        """Return a turn at the lock of this process's writes to a journal. Concurrent ones would only conflict."""
+        return self._locks.setdefault(key, OutageLock(self._deadline_s)).turn()
 
     def get(self, key: JournalKey, *, seen_within_s: float) -> StateAtOffset | None:
         """Return a journal's cached state, unless it is older than `seen_within_s`."""
@@ -157,7 +158,7 @@ class Appender:
         self.event_ids = EventIds(reader, codec)
         self.outcomes = Outcomes(views, reader)
         self.recent = RecentJournals(views, reader, settings)
-        self.states = StateCache(settings.journals_remembered_max)
+        self.states = StateCache(settings.journals_remembered_max, log.deadline_s)
         views.topics.trims.listeners += [self.states.forget, lambda _: self.event_ids.clear()]
 
     async def append(self, key: JournalKey, draft: Draft) -> Appended:
@@ -191,7 +192,7 @@ class Appender:
                     return result
                 self._metrics.renumbered.inc()
                 known = await self.load(key) if after is None else after
-        raise Retriable(
+        raise JournalBusyError(
             f"journal {key}: other writers appended first in all {self._settings.append_attempts_max} attempts",
             hint="retry later, or route the writes of this entity through one process",
         )

@@ -10,7 +10,7 @@ from functools import partial
 from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.core.journal.action_fold import apply_action
 from exactlog.core.journal.actions import ActionRecord, Append, Delete, Mark, Purge
-from exactlog.core.journal.errors import HeadLost, Retriable
+from exactlog.core.journal.errors import HeadLost, JournalBusyError, Retriable
 from exactlog.core.journal.expectation import Expectation
 from exactlog.core.journal.state import JournalState
 from exactlog.core.model.errors import ExactlogError
@@ -129,7 +129,7 @@ def _is_same_incarnation(one: JournalState | None, other: JournalState | None) -
 
 
 def _untraceable(known: StateAtOffset) -> Retriable:
-    return Retriable(f"records of {known.topic_partition} were deleted, and the journal has changed since")
+    return JournalBusyError(f"records of {known.topic_partition} were deleted, and the journal has changed since")
 
 
 def _outcome_unknown(record: ActionRecord, error: ExactlogError) -> OutcomeUnknownError:

@@ -13,15 +13,17 @@ import logging
 import random
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack
 from typing import Final
 from uuid import uuid4
 
+from exactlog.client.outage_lock import OutageLock
 from exactlog.client.produced import ProducerIdentity
 from exactlog.client.tasks import stop_task
 from exactlog.client.transactions import OutcomeUnknownError, ProducerFencedError, TransactionalProducer
 from exactlog.core.journal.actions import Action, Mark
 from exactlog.core.journal.append_outcome import Appended
-from exactlog.core.journal.errors import EventIdReused, Fenced, HeadLost, JournalDeleted, Retriable
+from exactlog.core.journal.errors import EventIdReused, Fenced, HeadLost, JournalBusyError, JournalDeleted
 from exactlog.core.journal.event_journal_format import encode_action
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import check_event_ids
@@ -52,7 +54,8 @@ _log = logging.getLogger(__name__)
 
 _QUEUED_MS_MAX: Final = 2_000
 """How long written records wait behind an earlier transaction. They block the readers of their journals meanwhile."""
-_END_ATTEMPTS_MAX: Final = 5
+_COMMIT_ATTEMPTS_MAX: Final = 2
+"""In an outage, each attempt takes the client's whole deadline."""
 _FINISH_PAUSE_S: Final = 0.1
 
 
@@ -112,7 +115,7 @@ class Transactor:
         is_unmarked = parts.settings.barrier is ReadBarrier.END_OFFSET
         self._direct = DirectCommitter(parts) if is_unmarked else None
         self._producers: dict[str, TransactionalProducer] = {}
-        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._locks: defaultdict[str, OutageLock] = defaultdict(lambda: OutageLock(parts.client.deadline_s))
         self._own_id = self._open.own_id
         self._finishing: dict[str, asyncio.Task[None]] = {}
         self._held: set[str] = set()
@@ -158,17 +161,12 @@ class Transactor:
         grouped = by_key(transaction.appends)
         for topic in sorted({key.topic for key in grouped}):
             await self._views.topics.prepare_write(topic)
-        held: list[asyncio.Lock] = []
-        try:
-            for lock in (self._locks[name], *map(self._appender.states.lock, sorted(grouped))):
-                await lock.acquire()
-                held.append(lock)
+        async with self._locks[name].turn(), AsyncExitStack() as held:
+            for key in sorted(grouped):  # in one order, so that two transactions cannot deadlock
+                await held.enter_async_context(self._appender.states.lock(key))
             if not await self._commit_directly(transaction, grouped, name):
                 await self._commit_with_retries(transaction, name)
             transaction.on_committed()
-        finally:
-            for lock in held:
-                lock.release()
         await transaction.after_commit()
 
     async def _commit_with_retries(self, transaction: Transaction, name: str) -> None:
@@ -183,7 +181,7 @@ class Transactor:
                 raise Fenced(f"transactional id {name}: {error}", hint=error.hint) from error
             else:
                 return
-        raise Retriable(
+        raise JournalBusyError(
             "the transaction was not committed: other writers appended first in all "
             f"{self._settings.append_attempts_max} attempts",
             hint="retry later, or reduce the number of concurrent writers of these entities",
@@ -322,18 +320,18 @@ class Transactor:
             _log.warning("transactional id %s: the abort failed and will be retried: %s", name, error)
 
     async def _end(self, name: str, *, is_committed: bool) -> None:
-        """Commit or abort, and repeat the request while its outcome is unknown.
+        """Commit or abort. Repeat a commit whose outcome is unknown, because the caller's result depends on it.
 
         A producer that fails is handed to `_finish`, except a fenced one, which `_recover` needs.
         """
         producer = self._producers[name]
-        for attempt in range(_END_ATTEMPTS_MAX):
+        for attempts_left in reversed(range(_COMMIT_ATTEMPTS_MAX if is_committed else 1)):
             try:
                 await (producer.commit() if is_committed else producer.abort())
             except ProducerFencedError:
                 raise
             except BaseException as error:
-                if isinstance(error, OutcomeUnknownError) and not error.is_final and attempt < _END_ATTEMPTS_MAX - 1:
+                if isinstance(error, OutcomeUnknownError) and not error.is_final and attempts_left:
                     continue
                 del self._producers[name]
                 # A commit that is reported as failed must never succeed later. An unknown or cancelled one may.

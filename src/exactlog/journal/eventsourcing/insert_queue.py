@@ -10,6 +10,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.client.blocking_loop import BlockingLoop
+from exactlog.client.outage_lock import Waiter, failed_request, gave_up_after
 from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.core.journal.errors import Fenced, ForkedJournalError
 from exactlog.core.journal.keys import JournalKey
@@ -41,10 +42,11 @@ class Insert(Struct, eq=False):
 class _Call:
     """An insert whose caller is blocked. A plain lock wakes the caller much faster than a future would."""
 
-    __slots__ = ("_done", "insert", "outcome")
+    __slots__ = ("_done", "insert", "outcome", "waiter")
 
     def __init__(self, insert: Insert) -> None:
         self.insert = insert
+        self.waiter = Waiter()
         self.outcome: list[int] | Exception | None = None
         self._done = threading.Lock()
         self._done.acquire()
@@ -133,11 +135,18 @@ class InsertQueue:
             try:
                 await self._reject_stale_numbers(call.insert)
             except Exception as error:  # noqa: BLE001  its caller receives it
-                call.finish(error)
+                self._calls.popleft().finish(error)
+                self._fail_waiters(error)
             else:
-                group.append(call)
+                group.append(self._calls.popleft())
                 keys.update(pending.key for pending in appends)
-            self._calls.popleft()
+
+    def _fail_waiters(self, error: Exception) -> None:
+        """After a failed request, fail the inserts that have waited for a deadline, as an `OutageLock` does."""
+        if (failure := failed_request(error)) is not None:
+            deadline_s = self._journals.parts.log.deadline_s
+            while self._calls and self._calls[0].waiter.gives_up(failure, deadline_s):
+                self._calls.popleft().finish(gave_up_after(failure))
 
     async def _reject_stale_numbers(self, insert: Insert) -> None:
         """Detect by a read that another thread has recorded the same version, which spares the group an abort."""
@@ -165,6 +174,7 @@ class InsertQueue:
                     await self._commit_group([call])  # so that only the rejected insert fails
                 else:
                     call.finish(error)
+            self._fail_waiters(error)
             return
         self._remember(merged)
         # The appends of one transaction are numbered consecutively.

@@ -7,11 +7,12 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import AsyncExitStack, suppress
 from typing import Final, Protocol
 
+from exactlog.client.outage_lock import OutageLock
 from exactlog.client.ports import EARLIEST, LATEST, Client, ConsumedRecord
 from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.client.wire.partitioner import partition_of_key
 from exactlog.core.journal.actions import Action, ActionRecord, Append
-from exactlog.core.journal.errors import COPY_HINT, HeadLost, Repartitioned, Retriable
+from exactlog.core.journal.errors import COPY_HINT, HeadLost, JournalBusyError, Repartitioned, Retriable
 from exactlog.core.journal.event_journal_format import ACTION_HEADER, decode_action, encode_action
 from exactlog.core.journal.keys import JournalKey, LogPosition
 from exactlog.core.journal.read_plan import IndexedRange, OffsetRange, head_lost
@@ -81,7 +82,12 @@ class ActionLog:
         self._stalled_at: dict[TopicPartition, int] = {}  # the last stable offset at which a scan last stalled
         self._cache = cache
         self._requests: dict[TopicPartition, PartitionRequests] = {}
-        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._locks: defaultdict[str, OutageLock] = defaultdict(lambda: OutageLock(client.deadline_s))
+
+    @property
+    def deadline_s(self) -> float:
+        """The time after which a request to an unreachable broker fails."""
+        return self._client.deadline_s
 
     async def partition_of(self, key: JournalKey) -> TopicPartition:
         """Return a journal's partition, chosen by Kafka's default partitioner. The topic must exist.
@@ -99,7 +105,7 @@ class ActionLog:
     async def check_partition_count(self, topic: str, count: int) -> None:
         """Check a topic's current partition count. Raises the errors of `partition_of`."""
         if topic not in self._partition_counts:
-            async with self._locks[topic]:
+            async with self._locks[topic].turn():
                 await self._record_partition_count(topic, count)
         if self._partition_counts[topic] != count:
             raise _repartitioned(topic, f"had {self._partition_counts[topic]} partitions and now has {count}")
@@ -298,7 +304,7 @@ class ActionLog:
             if not undecided:
                 return sorted(committed, key=lambda record: record.offset)
             if now() > deadline:
-                raise Retriable(
+                raise JournalBusyError(
                     f"{topic_partition}: a transaction that wrote journal {key.decode()} is still open after "
                     f"{self._no_progress_ms} ms",
                     hint="`exactlog txn list` shows the open transaction; retry when it has ended",

@@ -15,7 +15,7 @@ from uuid import uuid4
 from msgspec import Struct
 
 from exactlog.client.ports import LATEST, Client, IsolationLevel
-from exactlog.core.journal.errors import Retriable
+from exactlog.core.journal.errors import JournalBusyError
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 
@@ -64,7 +64,7 @@ class OpenTransactions:
     async def wait_until_stable(self, topic_partition: TopicPartition, offset: int, *, wait_ms: int) -> None:
         """Wait as `becomes_stable` does, before a transaction is written. Raises `Retriable` on a timeout."""
         if not await self.becomes_stable(topic_partition, offset, wait_ms=wait_ms):
-            raise Retriable(
+            raise JournalBusyError(
                 f"the transaction was not committed: an earlier transaction on {topic_partition} was still open "
                 f"after {wait_ms} ms",
                 hint="`exactlog txn list` shows the open transaction; retry when it has ended",

@@ -30,8 +30,10 @@ class PartitionRequests:
     def __init__(self, client: Client, topic_partition: TopicPartition) -> None:
         self._client = client
         self._topic_partition = topic_partition
-        self._writes = SharedRequests(self._produce, is_ordered=True, weight_max=GROUP_BYTES_MAX)
-        self._ends = SharedRequests(self._list_end, is_ordered=False)
+        self._writes = SharedRequests(
+            self._produce, is_ordered=True, deadline_s=client.deadline_s, weight_max=GROUP_BYTES_MAX
+        )
+        self._ends = SharedRequests(self._list_end, is_ordered=False, deadline_s=client.deadline_s)
 
     async def write(self, record: NewRecord) -> ProducedRecord:
         """Write a record. Raises the errors of `Client.produce`."""

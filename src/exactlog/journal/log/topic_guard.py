@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
+from exactlog.client.outage_lock import OutageLock
 from exactlog.client.ports import Client
 from exactlog.client.replication import check_replicas, check_replication_factor
 from exactlog.client.tasks import stop_task
@@ -69,7 +70,7 @@ class TopicGuard:
         self._store = store
         self._replication_factor = check_replication_factor(replication_factor)
         self._topics: dict[str, _Topic] = {}
-        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._locks: defaultdict[str, OutageLock] = defaultdict(lambda: OutageLock(client.deadline_s))
         self._replaced = ids.replaced
         self._is_closed = False
         self._overdue_probes: dict[asyncio.Task[None], TopicPartition] = {}
@@ -137,7 +138,7 @@ class TopicGuard:
         if end < seen_end:  # the caches could answer without any request that names the topic's id
             await self.verify(topic_partition.topic)
         if not self.seen(topic_partition, end):
-            async with self._locks[topic_partition.topic]:
+            async with self._locks[topic_partition.topic].turn():
                 if not self.seen(topic_partition, end):  # otherwise a concurrent call has checked the new leader
                     await self._check(topic_partition.topic, is_write=False)
                     self.seen(topic_partition, end)
@@ -191,7 +192,7 @@ class TopicGuard:
 
     async def verify(self, name: str) -> None:
         """Check now that a topic continues the log that this process and the store read. Raises `StoreMismatch`."""
-        async with self._locks[name]:
+        async with self._locks[name].turn():
             await self._check(name, is_write=False)
 
     def allows_marks(self, name: str) -> bool:
@@ -208,7 +209,7 @@ class TopicGuard:
             raise JournalError("the journals are closed", hint="use them only inside the block that opened them")
         self._reject_replaced(name)
         if not self._is_fresh(name):
-            async with self._locks[name]:
+            async with self._locks[name].turn():
                 if not self._is_fresh(name):
                     await self._check(name, is_write=is_write)
         return self._topics.get(name)

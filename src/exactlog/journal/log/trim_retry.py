@@ -7,7 +7,7 @@ the fetch fail, although nothing is lost. So `HeadLost` is reported only if newe
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, TypeVar
 
-from exactlog.core.journal.errors import HeadLost, Retriable
+from exactlog.core.journal.errors import HeadLost, JournalBusyError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.store_ports import EventualJournal
@@ -30,7 +30,7 @@ async def retry_after_trim(read: Callable[[], Awaitable[Result]], *, is_lost: Ca
         except HeadLost:
             if await is_lost():
                 raise
-    raise Retriable(
+    raise JournalBusyError(
         f"the topic was trimmed during each of {_ATTEMPTS_MAX} attempts to read it",
         hint="no record is lost; try again, and trim less often",
     )

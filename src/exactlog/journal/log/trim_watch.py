@@ -13,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Final
 
+from exactlog.client.outage_lock import OutageLock
 from exactlog.client.ports import Client
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.ids import TopicPartition
@@ -33,13 +34,15 @@ class TrimWatch:
         self._starts: dict[TopicPartition, int] = {}
         self._ends_at_trim: dict[TopicPartition, int] = {}
         self._checked_at: dict[TopicPartition, float] = {}
-        self._locks: defaultdict[TopicPartition, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._locks: defaultdict[TopicPartition, OutageLock] = defaultdict(lambda: OutageLock(client.deadline_s))
 
     async def renew(self, topic_partition: TopicPartition) -> int:
         """Return the first offset from which a partition has all records. Request it if the lease has expired."""
         oldest = time.monotonic() - LEASE_S
-        async with self._locks[topic_partition]:
-            if self._checked_at.get(topic_partition, oldest) <= oldest:
+        if self._checked_at.get(topic_partition, oldest) > oldest:
+            return self._starts[topic_partition]
+        async with self._locks[topic_partition].turn():
+            if self._checked_at.get(topic_partition, oldest) <= oldest:  # unless an earlier holder has renewed it
                 requested_at = time.monotonic()
                 histories = await self._client.describe_histories([topic_partition])
                 self.note(topic_partition, histories[topic_partition], requested_at=requested_at)

@@ -12,7 +12,7 @@ from typing import Final
 
 from exactlog.client.ports import Client
 from exactlog.core.journal.actions import ActionRecord, Delete, Purge
-from exactlog.core.journal.errors import JournalInputError, NotYetReplicated, Retriable
+from exactlog.core.journal.errors import JournalBusyError, JournalInputError, NotYetReplicated
 from exactlog.core.journal.expectation import NO_STREAM, Expectation
 from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey
 from exactlog.core.journal.state import JournalState
@@ -107,7 +107,7 @@ async def _write_action(
             action = Delete(to=to_seq_nr, origin=origin, version=version, expect=expect, erase=True)
         record = await parts.views.write(key, topic_partition, action)
         if not action.expect.holds(await parts.appender.outcomes.before_removal(known, record)):
-            raise Retriable(
+            raise JournalBusyError(
                 f"cannot erase events of journal {key}, because another writer has just created or purged it",
                 hint="nothing was erased; check that the numbers are still the right ones, and call erase again",
             )

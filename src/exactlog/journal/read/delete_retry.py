@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from typing import Final, TypeVar
 
-from exactlog.core.journal.errors import JournalDeleted, Retriable
+from exactlog.core.journal.errors import JournalBusyError, JournalDeleted, Retriable
 from exactlog.core.journal.keys import JournalKey
 from exactlog.journal.log.closing import closing
 
@@ -39,7 +39,7 @@ async def restart_after_delete(key: JournalKey, read: Callable[[], AsyncIterator
 
 
 def _always_overtaken(key: JournalKey) -> Retriable:
-    return Retriable(
+    return JournalBusyError(
         f"cannot read journal {key}: other writers deleted its events during each of {_ATTEMPTS_MAX} attempts",
         hint="try again, and delete or purge less often",
     )

@@ -5,7 +5,7 @@ from functools import partial
 from typing import Final
 
 from exactlog.core.journal.actions import ActionRecord
-from exactlog.core.journal.errors import HeadLost, Retriable
+from exactlog.core.journal.errors import HeadLost, JournalBusyError
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey, SeqNr, SeqRange
 from exactlog.core.journal.read_plan import LogPart, LogReader, ReadPlan, plan_read
@@ -91,7 +91,7 @@ class EventReader:
             view = await self._views.load(key)
             progress.check_remains(view.state)
             plan = plan_read(progress.remaining, head=view.stored.head, summary=view.summary)
-        raise Retriable(
+        raise JournalBusyError(
             f"cannot read journal {key}: its events after number {progress.last} were not found in {attempts} attempts",
             hint="read again; if the error recurs, the store has lost rows, so restore it or replicate into a new one",
         )

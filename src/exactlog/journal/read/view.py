@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from exactlog.client.tasks import all_of
 from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.core.journal.actions import Action, ActionRecord, Append, Mark
-from exactlog.core.journal.errors import HeadLost, Retriable
+from exactlog.core.journal.errors import HeadLost, JournalBusyError
 from exactlog.core.journal.head_summary import HeadSummary, add_action, empty_summary, settle
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import Writer
@@ -370,7 +370,7 @@ class ViewLoader:
             passed = OffsetRange(earlier + 1, pointer + 1)
             if pointer <= earlier or (attempt and await self._has_no_action(key, topic_partition, passed)):
                 return StoredState(topic_partition, pointer, None, pointer)
-        raise Retriable(
+        raise JournalBusyError(
             f"cannot read journal {key}: other writers purged it during each of {_HEAD_READS_MAX} attempts",
             hint="try again",
         )

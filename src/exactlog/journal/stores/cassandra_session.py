@@ -10,6 +10,7 @@ import random
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, Final
 
+from exactlog.client.outage_lock import OutageLock
 from exactlog.client.tasks import all_of
 from exactlog.client.wire.tls import tls_context
 from exactlog.core.journal.errors import Retriable
@@ -79,7 +80,7 @@ class CassandraSession:
         self.location = location
         self._cluster = cluster
         self._session = session
-        self._slots: asyncio.Semaphore | None = None
+        self._slots: OutageLock | None = None
         self._slots_loop: asyncio.AbstractEventLoop | None = None
 
     @classmethod
@@ -172,10 +173,10 @@ class CassandraSession:
 
     async def _page(self, statement: Statement, paging_state: bytes | None) -> ResultSet:
         async def request() -> ResultSet:
-            async with self._request_slots():
-                return await _result_of(self._session.execute_async(statement, paging_state=paging_state))
+            return await _result_of(self._session.execute_async(statement, paging_state=paging_state))
 
-        return await self._with_retries(request)
+        async with self._request_slots().turn():
+            return await self._with_retries(request)
 
     async def _with_retries(self, request: Callable[[], Any]) -> Any:  # noqa: ANN401  the driver is untyped
         tries_left = TRIES_MAX
@@ -200,11 +201,11 @@ class CassandraSession:
             return StoreRejectedError(message, hint="check the size of the value against the limits in cassandra.yaml")
         return Retriable(message, hint="check that enough nodes are up and not overloaded")
 
-    def _request_slots(self) -> asyncio.Semaphore:
-        """Return the semaphore of the running event loop. A session can outlive a loop."""
+    def _request_slots(self) -> OutageLock:
+        """Return the request slots of the running event loop. A session can outlive a loop."""
         loop = asyncio.get_running_loop()
         if self._slots is None or self._slots_loop is not loop:
-            self._slots, self._slots_loop = asyncio.Semaphore(IN_FLIGHT_MAX), loop
+            self._slots, self._slots_loop = OutageLock(TRIES_MAX * REQUEST_SECONDS_MAX, holders_max=IN_FLIGHT_MAX), loop
         return self._slots
 
 

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
+from exactlog.client.outage_lock import OutageLock
 from exactlog.core.journal.errors import Retriable
 from exactlog.journal.stores.postgres_connection import PostgresConnection
 from exactlog.journal.stores.postgres_errors import statement_error
@@ -25,7 +26,7 @@ class PostgresPool:
 
     def __init__(self, location: PostgresLocation) -> None:
         self._location = location
-        self._slots = asyncio.Semaphore(CONNECTIONS_MAX)
+        self._slots = OutageLock(location.request_timeout_s, holders_max=CONNECTIONS_MAX)
         self._idle: list[_Worker] = []
         self._is_closed = False
 
@@ -37,7 +38,7 @@ class PostgresPool:
             ExactlogError: see `connection_error` and `statement_error`.
         """
         timeout_s = self._location.request_timeout_s
-        async with self._slots:
+        async with self._slots.turn():
             if self._is_closed:
                 raise Retriable(f"{self._location} is closed", hint="open the store again")
             worker = self._idle.pop() if self._idle else _Worker(self._location)

@@ -5,12 +5,12 @@ mode, so other processes can read it concurrently and take turns writing. Partit
 one commit and one sync.
 """
 
-import asyncio
 import sqlite3
 from pathlib import Path
 from typing import Final, Self
 from uuid import UUID, uuid4, uuid5
 
+from exactlog.client.outage_lock import OutageLock
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.rows import SEGMENT_SIZE_DEFAULT
 from exactlog.journal.stores.errors import StoreSchemaError
@@ -43,7 +43,7 @@ class SqliteJournalStore(SqlJournalStore):
         self._path = user_path(path)
         self._busy_ms_max = busy_ms_max
         self._threads: tuple[SqliteThread, SqliteThread] | None = None
-        self._scrubbing = asyncio.Lock()
+        self._scrubbing = OutageLock(busy_ms_max / 1000)
         self._scrubs_requested = self._scrubs_done = 0
 
     async def __aenter__(self) -> Self:
@@ -87,7 +87,7 @@ class SqliteJournalStore(SqlJournalStore):
         """See `ScrubbableStore`. Concurrent calls share a rebuild of the file."""
         self._scrubs_requested += 1
         number = self._scrubs_requested
-        async with self._scrubbing:
+        async with self._scrubbing.turn():
             if self._scrubs_done < number:
                 requested = self._scrubs_requested
                 await scrub_file(str(self._path), self._open_for_writing)
