@@ -19,6 +19,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, KafkaError
 from exactlog.core.model.ids import NO_TIMESTAMP, Offset, TimestampMs, TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
+from exactlog.core.record.batch_format import HEADER
 
 ProduceBatch = Callable[[TopicPartition, Sequence[NewRecord]], Awaitable[Offset | None]]
 """Sends one batch and returns its base offset, or None if the broker reports none."""
@@ -167,6 +168,11 @@ async def _produce_or_halve(
     for delta, index in enumerate(batch):
         offset = None if base_offset is None else Offset(base_offset + delta)
         produced[index] = ProducedRecord(topic_partition.partition, offset)
+
+
+def batch_bytes_bound(records: Iterable[NewRecord]) -> int:
+    """Return an upper bound for the size of an uncompressed batch of these records."""
+    return HEADER.size + sum(map(_size_of, records))
 
 
 def _size_of(record: NewRecord) -> int:

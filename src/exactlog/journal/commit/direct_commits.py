@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from exactlog.client.direct_appends import DirectlyAppended, DirectWriter, Outdated
 from exactlog.client.produced import ProducerIdentity
+from exactlog.client.wire.record_distributor import batch_bytes_bound
 from exactlog.core.journal.append_outcome import Appended
 from exactlog.core.journal.conflict import Conflict
 from exactlog.core.journal.errors import ForkedJournalError, JournalInputError
@@ -80,6 +81,9 @@ class DirectCommitter:
             now_ms = self._parts.clock.now_ms()
             numbered = await self._number(appends, topic_partition, since)
             records = [encode_action(one.key, each, timestamp_ms=now_ms) for one in numbered for each in one.appends]
+            limit = self._parts.topics.batch_bytes_max(topic_partition.topic)
+            if limit is not None and batch_bytes_bound(records) > limit:
+                return None  # a transaction can use several batches, and its abort leaves no outcome unknown
             conditions = DirectConditions(
                 producer_id=producer.producer_id,
                 producer_epoch=producer.producer_epoch,

@@ -117,17 +117,19 @@ class ActionLog:
             return None
         return TopicPartition(key.topic, 0 if count == 1 else partition_of_key(key.id.encode(), partition_count=count))
 
-    async def write(self, key: JournalKey, topic_partition: TopicPartition, action: Action) -> ActionRecord:
+    async def write(
+        self, key: JournalKey, topic_partition: TopicPartition, action: Action, *, batch_bytes_max: int | None = None
+    ) -> ActionRecord:
         """Write an action and return it with its position.
 
         Raises:
             OutcomeUnknownError: the action may be in the log.
             UnavailableError: the broker could not be reached.
-            KafkaError: the broker rejected the record, for example as too large.
+            KafkaError: the record exceeds `batch_bytes_max`, or the broker rejected it.
         """
         now_ms = self._clock.now_ms()
         record = encode_action(key, action, timestamp_ms=now_ms)
-        produced = await self._requests_of(topic_partition).write(record)
+        produced = await self._requests_of(topic_partition).write(record, batch_bytes_max=batch_bytes_max)
         if produced.offset is None:
             raise OutcomeUnknownError(
                 f"{topic_partition}: the broker acknowledged a duplicate record but returned no offset",

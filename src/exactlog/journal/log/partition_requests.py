@@ -1,14 +1,21 @@
-"""The writes and the read barriers of one partition, whose requests concurrent commands share."""
+"""The writes and the read barriers of one partition, whose requests concurrent commands share.
 
+A batch above the topic's size limit is not sent at all. If the broker's rejection were lost, the rejection of the retry
+would prove nothing, because the limit could have been lowered after the first attempt was appended. Every caller of
+that request would then get an unknown outcome.
+"""
+
+import math
 from collections.abc import Sequence
 from typing import Final
 
 from exactlog.client.ports import LATEST, Client
 from exactlog.client.produced import ProducedRecord
+from exactlog.client.wire.record_distributor import batch_bytes_bound
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.core.record.batch_builder import NewRecord
+from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.journal.log.shared_requests import Call, SharedRequests
 
 GROUP_RECORDS_MAX: Final = 64
@@ -35,10 +42,19 @@ class PartitionRequests:
         )
         self._ends = SharedRequests(self._list_end, is_ordered=False, deadline_s=client.deadline_s)
 
-    async def write(self, record: NewRecord) -> ProducedRecord:
-        """Write a record. Raises the errors of `Client.produce`."""
-        size_bytes = len(record.value or b"") + sum(len(value or b"") for _, value in record.headers)
-        return await self._writes.call(record, weight=max(size_bytes, GROUP_BYTES_MAX // GROUP_RECORDS_MAX))
+    async def write(self, record: NewRecord, *, batch_bytes_max: int | None) -> ProducedRecord:
+        """Write a record, within the topic's limit if that is known. Raises the errors of `Client.produce`."""
+        weight = batch_bytes_bound([record])
+        if batch_bytes_max is not None:
+            if weight > batch_bytes_max and (size_bytes := len(build_batch([record]))) > batch_bytes_max:
+                raise KafkaError(
+                    ErrorCode.MESSAGE_TOO_LARGE,
+                    f"produce to {self._topic_partition}: MESSAGE_TOO_LARGE (the batch has {size_bytes} bytes, which "
+                    f"exceeds max.message.bytes ({batch_bytes_max}))",
+                    hint="append fewer or smaller events, or raise the topic's max.message.bytes",
+                )
+            weight *= math.ceil(GROUP_BYTES_MAX / batch_bytes_max)  # so that a full group also fits a lower limit
+        return await self._writes.call(record, weight=max(weight, GROUP_BYTES_MAX // GROUP_RECORDS_MAX))
 
     async def end(self) -> int:
         """Return the high watermark."""

@@ -200,6 +200,11 @@ class TopicGuard:
         topic = self._topics[name]
         return bool(topic.is_journal) and not topic.is_compacted
 
+    def batch_bytes_max(self, name: str) -> int | None:
+        """Return a topic's `max.message.bytes` as of its last check, or None if the broker does not show it."""
+        limit = self._topics[name].info.configs.get("max.message.bytes")
+        return int(limit) if limit else None
+
     def rewound(self, topic_partition: TopicPartition, offset: int, end: int) -> StoreMismatch:
         """Record that a partition no longer has an offset that was read from it, and return the error to raise."""
         return self._replaced.setdefault(topic_partition.topic, store_ahead(topic_partition, offset, end))

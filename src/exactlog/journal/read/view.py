@@ -293,12 +293,16 @@ class ViewLoader:
 
     async def write(self, key: JournalKey, topic_partition: TopicPartition, action: Action) -> ActionRecord:
         """Write an action as `ActionLog.write` does. Raise `StoreMismatch` if a restore makes the broker reject it."""
-        try:
-            return await self._log.write(key, topic_partition, action)
-        except KafkaError as error:
-            if error.error_code is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
-                await self.topics.verify(key.topic)
-            raise
+        while True:
+            limit = self.topics.batch_bytes_max(key.topic)
+            try:
+                return await self._log.write(key, topic_partition, action, batch_bytes_max=limit)
+            except KafkaError as error:
+                is_too_large = error.error_code is ErrorCode.MESSAGE_TOO_LARGE
+                if is_too_large or error.error_code is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
+                    await self.topics.verify(key.topic)  # it also reads the limit, which may just have been raised
+                if not is_too_large or self.topics.batch_bytes_max(key.topic) == limit:
+                    raise
 
     # --- loading a view -----------------------------------------------------------------------------------------------
 

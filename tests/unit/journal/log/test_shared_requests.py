@@ -39,9 +39,9 @@ class HeldWrites:
         for _ in range(count):
             self._releases.release()
 
-    async def _counted(self, *arguments):
+    async def _counted(self, *arguments, **options):
         self._writes += 1
-        return await self._write(*arguments)
+        return await self._write(*arguments, **options)
 
     async def _held(self, topic, records, **options):
         self.requests.append([record.key.decode() for record in records])
@@ -73,9 +73,15 @@ async def test_appends_that_arrive_during_a_request_share_the_next_up_to_its_lim
     assert [len(keys) for keys in writes.requests] == sizes
 
 
-async def test_append_that_is_too_large_fails_alone(journals, topic):
-    topic += "-small"
-    await journals.parts.client.create_topic(topic, partition_count=1, configs={"max.message.bytes": "2000"})
+async def set_limit(journals, topic, size_bytes):
+    await journals.parts.client.alter_topic_configs(topic, {"max.message.bytes": str(size_bytes)})
+
+
+@pytest.mark.parametrize("is_limit_known", [True, False])
+async def test_append_that_is_too_large_fails_alone(journals, topic, is_limit_known):
+    if not is_limit_known:
+        await journals[topic, "a"].pointer()  # which reads the earlier limit
+    await set_limit(journals, topic, 2_000)
     writes = HeldWrites(journals, topic)
     tasks = [await writes.start(name, bytes(3_000 if name in "ce" else 10)) for name in "abcdef"]
     writes.release()
@@ -85,6 +91,39 @@ async def test_append_that_is_too_large_fails_alone(journals, topic):
     assert [isinstance(each, KafkaError) for each in results] == [False, False, True, False, True, False]
     assert await pointers(journals, topic, "abcdef") == [1, 1, None, 1, None, 1]
     assert await journals.parts.log.end(TopicPartition(topic, 0)) == 4
+
+
+async def test_lost_response_leaves_no_outcome_unknown_at_the_size_limit(broker, journals, topic):
+    await set_limit(journals, topic, 2_000)
+    writes = HeldWrites(journals, topic)
+    first, *tasks = [await writes.start(name, bytes(3_000 if name == "b" else 900)) for name in "abcde"]
+    writes.release(1)
+    await first
+
+    with broker.faults.drop_response("Produce", topic=topic, times=1):
+        writes.release()
+        rejected, *others = await asyncio.gather(*tasks, return_exceptions=True)
+
+    assert (type(rejected), rejected.kafka_error.name) == (KafkaError, "MESSAGE_TOO_LARGE")
+    assert [appended.offset for appended in others] == [1, 2, 3]
+
+
+async def test_transaction_that_is_too_large_is_rejected_despite_a_lost_response(broker, journals, journal, topic):
+    await set_limit(journals, topic, 2_000)
+
+    with broker.faults.drop_response("Produce", topic=topic, times=1), pytest.raises(KafkaError):
+        async with journals.transaction() as transaction:
+            transaction.append(journal, [bytes(3_000)])
+
+    assert await journal.pointer() is None
+
+
+async def test_raised_size_limit_applies_to_the_next_append(journals, journal, topic):
+    await set_limit(journals, topic, 2_000)
+    await journal.append([1])
+    await set_limit(journals, topic, 9_000)
+
+    assert (await journal.append([bytes(3_000)])).seq_nr == 2
 
 
 async def test_append_with_a_conflict_fails_alone(journals, topic):
