@@ -14,7 +14,7 @@ from exactlog.core.journal.actions import Append, Purge
 from exactlog.core.journal.append_outcome import Appended, in_topic
 from exactlog.core.journal.commands import CommandId
 from exactlog.core.journal.conflict import Conflict
-from exactlog.core.journal.errors import CursorMismatch, JournalInputError, NotYetReplicated
+from exactlog.core.journal.errors import CursorMismatch, JournalDeleted, JournalInputError, NotYetReplicated
 from exactlog.core.journal.events import NO_HEADERS, RecordMetadata
 from exactlog.core.journal.expectation import ANY, Expectation, expectation_of
 from exactlog.core.journal.expiry import ExpireAfter
@@ -44,7 +44,7 @@ from exactlog.journal.encoding.round_trip import event_payload, metadata_text, s
 from exactlog.journal.encoding.state_shape import shape_of
 from exactlog.journal.encoding.typed_events import TypedEvents
 from exactlog.journal.entities.fold_traits import traits_of
-from exactlog.journal.entities.loading import current_snapshots, decode_snapshot
+from exactlog.journal.entities.loading import current_snapshots, decode_snapshot, replay
 from exactlog.journal.entities.snapshot_checks import SeenStates, check_not_erased, remove_if_overtaken
 from exactlog.journal.entities.snapshot_folds import source_of, warn_if_displacing
 from exactlog.journal.entities.snapshot_pruning import remove_replaced
@@ -266,9 +266,7 @@ class Journal:
         self, fold: Fold, queued: Sequence[NewEvent] = (), command: CommandId | None = None, step: Step | None = None
     ) -> tuple[Entity[Any], Expectation]:
         """Return the entity after `queued` events, and its next append's expectation. This is internal too."""
-        check_function(fold.initial, what="initial", hint="pass the state's class, or lambda: value")
-        check_function(fold.evolve, what="evolve", hint="pass a plain function of a state and an event")
-        fold = fold._replace(revision=_check_revision(fold.revision))
+        fold = _check_fold(fold)
         entity, expect = await load_entity(self.key, self._parts, fold, self._encoded_for_entity, command, step=step)
         if entity.appended is not None or (step is not None and step.is_replayed):
             return entity, expect
@@ -395,7 +393,15 @@ class Journal:
             self._seen.seq_nr = None
             return record.place
 
-    async def erase(self, *, to: int | None = None, allow_remnants: bool = False) -> int:
+    async def erase(
+        self,
+        *,
+        to: int | None = None,
+        initial: Callable[[], State] | None = None,
+        evolve: Callable[[State, object], State] | None = None,
+        revision: int | None = None,
+        allow_remnants: bool = False,
+    ) -> int:
         """Purge the journal, and remove its events from the files of the broker and of the store. This is irreversible.
 
         Events that were deleted or purged earlier are removed too. After any failure, call it again.
@@ -403,11 +409,17 @@ class Journal:
         The caller needs `Read`, `Write` and `Delete` on the topic. The call fails if a transaction stays open in the
         partition for 30 s. It needs free disk space for the journal's segments, and twice the size of a SQLite store.
 
+        An entity needs a snapshot in place of its erased events. Pass `initial` and `evolve` with `to`, and the call
+        first saves the current state as one. That snapshot keeps whatever `evolve` has kept of the erased events.
+
         With `to`, the snapshots from that event on remain, as do the metadata and headers of an append that also has
         later events. New snapshots up to that event are rejected, except to replace an outdated one at it.
 
         Args:
             to: delete and erase only the events up to this number, and those of earlier incarnations.
+            initial: see `for_writing`.
+            evolve: see `for_writing`.
+            revision: the revision with which the application loads the entity.
             allow_remnants: erase even if a cluster's replication logs or the store's database keep copies for a while.
 
         Returns:
@@ -415,16 +427,55 @@ class Journal:
 
         Raises:
             UnsupportedError: the broker cannot erase, or remnants would stay. Nothing was changed.
-            JournalInputError: `to` is after the last event, or after the newest snapshot. Nothing was changed.
+            JournalInputError: `to` is after the last event, or the state would be lost. With `evolve`, that means that
+                the store is in memory and the log is not, or that the state would not be read back. Without it, `to`
+                is after the newest snapshot. Nothing was changed.
+            SnapshotMissing: the entity cannot be loaded with `initial`, `evolve` and `revision`. Nothing was changed.
             NotFoundError: the topic does not exist.
         """
         check_text("a journal id", self.key.id, bytes_max=NAME_BYTES_MAX)
         to = None if to is None else check_seq_nr(to, what="the number to erase to")
+        keep_state = None
+        if to is not None and initial is not None and evolve is not None:
+            fold = _check_fold(Fold(initial, evolve, allow_deleted=False, revision=revision))
+            keep_state = partial(self._keep_state, fold)
+        elif (initial, evolve, revision) != (None, None, None):
+            raise JournalInputError(
+                f"cannot erase journal {self.key} and keep its state unless to, initial and evolve are all given",
+                hint="pass all three; or, to erase the whole journal with its state, call erase() without them",
+            )
         warn_if_in_transaction(self._parts)
-        count = await erase(self.key, self._parts, to, allow_remnants=allow_remnants)
+        count = await erase(self.key, self._parts, to, keep_state=keep_state, allow_remnants=allow_remnants)
         if to is None:
             self._seen.seq_nr = None
         return count
+
+    async def _keep_state(self, fold: Fold, origin: JournalState) -> None:
+        """Save the current state before an erasure. An earlier state could hold data that later events have removed."""
+        parts, traits = self._parts, traits_of(fold)
+        view = await parts.views.load(self.key)
+        if view.state is None or view.state.record_id != origin.record_id:
+            return  # the journal was purged, so the erasure's expectation fails
+        last = view.state.seq_nr
+        async with closing(replay(self.key, parts, fold, view)) as states:
+            start, state = await anext(states)
+            async for _, later in states:
+                state = later
+        if start == last:  # it has that snapshot, for example from an erasure that is now being repeated
+            return
+        if isinstance(parts.codec, TypedEvents) and parts.codec.is_unlisted(type(state)):
+            raise JournalInputError(
+                f"cannot erase events of journal {self.key}: no load could decode its snapshot; nothing was changed",
+                hint=f"list the state's class in Journals.open(events=[{type(state).__name__}, ...])",
+            )
+        try:
+            await self._save_snapshot(state, origin, seq_nr=last, source=fold, traits=traits & traits_of(fold))
+        except JournalInputError as error:
+            now = (await parts.views.load(self.key)).state
+            if now is not None and now.record_id == origin.record_id and now.delete_to < last:
+                raise
+            # Another process may have erased up to `last`. The next attempt then starts from its snapshot.
+            raise JournalDeleted(f"journal {self.key} has changed while its state was being saved") from error
 
     async def mark(self, mark_id: str) -> LogPosition:
         """Write a mark with this id and return its position. A mark does not change the journal."""
@@ -646,6 +697,12 @@ class Journal:
             None if event.seq_nr is None else check_seq_nr(event.seq_nr),
             None if event.event_id is None else check_event_id(event.event_id),
         )
+
+
+def _check_fold(fold: Fold) -> Fold:
+    check_function(fold.initial, what="initial", hint="pass the state's class, or lambda: value")
+    check_function(fold.evolve, what="evolve", hint="pass a plain function of a state and an event")
+    return fold._replace(revision=_check_revision(fold.revision))
 
 
 def _check_revision(revision: object) -> int | None:

@@ -29,6 +29,7 @@ from exactlog.journal.read.view import ViewLoader
 from exactlog.journal.replication.replicator import Replicator
 from exactlog.journal.settings import THIS_WRITER, JournalSettings
 from exactlog.journal.store_ports import JournalStore
+from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.journal.stores.store_url import opened_store
 from exactlog.node.clock import SystemClock
 
@@ -114,7 +115,7 @@ class Journals(OpenJournals):
                 clock=clock,
                 writer=writer,
                 settings=settings,
-                loses_snapshots=store == "memory:" and not log.startswith("memory:"),
+                loses_snapshots=isinstance(opened, MemoryJournalStore) and not log.startswith("memory:"),
                 replicated_prefixes=tuple(replicate),
             )
             journals = cls(parts, metrics)

@@ -7,8 +7,9 @@ repeated, so calling `erase` again completes an interrupted one.
 import asyncio
 import logging
 import time
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Final, TypeAlias
 
 from exactlog.client.ports import Client
 from exactlog.core.journal.actions import ActionRecord, Delete, Purge
@@ -22,6 +23,7 @@ from exactlog.journal.log.store_binding import checked_topic
 from exactlog.journal.log.store_positions import record_applied_end
 from exactlog.journal.maintenance.copy_remnants import erase_from_sources
 from exactlog.journal.parts import Parts
+from exactlog.journal.read.delete_retry import retry_after_delete
 from exactlog.journal.read.view import StateAtOffset
 from exactlog.journal.replication.partition_replicator import PartitionReplicator
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
@@ -35,14 +37,25 @@ REPLICATOR_IDLE_S: Final = 2.0
 _POLL_S: Final = 0.02
 NOTIFICATIONS_ID: Final = "$notifications"
 
+KeepState: TypeAlias = Callable[[JournalState], Awaitable[None]]
+"""Saves a snapshot of this incarnation that includes at least these events. It is repeated after `JournalDeleted`."""
 
-async def erase(key: JournalKey, parts: Parts, to_seq_nr: int | None, *, allow_remnants: bool) -> int:
+
+async def erase(
+    key: JournalKey, parts: Parts, to_seq_nr: int | None, *, allow_remnants: bool, keep_state: KeepState | None = None
+) -> int:
     """Erase a journal, or its events up to a number. See `Journal.erase`."""
+    if keep_state is not None and parts.loses_snapshots:
+        raise JournalInputError(
+            f"cannot erase events of journal {key} and keep its state, because the store is in memory and would lose "
+            "the snapshot when this process ends; nothing was changed",
+            hint='open the journals with the application\'s store, such as store="sqlite:///FILE"',
+        )
     await check_topic_is_erasable(parts, key.topic, what=f"journal {key}", allow_remnants=allow_remnants)
     topic_partition = await parts.log.partition_of(key)
     async with parts.topics.ids.connect() as client:  # its own, because the broker delays the responses
         await check_broker_erases(client, topic_partition, what=f"journal {key}", allow_remnants=allow_remnants)
-        record = await _write_action(key, parts, topic_partition, to_seq_nr)
+        record = await _write_action(key, parts, topic_partition, to_seq_nr, keep_state)
         try:
             count = await client.erase(topic_partition, record.offset)
             await erase_from_store(parts, topic_partition, [record])
@@ -88,7 +101,7 @@ def _has_remnants(what: str, reason: str) -> UnsupportedError:
 
 
 async def _write_action(
-    key: JournalKey, parts: Parts, topic_partition: TopicPartition, to_seq_nr: int | None
+    key: JournalKey, parts: Parts, topic_partition: TopicPartition, to_seq_nr: int | None, keep_state: KeepState | None
 ) -> ActionRecord:
     """Write an erasure that takes effect. The broker relies on that, because it does not evaluate expectations."""
     origin, version = parts.writer.origin, parts.writer.version
@@ -103,7 +116,7 @@ async def _write_action(
             action = Purge(origin=origin, version=version, expect=NO_STREAM, erase=True)
         else:
             expect = Expectation(exists=True, record_id=known.state.record_id)
-            await _check_state_survives(key, parts, known.state, to_seq_nr)
+            await _protect_state(key, parts, known.state, to_seq_nr, keep_state)
             action = Delete(to=to_seq_nr, origin=origin, version=version, expect=expect, erase=True)
         record = await parts.views.write(key, topic_partition, action)
         if not action.expect.holds(await parts.appender.outcomes.before_removal(known, record)):
@@ -114,22 +127,35 @@ async def _write_action(
         return record
 
 
-async def _check_state_survives(key: JournalKey, parts: Parts, journal: JournalState, to_seq_nr: int) -> None:
-    """Reject a number that does not fit the journal or its snapshots, which can happen after a restore."""
+async def _protect_state(
+    key: JournalKey, parts: Parts, journal: JournalState, to_seq_nr: int, keep_state: KeepState | None
+) -> None:
+    """Save the snapshot that replaces the events, or check the existing one. After a restore, a number may not fit."""
     rejected = f"cannot erase the events of journal {key} up to {to_seq_nr}"
     if to_seq_nr > journal.seq_nr:
         raise JournalInputError(
             f"{rejected}, because its last event is {journal.seq_nr}; nothing was changed",
-            hint=f"save a snapshot if an entity needs these events, and erase up to {journal.seq_nr} at most",
+            hint=f"erase up to {journal.seq_nr} at most, and pass initial and evolve if an entity needs these events",
         )
+    if keep_state is not None:
+        await retry_after_delete(key, partial(keep_state, journal))
+        return
     if to_seq_nr <= journal.delete_to:
         return
     newest = await parts.store.latest_snapshot(key, record_id=journal.record_id, to_seq_nr=journal.seq_nr)
-    if newest is not None and newest.seq_nr < to_seq_nr:
+    if newest is None:  # a journal of plain events needs none
+        _log.warning(
+            "journal %s: erasing the events up to %d without a snapshot, so an entity can no longer be loaded from "
+            "them; erase(to=, initial=, evolve=) keeps an entity's state",
+            key,
+            to_seq_nr,
+        )
+    elif newest.seq_nr < to_seq_nr:
         raise JournalInputError(
             f"{rejected}, because its newest snapshot is at event {newest.seq_nr}, so the entity could no longer be "
             "loaded; nothing was changed",
-            hint=f"save a snapshot at event {to_seq_nr} or later; or, to discard the state, delete these events first",
+            hint=f"pass initial and evolve to erase, or save a snapshot at event {to_seq_nr} or later; to discard the "
+            "state instead, delete these events first",
         )
 
 

@@ -1,0 +1,141 @@
+"""`erase(to=, initial=, evolve=)` keeps an entity's state, or erases nothing."""
+
+from dataclasses import dataclass, replace
+from operator import add
+from unittest.mock import patch
+
+import pytest
+
+from exactlog.journal import JournalInputError, Journals, Retriable, SnapshotMissing
+from exactlog.journal.maintenance import erasure
+from tests.support.byte_search import files_with
+from tests.unit.journal.interleaving import after_next_call
+
+SECRET = "ann@example.org"
+TOTAL = {"initial": int, "evolve": add}
+
+
+@dataclass
+class Customer:
+    email: str = ""
+    points: int = 0
+
+
+def evolve(customer, event):
+    return replace(customer, **event)
+
+
+@pytest.fixture
+def opened(log_url, tmp_path, monkeypatch):
+    monkeypatch.setattr(erasure, "REPLICATOR_IDLE_S", 0)
+    return lambda log=log_url, **options: Journals.open(log, store=f"sqlite:///{tmp_path}/store.db", **options)
+
+
+@pytest.fixture
+async def journals(opened):
+    async with opened() as journals:
+        yield journals
+
+
+async def content_of(journal, **fold):
+    async with journal.for_writing(**fold) as entity:
+        return entity.state, [record.seq_nr async for record in journal.read()]
+
+
+async def test_state_survives_a_restart_without_the_data_that_a_later_event_has_removed(opened, tmp_path):
+    fold = {"initial": Customer, "evolve": evolve, "revision": 2}
+    async with opened(f"embedded:{tmp_path}/log", events=[Customer]) as journals:
+        await journals["people", 1].append([{"email": SECRET}, {"points": 5}, {"email": ""}])
+        assert await journals["people", 1].erase(to=2, **fold) == 1
+
+    assert files_with(SECRET, tmp_path) == []
+    async with opened(f"embedded:{tmp_path}/log", events=[Customer]) as journals:
+        assert await content_of(journals["people", 1], **fold) == (Customer("", 5), [3])
+
+
+def test_entity_with_an_older_snapshot_continues_after_the_erasure():
+    with Journals.open_sync("memory:") as journals:
+        journal = journals["people", 1]
+        for _ in range(3):
+            journal.update(int, add, lambda _: [10], snapshot_every=2)
+
+        assert journal.erase(to=3, **TOTAL) == 3
+        assert journal.update(int, add, lambda _: [10]).state == 40
+
+
+@pytest.mark.parametrize(("step", "remaining"), [("save_snapshot", [1, 2]), ("scrub", [])])
+async def test_failed_erasure_keeps_the_state_and_can_be_repeated(journals, journal, step, remaining):
+    await journal.append([10, 20])
+    with patch.object(journals.parts.store, step, side_effect=Retriable("down")), pytest.raises(Retriable):
+        await journal.erase(to=2, **TOTAL)
+    assert await content_of(journal, **TOTAL) == (30, remaining)
+
+    await journal.erase(to=2, **TOTAL)
+
+    assert await content_of(journal, **TOTAL) == (30, [])
+
+
+async def test_erasure_succeeds_if_another_process_erases_first(opened, journals, journal):
+    await journal.append([10, 20])
+    await content_of(journal, **TOTAL)  # so that the erasure computes the state from the cache
+    async with opened() as others:
+        after_next_call(journals.parts.store, "latest_snapshot", lambda: others[journal.key].erase(to=2, **TOTAL))
+
+        assert await journal.erase(to=2, **TOTAL) == 0
+
+    assert await content_of(journal, **TOTAL) == (30, [])
+
+
+async def test_erasure_spares_a_journal_that_was_purged_and_started_again(opened, journals, journal):
+    async def start_again():
+        async with opened() as others:
+            await others[journal.key].purge()
+            await others[journal.key].append([1, 2])
+
+    await journal.append([10, 20])
+    after_next_call(journals.parts.appender, "load", start_again)
+
+    with pytest.raises(Retriable):
+        await journal.erase(to=2, **TOTAL)
+
+    assert await content_of(journal, **TOTAL) == (3, [1, 2])
+
+
+@pytest.mark.parametrize("is_url", [True, False])
+async def test_store_that_would_not_outlast_the_log_is_rejected(log_url, store, topic, is_url):
+    async with Journals.open(log_url, store="memory:" if is_url else store) as journals:
+        await journals[topic, 1].append([10])
+
+        with pytest.raises(JournalInputError):
+            await journals[topic, 1].erase(to=1, **TOTAL)
+
+        assert await content_of(journals[topic, 1], **TOTAL) == (10, [1])
+
+
+async def test_call_that_would_lose_the_state_changes_nothing(journal):
+    await journal.append([10, 20])
+
+    for arguments in (
+        TOTAL,
+        {"to": 3, **TOTAL},
+        {"to": 1, "initial": int},
+        {"to": 1, "evolve": add},
+        {"to": 1, "revision": 2},
+        {"to": 1, "initial": 0, "evolve": add},
+        {"to": 1, "initial": Customer, "evolve": lambda state, _: state},  # the class is not listed
+        {"to": 1, "initial": set, "evolve": lambda state, event: state | {event}},  # it would come back as a list
+    ):
+        with pytest.raises(JournalInputError):
+            await journal.erase(**arguments)
+
+    assert (await content_of(journal, **TOTAL), await journal.latest_snapshot()) == ((30, [1, 2]), None)
+
+
+async def test_erasure_without_a_fold_or_a_snapshot_is_logged_and_no_partial_state_is_saved(journal, caplog):
+    await journal.append([10, 20])
+
+    assert await journal.erase(to=1) == 1
+    assert caplog.text.count("without a snapshot") == 1
+    with pytest.raises(SnapshotMissing):
+        await journal.erase(to=2, **TOTAL)
+    assert [record.event async for record in journal.read()] == [20]
