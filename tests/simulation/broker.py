@@ -40,11 +40,11 @@ class SimulatedBroker:
         self.network.cut()
         self.node.kill()
 
-    async def restart(self):
-        """Kill the broker, and start it again after a short outage. Do not cancel this, or call it twice at once."""
+    async def restart(self, seconds=None):
+        """Kill the broker, and start it again, by default soon. Do not cancel this, or call it twice at once."""
         self._world.note_loss("the broker is killed")
         self.kill()
-        await asyncio.sleep(self._world.pick(0.01, 0.1, 1))
+        await asyncio.sleep(seconds or self._world.pick(0.01, 0.1, 1))
         await self.start()
         self._world.note_loss("the broker has restarted")
         self._world.counts["restarts"] += 1

@@ -118,7 +118,7 @@ class _End(asyncio.Transport):
         pass
 
     def _send(self, data):
-        delay = 0 if self._world is None else self._world.delay(self._point)
+        delay = 0 if self._world is None else self._world.delay(self._point) + self._world.outage_left_s("network")
         self._last_arrival = max(self._last_arrival, self._loop.time() + delay)
         self._sent.append(data)
         self._loop.call_at(self._last_arrival, self._deliver, context=self._context)

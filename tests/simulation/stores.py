@@ -1,5 +1,6 @@
 """The event journal's stores, with delays and lost connections around each call."""
 
+import asyncio
 import inspect
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
@@ -9,7 +10,7 @@ from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 from exactlog.journal.stores.store_url import opened_store
 from tests.simulation.timestamped_store import TimestampedStore
-from tests.simulation.world import is_undisturbed, undisturbed
+from tests.simulation.world import DEADLINE_S, is_undisturbed, undisturbed
 
 _SEGMENT_SIZE = 3
 _STREAMS = ("rows", "ids", "due", "tagged_rows")
@@ -74,5 +75,9 @@ async def cross(world, point):
     if is_undisturbed.get():
         return
     await world.pause(point)
+    if left_s := world.outage_left_s("store"):
+        await asyncio.sleep(min(left_s, DEADLINE_S))
+        if left_s > DEADLINE_S:
+            raise Retriable("the store did not respond")
     if world.is_lost(point):
         raise Retriable("the connection to the store was lost")

@@ -7,9 +7,13 @@ from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from random import Random
+from typing import NamedTuple
 
 HANG_S = 180
 """A call that takes this long hangs. It is above every timeout of the libraries, and above a transaction's."""
+
+DEADLINE_S = 30
+"""The default deadline of a request to the broker, and of one to PostgreSQL."""
 
 actor = ContextVar("actor", default="")
 """The name of the current task in the steps. Tasks that it starts inherit the name."""
@@ -55,6 +59,18 @@ class Call:
         return f"{self.name} ({self.start:.4f} to {self.end:.4f}) {self.outcome}"
 
 
+class Outage(NamedTuple):
+    """A period in which the "broker" refuses connections, or the "network" or the "store" does not respond."""
+
+    of: str
+    start: float
+    end: float
+
+    def seconds_of(self, call):
+        """Return how long a call has run during the outage. It is negative if they did not overlap."""
+        return min(call.end, self.end) - max(call.start, self.start)
+
+
 class World:
     """The surroundings of a workload.
 
@@ -68,6 +84,7 @@ class World:
         failures: the first detail of each kind of failure.
         counts: how often things happened, for the summary of a search.
         expected_errors: parts of the logged errors that the workload causes on purpose.
+        outage: the seed's long `Outage`, once it has begun.
     """
 
     def __init__(self, seed, folder, *, is_real_time=False, store_url=None):
@@ -85,6 +102,7 @@ class World:
         self.failures = {}
         self.counts = Counter()
         self.expected_errors = []
+        self.outage = None
         self._stall_rates = {}
         self._losses = []
         self._is_calm = False
@@ -141,13 +159,24 @@ class World:
 
     def had_loss(self, call):
         """Return whether a loss can explain a temporary error. A client may notice a loss a little later."""
-        return any(call.start - 2 <= at <= call.end for at in self._losses)
+        is_in_outage = self.outage is not None and self.outage.seconds_of(call) >= 0
+        return is_in_outage or any(call.start - 2 <= at <= call.end for at in self._losses)
+
+    async def run_outage(self, of, seconds):
+        self.outage = Outage(of, self.now, self.now + seconds)
+        self.step(self.outage)
+        self.counts["outages"] += 1
+        await (self.broker.restart(seconds) if of == "broker" else asyncio.sleep(seconds))
+        self.note_loss("the outage has ended")
+
+    def outage_left_s(self, of):
+        return max(0, self.outage.end - self.now) if self.outage is not None and self.outage.of == of else 0
 
     # --- tasks --------------------------------------------------------------------------------------------------------
 
-    async def call(self, name, work, *, may_cancel=True):
+    async def call(self, name, work, *, may_cancel=True, cancel_rate=0):
         """Await `work`, sometimes cancel it, and return its `Call`. The workload must check the call's error."""
-        is_impatient = may_cancel and not self._is_calm and self.chance(self.cancel_rate)
+        is_impatient = may_cancel and not self._is_calm and self.chance(max(cancel_rate, self.cancel_rate))
         timeout = asyncio.timeout(self.random.random() * self.pick(0.01, 0.1) if is_impatient else HANG_S)
         call = Call(name, self.now)
         with setting(actor, name):

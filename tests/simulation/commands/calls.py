@@ -5,6 +5,9 @@ from dataclasses import dataclass, field
 from exactlog.journal import ANY, NO_STREAM, Expectation
 from tests.simulation.commands.model import evolve
 
+BATCH_BYTES_MAX = 20_000
+"""The topic's `max.message.bytes`."""
+
 
 @dataclass
 class Command:
@@ -16,7 +19,9 @@ class Command:
         ends: the same when it ended.
         loaded: the journal and the state of each entity that it got.
         returned: the events that its read has returned, even if it then failed.
+        appended: the `Appended` of each of its journals.
         to: the last event that it deletes or erases.
+        keeps_state: whether it is an erasure that saves its own snapshot.
     """
 
     id: int
@@ -25,9 +30,11 @@ class Command:
     key: str | None = None
     expect: Expectation = ANY
     to: int | None = None
+    keeps_state: bool = False
     call: object = None
     starts: dict = field(default_factory=dict)
     ends: dict = field(default_factory=dict)
+    appended: list = field(default_factory=list)
     loaded: list = field(default_factory=list)
     returned: list = field(default_factory=list)
 
@@ -46,26 +53,36 @@ class Calls:
     async def update(self):
         decide = self._decide_for(self._journal)
         entity = await self._journal.update(str, evolve, decide, idempotency_key=self._command.key, **self._options())
+        self._command.appended = [entity.appended]
         return [entity.state]
 
     async def transaction(self):
         async with self._journals.transaction(idempotency_key=self._command.key) as block:
             updates = (block.update(each, str, evolve, self._decide_for(each), **self._options()) for each in self._all)
-            return [(await update).state for update in updates]
+            entities = [await update for update in updates]
+        self._command.appended = [entity.appended for entity in entities]
+        return [entity.state for entity in entities]
 
     async def append(self):
         key = self._command.key
         if key is not None:
-            return [(await self._journal.append([{"id": key, "key": key}], event_ids=[key])).seq_nr]
+            return self._numbers(await self._journal.append([{"id": key, "key": key}], event_ids=[key]))
         events = [{"id": "filler"}] * self._world.pick(0, 1, 3) + [{"id": self._command.id}]
-        return [(await self._journal.append(events, await self._expectation())).seq_nr]
+        return self._numbers(await self._journal.append(events, await self._expectation()))
+
+    async def padded(self):
+        """Append an event that fits a batch, although a few of them together may not."""
+        return await self._append_with_padding(self._world.pick(0, 0, BATCH_BYTES_MAX // 3))
+
+    async def oversized(self):
+        return await self._append_with_padding(BATCH_BYTES_MAX)
 
     async def block(self):
         expectations = [await self._expectation(), ANY]
         events = [{"id": self._command.id, "key": self._command.key}]
         async with self._journals.transaction(idempotency_key=self._command.key) as block:
             appends = [block.append(each, events, expectations.pop(0)) for each in self._all]
-        return [each.appended.seq_nr for each in appends]
+        return self._numbers(*(each.appended for each in appends))
 
     async def snapshot(self):
         async with self._journal.for_writing(str, evolve) as entity:
@@ -91,9 +108,20 @@ class Calls:
             await self._journal.delete(self._command.to)
 
     async def erase(self):
+        if not self._journals.parts.loses_snapshots and self._world.chance(0.6):
+            return await self._erase_and_keep_state()
         if self._world.chance(0.7) and not await self._choose_last_event():
             return False
         await self._journal.erase(to=self._command.to, allow_remnants=True)
+        return True
+
+    async def _erase_and_keep_state(self):
+        last = await self._journal.pointer()
+        if last is None:
+            return False
+        self._command.to = self._world.pick(last, self._world.random.randint(1, last))
+        self._command.keeps_state = True
+        await self._journal.erase(to=self._command.to, initial=str, evolve=evolve, allow_remnants=True)
         return True
 
     async def purge(self):
@@ -101,6 +129,13 @@ class Calls:
 
     async def expire(self):
         await self._journals.purge_expired([self._scenario.topic], erase=self._world.chance(0.2), allow_remnants=True)
+
+    async def _append_with_padding(self, size_bytes):
+        return self._numbers(await self._journal.append([{"id": self._command.id, "padding": "x" * size_bytes}]))
+
+    def _numbers(self, *appended):
+        self._command.appended = list(appended)
+        return [each.seq_nr for each in appended]
 
     def _decide_for(self, journal):
         async def decide(state):

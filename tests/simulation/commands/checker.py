@@ -1,9 +1,14 @@
 """Checks the log, and each call's result or error, against the model."""
 
 from collections import Counter
+from itertools import pairwise
 
 from exactlog.core.journal.actions import Purge
+from exactlog.core.model.error_code import ErrorCode
 from tests.simulation.commands.model import State, folded
+from tests.simulation.world import DEADLINE_S
+
+OUTAGE_WAIT_S_MAX = 2.2 * DEADLINE_S
 
 
 class Checker:
@@ -13,7 +18,7 @@ class Checker:
         self._world = scenario.world
         self._scenario = scenario
         self._retained_events = retained_events
-        self._states = {name: [State(-1)] for name in scenario.names}
+        self._states = {name: [State(-1)] for name in scenario.all_names}
         self._stored = Counter()
 
     def check(self):
@@ -44,6 +49,10 @@ class Checker:
             check(has_existed, "an entity had a state that did not exist during the call", call, repr(loaded))
         if call.has_returned or command.returned:
             check(getattr(self, command.kind)(command), f"{command.kind} returned a wrong result", call)
+        for name, appended in zip(command.names, command.appended, strict=False):
+            check(self._is_at_its_offset(command, name, appended), "a write returned a wrong offset", call, appended)
+        if (outage := self._world.outage) is not None:
+            check(outage.seconds_of(call) <= OUTAGE_WAIT_S_MAX, f"{command.kind} waited too long", call, outage)
         if call.error is not None:
             error = type(call.error).__name__
             check(not stored or error == "OutcomeUnknownError", f"{command.kind} took effect, but raised {error}", call)
@@ -72,7 +81,10 @@ class Checker:
     def append(self, command):
         return self._explains_each(command, lambda state, result: result in _numbers_of(command, state))
 
-    block = append
+    block = padded = append
+
+    def oversized(self, _command):
+        return False
 
     def read(self, command):
         return any(_is_read_of(command, state.readable) for state in self._span(command))
@@ -114,6 +126,16 @@ class Checker:
 
     expire = snapshot
 
+    def _is_at_its_offset(self, command, name, appended):
+        if appended is None:  # a repeated block skips the update of a journal that has forgotten the key
+            return not self._stored[command.id] and self._may_have_forgotten(command)
+        return any(
+            (state.offset, len(state.events)) == (appended.offset, appended.seq_nr)
+            and len(before.events) < appended.seq_nr
+            and appended.seq_nr in _numbers_of(command, state)
+            for before, state in pairwise(self._states[name])
+        )
+
     def _explains_each(self, command, explains):
         results = zip(command.names, command.call.result, strict=True)
         return all(any(explains(state, result) for state in self._span(command, name)) for name, result in results)
@@ -138,8 +160,8 @@ class Checker:
             case "Conflict":
                 has_failed = any(not state.meets(command.expect) for state in self._span(command))
                 return has_rival if command.kind == "transaction" else has_failed
-            case "KafkaError":  # the erasure itself was trimmed before the broker got to it, and has to be repeated
-                return "has no record at offset" in str(call.error) and self._scenario.first_trim <= call.end
+            case "KafkaError":
+                return self._is_rightly_rejected(command)
             case "JournalDeleted":
                 has_lost = self._may_have_forgotten if command.kind == "read_replicated" else self._has_lost_events
                 return bool(command.returned) and has_lost(command)
@@ -152,12 +174,18 @@ class Checker:
             case "EventIdReused":  # one of the two journals has forgotten the key
                 return len(command.names) > 1 and self._may_have_forgotten(command)
             case "OutcomeUnknownError":
-                return self._world.had_loss(call) or self._is_untraceable(command)
-            case "Retriable" | "UnavailableError":
-                return self._world.had_loss(call)
-            case "JournalBusyError":  # after a loss, a transaction can stay open
+                may_be_unknown = self._world.had_loss(call) or self._is_untraceable(command)
+                return may_be_unknown and call.error.kafka_error is not ErrorCode.MESSAGE_TOO_LARGE
+            case "Retriable" | "JournalBusyError" | "_StalledError" | "UnavailableError":
                 return self._world.had_loss(call) or self._was_overtaken(command, has_rival=has_rival)
         return False
+
+    def _is_rightly_rejected(self, command):
+        call = command.call
+        if command.kind == "oversized":
+            return call.error.kafka_error is ErrorCode.MESSAGE_TOO_LARGE
+        # An erasure that is trimmed before the broker gets to it has to be repeated.
+        return "has no record at offset" in str(call.error) and self._scenario.first_trim <= call.end
 
     def _is_all_erased(self, command):
         state = self._span(command)[0]
@@ -187,7 +215,7 @@ class Checker:
         return any(
             self._was_purged(other) and any(state.incarnation in incarnations for state in self._span(other)[1:])
             for other in self._scenario.commands
-            if other.to is not None and other.names == name
+            if other.to is not None and not other.keeps_state and other.names == name
         )
 
 

@@ -1,4 +1,4 @@
-"""Several `Journals` use a few journals at once, beside replicators, trims and restarts of the broker.
+"""Several `Journals` use a few journals at once, beside replicators, trims, bursts of writes, restarts and outages.
 
 Each seed leaves out some kinds of call, because frequent purges would hide the races of long journals, and so on.
 """
@@ -13,14 +13,15 @@ from exactlog.client.adapters import connect
 from exactlog.client.groups import MemberSettings
 from exactlog.client.tasks import all_of
 from exactlog.core.model.ids import TopicPartition
+from exactlog.errors import UnavailableError
 from exactlog.journal import Journals, JournalSettings, ReadBarrier
 from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
 from exactlog.node.clock import SystemClock
-from tests.simulation.commands.calls import Calls, Command
+from tests.simulation.commands.calls import BATCH_BYTES_MAX, Calls, Command
 from tests.simulation.commands.checker import Checker
 from tests.simulation.commands.model import LogCopy
 from tests.simulation.stores import open_store
-from tests.simulation.world import HANG_S, undisturbed
+from tests.simulation.world import DEADLINE_S, HANG_S, undisturbed
 
 WRITES = ("update", "append", "transaction", "block")
 WEIGHTS = {
@@ -53,6 +54,8 @@ RARE_SETTINGS = {
 RECENT_BYTES = (0, 3_500, 6_000, 20_000, 1 << 20)
 """The small caches evict journals, and hold only the short ones."""
 COMMANDS = 56
+BURST_NAMES = "uvwxyz"
+"""Further journals for bursts, because only the appends of different journals can share a request."""
 
 
 async def run(world):
@@ -67,7 +70,10 @@ class Scenario:
         self.world = world
         self.topic = "t" if world.store_url is None else uuid4().hex
         self.names = world.pick("a", "a", "ad", "abd", "abcde")  # of two partitions, "a" and "b" share one
+        self._has_bursts = world.chance(0.4)
+        self.all_names = self.names + (BURST_NAMES if self._has_bursts else "")
         self.commands = []
+        self._worker_calls = 0
         self._store = store
         self._admin = admin
         self._partition_count = world.pick(1, 1, 2)
@@ -83,7 +89,7 @@ class Scenario:
     async def run(self):
         world = self.world
         with undisturbed():
-            configs = {"retention.ms": "-1"}
+            configs = {"retention.ms": "-1", "max.message.bytes": str(BATCH_BYTES_MAX)}
             await self._admin.create_topic(self.topic, partition_count=self._partition_count, configs=configs)
         async with AsyncExitStack() as stack:
             enter = stack.enter_async_context
@@ -94,10 +100,10 @@ class Scenario:
                 if world.chance(0.5):
                     await background.enter_async_context(world.running("trimmer", self._trim()))
                 workers = [self._work(*each) for each in enumerate(processes) for _ in range(self._worker_count())]
-                await all_of([*workers, self._restart_broker()])
+                await all_of([*workers, self._interrupt(processes), self._bursts(processes)])
             world.calm_down()
             await self._read_all(processes)
-        Checker(self, {name: await self.log.retained_events(name) for name in self.names}).check()
+        Checker(self, {name: await self.log.retained_events(name) for name in self.all_names}).check()
 
     def _worker_count(self):
         """Writes share a request only if three of one process are in one partition at once."""
@@ -111,7 +117,8 @@ class Scenario:
 
     async def _work(self, process, journals):
         world = self.world
-        while len(self.commands) < COMMANDS:
+        while self._worker_calls < COMMANDS:
+            self._worker_calls += 1
             await self._call(process, journals, *self._next_request())
             await asyncio.sleep(world.random.random() * world.pick(0, 0.01, self._idle_s))
 
@@ -127,12 +134,13 @@ class Scenario:
         has_key = kind in WRITES and world.chance(self._key_rate)
         return kind, names, f"{kind}-{names}-{len(self.commands)}" if has_key else None
 
-    async def _call(self, process, journals, kind, names, key=None):
+    async def _call(self, process, journals, kind, names, key=None, *, cancel_rate=0):
         command = Command(len(self.commands), kind, names, key)
         self.commands.append(command)
         command.starts = {name: self.log.end(name) for name in names}
         work = getattr(Calls(self, journals, command), kind)()
-        command.call = await self.world.call(f"#{command.id} {command.key or f'{kind} {names}'} in {process}", work)
+        title = f"#{command.id} {command.key or f'{kind} {names}'} in {process}"
+        command.call = await self.world.call(title, work, cancel_rate=cancel_rate)
         command.ends = {name: self.log.end(name) for name in names}
 
     async def _replicate(self):
@@ -162,21 +170,43 @@ class Scenario:
         with undisturbed():
             while True:
                 await asyncio.sleep(world.random.random() * interval_s)
+                await asyncio.sleep(max(map(world.outage_left_s, ("broker", "network", "store"))))
                 pointers = await self._store.pointers(self.topic)
                 ends = {TopicPartition(self.topic, number): each.offset + 1 for number, each in pointers.items()}
                 self.first_trim = min(self.first_trim, world.now)
-                await self._admin.delete_records(ends)
-                world.step("has deleted the records before", ends)
+                with suppress(UnavailableError):  # an outage has just begun
+                    await self._admin.delete_records(ends)
+                    world.step("has deleted the records before", ends)
 
-    async def _restart_broker(self):
-        if self.world.chance(0.2):
-            await asyncio.sleep(self.world.random.random() * 2)
-            await self.world.broker.restart()
+    async def _bursts(self, processes):
+        """Start many appends at once in one process. Some are cancelled, and one may be too large."""
+        world = self.world
+        for _ in range(2 if self._has_bursts else 0):
+            await asyncio.sleep(world.random.random())
+            call = partial(self._call, 0, processes[0], cancel_rate=world.pick(0, 0.3))
+            kinds = ["padded"] * 9 + [world.pick("padded", "oversized")]
+            world.random.shuffle(kinds)
+            await all_of([call(kind, world.pick(*self.all_names)) for kind in kinds])
+            world.counts["bursts"] += 1
+
+    async def _interrupt(self, processes):
+        """Sometimes restart the broker, or cause an outage during which calls keep arriving in one process."""
+        world = self.world
+        await asyncio.sleep(world.random.random() * world.pick(0.5, 2))
+        if world.chance(0.2):
+            await world.broker.restart()
+        elif world.chance(0.2) and not world.is_real_time:
+            outage = world.run_outage(world.pick("broker", "network", "store"), world.pick(1.2, 3.5) * DEADLINE_S)
+            await all_of([outage, *(self._call_later(processes[0]) for _ in range(12))])
+
+    async def _call_later(self, journals):
+        await asyncio.sleep(self.world.random.random() * self.world.pick(0, 1.5 * DEADLINE_S))
+        await self._call(0, journals, *self._next_request())
 
     async def _read_all(self, processes):
         """Read through each process's caches, and again once the store has everything."""
         for process, journals in enumerate(processes):
-            for name in self.names:
+            for name in self.all_names if process == 0 else self.names:
                 await self._call(process, journals, "read", name)
         replicator = self._replicator(records_max=1000, linger_ms=0)
         async with self.world.running("last replicator", replicator.run()), asyncio.timeout(HANG_S):
