@@ -45,7 +45,7 @@ class AppendConditions(Struct, frozen=True, kw_only=True):
 class Committed(Struct, frozen=True):
     """The append is committed, by this attempt or an earlier one. `offset_end` is inclusive.
 
-    It is the only outcome that is true.
+    The other outcomes are falsy, so `if outcome:` tests whether an append is committed.
     """
 
     version: int

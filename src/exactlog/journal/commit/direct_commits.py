@@ -5,6 +5,14 @@ the offset up to which it knows that journal, and the broker appends only if non
 different journals therefore never conflict. If the caller left the numbering of a journal open, the broker instead
 moves its events behind those of the other writers. That is how concurrent `eventsourcing` saves get their notification
 ids.
+
+The invariant is that an outdated state never decides a result. The broker's check ensures that for a success. A failure
+sends nothing, so the writer must check it itself: a caller may rightly expect event 8 while the cache still ends at 7.
+The writer therefore loads the current states before it reports a conflict.
+
+The broker remembers the journals' last offsets only for a recent range of the log, its *window*, and rejects a state
+from before it. An offset also means nothing in a restored log. So each request carries the broker's *log token*, which
+changes whenever the log may have been replaced. After a change, the writer checks the log and drops its cached states.
 """
 
 from collections.abc import Mapping, Sequence
@@ -77,7 +85,9 @@ class DirectCommitter:
         window = self._windows.setdefault(topic_partition, _Window())
         since = window.start  # every state must include the actions before this offset
         for _ in range(_ATTEMPTS_MAX):
-            log_token = window.log_token  # read first, because it vouches only for states that are loaded after it
+            # Another commit can learn of a new token during the awaits below. With that token, the broker would accept
+            # states that came from the old log.
+            log_token = window.log_token
             now_ms = self._parts.clock.now_ms()
             numbered = await self._number(appends, topic_partition, since)
             records = [encode_action(one.key, each, timestamp_ms=now_ms) for one in numbered for each in one.appends]
@@ -148,6 +158,7 @@ class DirectCommitter:
         return known if known is not None and known.offset + 1 >= since else await self._appender.load(key)
 
     async def _catch_up(self, topic_partition: TopicPartition, key: JournalKey, outdated: Outdated) -> None:
+        """Prepare the next attempt, after the broker has rejected one."""
         window = self._windows[topic_partition]
         if outdated.log_token != window.log_token:
             await self._parts.topics.verify(topic_partition.topic)
@@ -160,6 +171,7 @@ class DirectCommitter:
             )
 
     def _on_appended(self, numbered: Sequence[Numbered], result: DirectlyAppended, now_ms: int) -> list[Validated]:
+        """Compute the results. A journal's `shift` is the amount by which the broker has raised its events' numbers."""
         last_offset = result.offset + sum(len(one.appends) for one in numbered) - 1
         committed, offset = [], result.offset
         for index, one in enumerate(numbered):
@@ -177,7 +189,7 @@ class DirectCommitter:
             else:
                 for record in validated.records:
                     self._parts.log.note_written(one.known.topic_partition, record)
-            # The rest of the batch belongs to other journals.
+            # The rest of the batch belongs to other journals, so this state also holds at the end of the batch.
             known = StateAtOffset(one.known.topic_partition, last_offset, state)
             committed.append(Validated(one.key, known, one.pending, results, () if shift else validated.records))
         return committed

@@ -74,7 +74,8 @@ def number(appender: Appender, key: JournalKey, pending: Sequence[PendingAppend]
         append = appender.numbered(key, one.draft, state)
         appends.append(append)
         last = max(append.range.last, next_free_seq_nr(state) - 1)
-        state = JournalState(last)  # no record id: the previous append may start the incarnation
+        # The next append expects no incarnation id. This one may start an incarnation, whose id comes from its offset.
+        state = JournalState(last)
     return Numbered(key, known, tuple(pending), tuple(appends))
 
 
@@ -99,7 +100,7 @@ def validate(one: Numbered, before: JournalState | None, offsets: Sequence[int],
             case Appended():
                 appended.append(result)
             case ExpectationFailed() if append.expect != pending.draft.expect and pending.draft.expect.holds(before):
-                raise OvertakenError
+                raise OvertakenError  # only the expectation that `number` has added failed, and not the caller's
             case ExpectationFailed():
                 raise ConflictFoundError(one.key, pending.draft, before)
             case Overtaken(actual=actual):

@@ -1,13 +1,19 @@
 """Makes a transaction's block with an idempotency key commit whole, repeat whole, or raise.
 
-Each `append`, `update` and `for_writing` of a block is a *step*. Its append stores the key, and the step's number in
-its journal. A block that finds the key in any of its journals is a repetition, and writes no event. It succeeds if the
-stored transaction accounts for all its steps.
+A client that gets no response runs its block again, such as a transfer between two accounts. The balances have changed
+by then, so the block could decide differently. The invariant is that a block which finds its key in any of its journals
+writes no event. It is a *repetition*, and returns the first results if the stored transaction has all its writes.
 
-A block may catch the error of a step, and choose its other writes by it. Its appends then store a hash of those errors.
-A repetition that skipped such a step would take the other branch, so it decides again, and must get the same errors.
+Each `append`, `update` and `for_writing` of a block is a *step*. Its append stores the key, the step's number in its
+journal, and the *plan*, which is a hash of the journals of all steps. An update without events stores nothing, so only
+the plan distinguishes it from an update that the first block never had.
 
-A key is looked up in the state on which the append is conditional, so only one of two concurrent attempts commits.
+A block may catch the error of a step, and choose its other writes by it: the payment is declined, so it cancels the
+order. A repetition that skipped the payment would see no error, and report the order as paid. So the appends also store
+a hash of the caught errors. A repetition then decides such steps again, and must get the same errors.
+
+Two attempts can run concurrently, and both find no key. Each append is conditional on the state in which the key was
+looked up, so only the first attempt commits.
 """
 
 from collections import Counter
@@ -121,7 +127,11 @@ class TransactionKey:
 
     @property
     def is_known_to_be_new(self) -> bool:
-        """Whether each journal's first append expects a state that lacks the key, so that no lookup remains."""
+        """Whether the commit need not look the key up.
+
+        A step that loads its entity has looked it up, and its append fails if the journal has changed since. A plain
+        `append` has not, so each journal's first write must be a step with a load.
+        """
         firsts = {step.journal: step for step in reversed(self._steps) if step.pending is not None}
         return not self.is_repeat and all(step.is_loaded for step in firsts.values())
 
@@ -151,7 +161,11 @@ class TransactionKey:
         self._caught.update((each.stamp.transaction, each.caught_errors) for each in stored if each.caught_errors)
 
     async def _find_once(self, journal: JournalKey, view: JournalView) -> list[StoredStep]:
-        """Keep an earlier finding. After a purge, a view would lack the key, or have it from a second execution."""
+        """Return a journal's appends with the key, from an earlier lookup if that found any.
+
+        The block has already used that result. If the journal has been purged since, a new lookup would contradict it:
+        it would find nothing, or the appends of another attempt that ran after the purge.
+        """
         return self._stored.get(journal) or await self.find(journal, view)
 
     def check_new_events(self) -> None:
@@ -160,7 +174,10 @@ class TransactionKey:
             raise self._already_committed()
 
     def check_uncaught(self, error: Exception) -> None:
-        """Raise `AlreadyCommitted` if a repeated decision ends the block, because its error would deny the commit."""
+        """Raise `AlreadyCommitted` if the error of a repeated decision ends the block.
+
+        The caller would take that error to mean that nothing is written, although the first attempt has committed.
+        """
         is_decision = not isinstance(error, ExactlogError) and any(step.error is error for step in self._steps)
         if self._caught and is_decision:
             raise self._already_committed() from error
@@ -216,7 +233,9 @@ class TransactionKey:
         )
 
     def _reused(self, how: str) -> JournalError:
-        if self._caught:  # an unchanged request can differ then, and a new key would run it twice
+        # After a caught error, even an unchanged request can choose other writes. `EventIdReused` would advise a new
+        # key, with which the request would run twice.
+        if self._caught:
             return self._already_committed()
         return EventIdReused(
             f"the transaction was not committed: an earlier one has used the idempotency key {self._text!r:.80}, {how}",

@@ -1,9 +1,19 @@
 """Commits appends to several journals, and consumer offsets, in one Kafka transaction.
 
-Expectations are validated before the commit. For each partition the writer produces its records, waits until the last
-stable offset reaches the first of them, and then evaluates them against the committed records before them. At that
-point no earlier transaction is open, so readers will reach the same result. All writers visit partitions in sorted
-order, so two transactions never wait for each other.
+A Kafka transaction alone does not make the appends atomic. Each append carries an expectation, such as "the last event
+is 7", which the broker does not evaluate. Readers do, and they ignore an append whose expectation fails. If another
+writer's event 8 lands just before a transfer's debit, a commit would make readers drop the debit and keep the credit.
+
+The invariant is that a transaction commits only if every reader will apply all of its appends. For each partition:
+
+1. The writer produces its records, which fixes their offsets.
+2. It waits until every transaction before them has ended. Until then, an earlier record could still be committed or
+   aborted, and so change the state that the appends meet.
+3. It evaluates its appends against the committed records before them, as a reader will.
+
+If an append would be ignored, the writer aborts. It raises `Conflict` if the caller's own expectation has failed.
+Otherwise it was only *overtaken*: another writer has used the numbers that it chose, so it starts again with new ones.
+All writers visit partitions in sorted order, so two transactions never wait for each other in step 2.
 
 On an exactlog broker, a transaction in one partition is instead one direct append; see `direct_commits.py`.
 """
@@ -111,7 +121,7 @@ class Transactor:
         self._appender = parts.appender
         self._clock = parts.clock
         self._settings = parts.settings
-        # Reads that write marks would look like another writer, so that no cached state could be trusted.
+        # The broker rejects a direct append if its journal has a newer record. If each read writes a mark, it has one.
         is_unmarked = parts.settings.barrier is ReadBarrier.END_OFFSET
         self._direct = DirectCommitter(parts) if is_unmarked else None
         self._producers: dict[str, TransactionalProducer] = {}
@@ -121,9 +131,10 @@ class Transactor:
         self._held: set[str] = set()
 
     async def hold(self, name: str) -> None:
-        """Take a transactional id now and never again, for a caller whose writes depend on what it reads next.
+        """Take a transactional id now, and never take it back once it is lost.
 
-        If the id is lost in any way, `execute` raises `Fenced`, because another producer may have used it since.
+        A projection reads its position next, and writes the output that follows it. If it loses the id, another worker
+        may write that output. Taking the id back would write it twice, so `execute` raises `Fenced` instead.
         """
         await self._producer(name)
         self._held.add(name)
@@ -173,7 +184,7 @@ class Transactor:
         for attempt in range(self._settings.append_attempts_max):
             try:
                 await self._attempt(transaction, name, is_retry=attempt > 0)
-            except (OvertakenError, JournalDeleted):  # the second comes from the lookup of ids and keys
+            except (OvertakenError, JournalDeleted):  # a delete can interrupt the search for stored ids and keys
                 await asyncio.sleep(random.uniform(0, 0.01 * attempt))  # noqa: S311  jitter
             except ProducerFencedError as error:
                 if await self._recover(name):  # a fenced transaction is never committed, so a retry is safe
@@ -195,6 +206,7 @@ class Transactor:
         """Commit a transaction as one direct append. Return False, with nothing written, if it is unsuitable."""
         if self._direct is None or transaction.repeats or not transaction.has_only_appends:
             return False
+        # Ids and keys must be looked up in the stored events, which a direct append does not read.
         if any(one.draft.has_ids or one.command is not None for one in transaction.appends):
             return False
         if transaction.key is not None and not transaction.key.is_known_to_be_new:
@@ -270,7 +282,9 @@ class Transactor:
         except ConflictFoundError as found:
             await self._abort(name)
             raise await self._appender.conflict(found.key, found.draft, found.before) from None
-        except HeadLost as error:  # the next attempt's load reports it again, unless the store has the records
+        except HeadLost as error:
+            # A trim has deleted records that the validation needs. The next attempt finds them in the store, or else
+            # reports the loss.
             await self._abort(name)
             raise OvertakenError from error
         except BaseException:
@@ -372,7 +386,7 @@ class Transactor:
                 continue
             now_ms = self._clock.now_ms()
             offsets = await self._write(producer, topic_partition, _actions_of(in_partition), now_ms)
-            await self._wait_for_turn(topic_partition, offsets[0])
+            await self._wait_for_earlier_transactions(topic_partition, offsets[0])
             for one, of_key in _with_offsets(in_partition, offsets):
                 validated.append(validate(one, await self._state_before(one, offsets[0]), of_key, now_ms))
         return validated
@@ -382,17 +396,18 @@ class Transactor:
     ) -> list[Validated]:
         """Open the transaction with a mark, and number its appends only then.
 
-        The broker rejects direct appends while a transaction is open. They are so much faster that they would otherwise
-        overtake every attempt of a transaction.
+        Direct appends are so fast that one could land between the load and the write of every attempt. The broker
+        rejects them while a transaction is open, so a mark, which changes no journal, keeps them out.
         """
         now_ms = self._clock.now_ms()
         (mark,) = await self._write(producer, topic_partition, [(numbered[0].key, Mark(id=str(uuid4())))], now_ms)
-        await self._wait_for_turn(topic_partition, mark)
+        await self._wait_for_earlier_transactions(topic_partition, mark)
         current = []
         for one in numbered:
             known = StateAtOffset(topic_partition, mark, await self._state_before(one, mark))
             current.append(number(self._appender, one.key, one.pending, known))
         offsets = await self._write(producer, topic_partition, _actions_of(current), now_ms)
+        # The mark does not keep out plain appends or other transactions, and the numbers ignore any that came after it.
         between = OffsetRange(mark + 1, offsets[0])
         if await self._actions.has_keys(topic_partition, between, [one.key.id for one in current]):
             raise OvertakenError
@@ -415,13 +430,14 @@ class Transactor:
             raise OvertakenError
         return range(first, first + len(records))
 
-    async def _wait_for_turn(self, topic_partition: TopicPartition, first: int) -> None:
+    async def _wait_for_earlier_transactions(self, topic_partition: TopicPartition, first: int) -> None:
         """Wait until no transaction is open before this one's first record."""
         wait_ms = min(_QUEUED_MS_MAX, self._settings.no_progress_ms)
         if not await self._open.becomes_stable(topic_partition, first, wait_ms=wait_ms):
             raise OvertakenError  # the next attempt waits before it writes
 
     async def _state_before(self, one: Numbered, offset: int) -> JournalState | None:
+        """Return the state that a record at this offset meets. No transaction before it may still be open."""
         before = await self._views.state_at(one.key, one.known, end=offset)
         if before != one.known.state and any(pending.draft.is_idempotent for pending in one.pending):
             raise OvertakenError  # the other writer may have used the same ids or key, which the next attempt checks

@@ -96,7 +96,9 @@ async def check_broker_erases(
 def _has_remnants(what: str, reason: str) -> UnsupportedError:
     return UnsupportedError(
         f"cannot erase {what} completely, because {reason}; nothing was changed",
-        hint="pass allow_remnants=True (--allow-remnants), and remove the remnants as docs/erasure.md describes",
+        hint="pass allow_remnants=True (--allow-remnants), and then remove the remnants: with VACUUM FULL in "
+        "PostgreSQL, or with nodetool drain and compact in Cassandra. A cluster drops them after 16 MiB of further "
+        "writes and cluster.hints.ms. See docs/erasure.md",
     )
 
 

@@ -144,6 +144,8 @@ class RecentJournals:
         run = entry.run
         if run is None or run.record_id != added.record_id:
             self._put(record.key, entry, added)
+        # After a gap, another writer's events are missing from the run. It then keeps its old end, so that the next
+        # load reads them from the log or the store.
         elif run.last + 1 == added.first:
             joined = _Run(run.record_id, run.first, added.end, [*run.rows, *rows], run.size_bytes + added.size_bytes)
             self._put(record.key, entry, joined)

@@ -1,7 +1,20 @@
 """Loads a consistent view of a journal: its state in the store, plus the effect of the unreplicated log.
 
-A read returns nothing until it has seen all of the journal's unreplicated actions, because any of them could be a
-delete or a purge.
+Writers append to the log, and a replicator copies their actions into the store later. So a read combines three facts:
+
+1. The *barrier* is the end of the log at some moment after the read began. Every acknowledged write is before it.
+2. The store has the journal's state at some offset. That is the later of the partition's *pointer*, up to which all
+   journals are replicated, and the offset in the journal's *head row*, which holds its state.
+3. A *summary* gives the effect of the journal's actions from that offset to the barrier. It comes from the head cache,
+   or from a scan of the log. It is *settled* once their expectations have been evaluated against the stored state.
+
+The invariant is that the summary starts exactly where the stored state ends, and reaches at least the barrier. A read
+returns nothing before that, because any unreplicated action could be a delete or a purge.
+
+The replicator keeps running during a read, so the order of the queries matters. Suppose that a read got the head row at
+event 7, the replicator stored event 8, and the read then got the pointer. It would scan the log only after event 8, and
+miss that event. So `_stored` reads the pointer first. A trim can also delete the records that a read is about to scan.
+The store normally has them by then, so the read starts again.
 """
 
 import asyncio
@@ -307,7 +320,11 @@ class ViewLoader:
     # --- loading a view -----------------------------------------------------------------------------------------------
 
     async def _load_since(self, key: JournalKey, stored: StoredState) -> JournalView | None:
-        """A load already reads the store before its barrier has ended, and it makes no difference how long before."""
+        """Return a current view that reuses the stored state of an earlier one, or None if the cache cannot supply it.
+
+        A stored state describes the journal at a fixed offset, so it stays true when the store advances. The view is
+        current because it has a new barrier, and a summary of all actions between that offset and the barrier.
+        """
         topic_partition = stored.topic_partition
         cache = None if self._cache is None else self._cache.cached(topic_partition)
         if cache is None or not cache.covers(key.id, after=stored.offset):
@@ -360,9 +377,12 @@ class ViewLoader:
     async def _stored(self, key: JournalKey, topic_partition: TopicPartition) -> StoredState:
         """Read the pointer before the head row, so that the row is at least as new as the pointer.
 
-        A missing row has no offset of its own, and a purge after that pointer may have removed it. So the pointer is
-        read again, and must not have passed an action of the journal. On a busy partition it moves all the time, and
-        the log shows what it has passed.
+        A missing row has no offset of its own. The journal may have existed at the pointer, and a purge that was
+        replicated a moment later may have removed the row. The actions before that purge would then be evaluated
+        against the wrong state. So the pointer is read again, and the result holds if it has not moved.
+
+        On a busy partition the pointer always moves. From the second attempt on, it is therefore enough that the log
+        has no action of this journal between the two pointers.
         """
         pointer = await self._pointer(topic_partition)
         for attempt in range(_HEAD_READS_MAX):
