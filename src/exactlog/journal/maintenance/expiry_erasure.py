@@ -4,10 +4,10 @@ A purged journal is no longer due, so a later run could not find it in the store
 the list of work, and a setting of the store holds the offset up to which it is done.
 """
 
-import asyncio
 from functools import partial
 from typing import Final
 
+from exactlog.client.outage_lock import OutageLock
 from exactlog.client.tasks import all_of
 from exactlog.core.journal.actions import ActionRecord, Purge
 from exactlog.core.journal.read_plan import head_lost
@@ -46,7 +46,7 @@ async def erase_expired(parts: Parts, topic_partition: TopicPartition) -> None:
         return
     purges = await parts.views.despite_trims(topic_partition, partial(_due_purges, parts, topic_partition, done, end))
     if purges:
-        slots = asyncio.Semaphore(_CONCURRENT_MAX)
+        slots = OutageLock(parts.log.deadline_s, holders_max=_CONCURRENT_MAX)
         await all_of(_erase_from_log(parts, topic_partition, record.offset, slots) for record in purges)
         await erase_from_store(parts, topic_partition, purges)
     if isinstance(store, IdentifiedStore):
@@ -78,6 +78,6 @@ async def _is_due(parts: Parts, record: ActionRecord) -> bool:
     return (await RetainedJournal.load(parts, record)).live_from > record.offset
 
 
-async def _erase_from_log(parts: Parts, topic_partition: TopicPartition, offset: int, slots: asyncio.Semaphore) -> None:
-    async with slots, parts.topics.ids.connect() as client:
+async def _erase_from_log(parts: Parts, topic_partition: TopicPartition, offset: int, slots: OutageLock) -> None:
+    async with slots.turn(), parts.topics.ids.connect() as client:
         await client.erase(topic_partition, offset)
