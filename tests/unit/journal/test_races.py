@@ -173,6 +173,57 @@ async def test_new_journal_is_read_although_the_pointer_always_moves(others, riv
     assert await rival.pointer() is None
 
 
+async def test_append_sees_a_first_event_that_a_moving_pointer_has_passed(journals, journal, rival, store, topic):
+    async def create_journal():
+        await journal.append(["first"])
+        await replicate(journals, topic)
+
+    async def move_pointer():
+        await journals[topic, "another"].append([1])
+        await replicate(journals, topic)
+        after_next_call(store, "head", create_journal)
+
+    after_next_call(store, "head", move_pointer)
+
+    assert (await rival.append(["second"])).seq_nr == 2
+    assert await events_of(journal) == ["first", "second"]
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+async def test_outcome_of_an_append_is_not_taken_from_another_writers_head_row(
+    journals, journal, others, rival, topic, *, is_first
+):
+    async def append_and_replicate():
+        await journal.append(["other"])
+        await replicate(journals, topic)
+
+    await rival.append(["start"])
+    for number in range(20):  # after so many records, a writer consults the store before it scans them
+        await journal.mark(str(number))
+    if is_first:
+        after_next_call(others.parts.log, "write", append_and_replicate)
+    else:
+        await append_and_replicate()
+
+    assert (await rival.append(["own"])).seq_nr == (2 if is_first else 3)
+    assert await events_of(journal) == (["start", "own", "other"] if is_first else ["start", "other", "own"])
+
+
+async def test_block_is_a_repetition_if_another_attempt_commits_between_its_loads(journals, others, topic):
+    results = []
+
+    async def transfer(process):
+        async with process.transaction(idempotency_key="transfer") as block:
+            pending = [block.append(process[topic, name], [1]) for name in "ab"]
+        results.append([each.appended for each in pending])
+
+    after_next_call(journals.parts.views, "load", partial(transfer, others))
+    await transfer(journals)
+
+    assert results[0] == results[1]
+    assert [await events_of(others[topic, name]) for name in "ab"] == [[1], [1]]
+
+
 async def test_purge_of_an_earlier_incarnation_needs_no_replicator(journal, rival, topic):
     await journal.append([1])
     await journal.purge(expect=1)

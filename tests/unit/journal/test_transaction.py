@@ -14,6 +14,7 @@ from exactlog.journal import (
     Envelope,
     Fenced,
     ForkedJournalError,
+    JournalInputError,
     Journals,
     JournalSettings,
     ReadBarrier,
@@ -77,6 +78,23 @@ async def test_reused_seq_nr_aborts_transaction(journals, topic):
             transaction.append(journals[topic, "b"], ["z"])
             transaction.append(journals[topic, "a"], [Envelope("x", seq_nr=2)])
     assert await events(journals[topic, "b"]) == []
+
+
+async def test_repeated_append_with_its_own_key_is_written_once(journals, journal):
+    for _ in range(2):
+        async with journals.transaction() as transaction:
+            transaction.append(journal, ["x"], idempotency_key="k")
+
+    assert await events(journal) == ["x"]
+
+
+async def test_event_id_in_two_appends_of_a_transaction_is_rejected(journals, journal):
+    with pytest.raises(JournalInputError):  # noqa: PT012  the block is under test
+        async with journals.transaction() as transaction:
+            transaction.append(journal, ["x"], event_ids=["id"])
+            transaction.append(journal, ["x"], event_ids=["id"])
+
+    assert await events(journal) == []
 
 
 async def test_consumer_offsets_commit_and_abort_with_transaction(journals, topic, log_url):

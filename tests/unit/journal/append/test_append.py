@@ -220,7 +220,7 @@ async def test_journal_locks_are_released_after_use(journals, topic):
     assert not list(memory._locks)
 
     async with memory.lock(("t", "e")):
-        assert memory.lock(("t", "e")).locked()
+        assert memory.lock(("t", "e")).lock._free == 0
 
 
 async def test_cached_maximum_seq_nr_does_not_block_append_after_purge(log_url, store, topic):

@@ -55,6 +55,14 @@ async def test_load_after_another_writer_reads_from_the_last_known_event(journal
     assert [(call.args[2].first, call.args[2].last) for call in reads.call_args_list] == [(3, 7)]
 
 
+async def test_load_includes_a_foreign_event_between_two_own_appends(journal, rival):
+    await add(journal, "own")
+    await rival.append(["foreign"])
+    await journal.append(["own again"])
+
+    assert await add(journal) == ["own", "foreign", "own again"]
+
+
 async def test_callers_share_no_object(journal):
     (await add(journal, {"items": [1]}))[0]["items"].append(2)
     (await add(journal))[0]["items"].append(3)
