@@ -1,4 +1,4 @@
-"""Waits that tell a slow machine from a hang.
+"""Waits that distinguish a slow machine from a hang.
 
 No time limit suits every machine, because a step of 20 seconds can take ten minutes on a busy one. Processor time does
 not help either, because a starved process gets as little as one that only polls. But a starved process is *runnable*,

@@ -114,10 +114,10 @@ class Scenario:
         for group in COMMIT_REQUESTS:
             async for _ in _polls(f"the {group} to bill its orders"):
                 offsets = await client.list_committed_offsets(group)
-                position = sum(each.offset for each in offsets.values())
-                await self._count(client)
-                if position >= len(self.expected) and not self.counts[group].has_open_transaction:
-                    break
+                if sum(each.offset for each in offsets.values()) >= len(self.expected):
+                    await self._count(client)
+                    if not self.counts[group].has_open_transaction:
+                        break
 
     async def _kill_workers(self, client: Client) -> None:
         await self._kill(client, COMMIT_REQUESTS)
