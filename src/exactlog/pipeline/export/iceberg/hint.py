@@ -20,21 +20,22 @@ _COPIES_KEPT: Final = 10
 _NUMBERED: Final = re.compile(r"/(\d+)-[^/]*$")
 
 
-def write_version_hint(root: Location, table: Table) -> None:
-    """Point the hint at a copy of the table's metadata, and delete old copies."""
+def write_version_hint(root: Location, table: Table) -> bool:
+    """Point the hint at a copy of the table's metadata, and delete old copies. Return whether the hint changed."""
     if table.metadata_location.rpartition("/")[2].startswith("v"):
-        return  # The catalog itself uses these names.
+        return False  # The catalog itself uses these names.
     numbered = _NUMBERED.search(table.metadata_location)
     version = 1 + (int(numbered[1]) if numbered else table.last_sequence_number)  # Java counts from 1.
     hint = root.child("metadata/version-hint.text")
     text = hint.read() or b""
     previous = int(text) if text.isdigit() else 0
     if previous == version:
-        return
+        return False
     _put(_copy(root, version), table.metadata.model_dump_json().encode())
     _put(hint, b"%d" % version)
     for old in range(max(0, previous - _COPIES_KEPT), min(previous, version - _COPIES_KEPT)):
         _copy(root, old + 1).delete()
+    return True
 
 
 def _copy(root: Location, version: int) -> Location:

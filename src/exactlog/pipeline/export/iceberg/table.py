@@ -165,9 +165,15 @@ class IcebergTable:
         return True
 
     def publish(self) -> None:
-        """Let readers open the current version by the table's directory, unless the catalog chose that."""
-        if self._address.location is not None:
-            write_version_hint(self.location(), self.table)
+        """Let readers open the current version by the table's directory, unless the catalog chose that.
+
+        The hint cannot be replaced conditionally, so a slow run may overwrite that of a later commit. Each write is
+        therefore followed by a read of the catalog, and the last writer leaves the newest version.
+        """
+        table = self.table
+        while self._address.location is not None and write_version_hint(self.location(), table):
+            with library_errors(f"load the table {self._address}"):
+                table = self._connected().load_table(self._address.identifier)
 
 
 class _Transaction(Transaction):
