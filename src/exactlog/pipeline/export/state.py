@@ -68,8 +68,9 @@ def read_state(lookup: EntryLookup, keys: Iterable[Key], topics: Collection[str]
 def is_unchanged(lookup: EntryLookup, before: ExportState, reached: ExportState) -> bool:
     """Return whether each entry that `reached` replaces is still as in `before`, or still missing."""
     expected = before.entries()
-    return all(_offset(lookup(*key)) == _offset(expected.get(key)) for key in reached.entries())
+    return all(_place(lookup(*key)) == _place(expected.get(key)) for key in reached.entries())
 
 
-def _offset(entry: ExportedUpTo | None) -> int | None:
-    return None if entry is None else entry.offset
+def _place(entry: ExportedUpTo | None) -> tuple[int, int | None] | None:
+    """Include the epoch, because a restored log can grow to the stored offset again, with other records."""
+    return None if entry is None else (entry.offset, entry.epoch)
