@@ -174,7 +174,7 @@ def _bytes_in_batch_before(table: TableReader, offset: int) -> int:
     return table.size_between(offset, end) * (offset - first) // (end - first)
 
 
-def open_stream_source(options: ReadOptions, columns: tuple[str, ...]) -> StreamSource:
+def open_stream_source(options: ReadOptions, columns: tuple[str, ...]) -> StreamedBroker | StreamedDirectory:
     """Create the source for a stream. The stream, not the source, applies `startingVersion`."""
     if options.reads_backup:
         return StreamedBackup(replace(options, starting_version=None), columns)

@@ -1,6 +1,16 @@
 """The driver's side of an export, for any target: plan, run the writing tasks, and commit.
 
-The driver receives only the names and statistics of files, never records.
+A *pass* exports everything up to the current end of the log. It is divided into *waves*, which limit the work that a
+crash can lose. A wave has three steps:
+
+1. Spark's tasks read ranges of offsets and write files with unique names. No reader sees these files yet, so a task
+   that fails or runs twice does no harm. The driver receives their names and statistics, never records.
+2. The driver checks that the log is still the one that it planned to read (see `positions`).
+3. One commit of the table adds the files and moves the export's positions. It fails unless the stored positions are
+   still those from which the wave was planned.
+
+The third step makes the export exactly-once. If rows and positions had separate commits, a crash between them would
+double or lose the wave. Without the condition, two runs that planned from the same positions would both add it.
 """
 
 import logging
@@ -25,7 +35,7 @@ from exactlog.pipeline.export.plan import (
     cut_into_waves,
     pack_into_tasks,
 )
-from exactlog.pipeline.export.run.positions import ExportPositions
+from exactlog.pipeline.export.run.positions import ExportPositions, OutdatedPlanError
 from exactlog.pipeline.export.run.report import Tally
 from exactlog.pipeline.export.run.table_schema import TableSchema
 from exactlog.pipeline.export.run.tasks import Reader, RecordCounts, read_slices, write_rows
@@ -42,7 +52,7 @@ from exactlog.pipeline.read.kafka_connector import KAFKA, rows_between
 from exactlog.pipeline.read.lost_records import LostRange
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.source import Slice
-from exactlog.pipeline.read.source_factory import open_source
+from exactlog.pipeline.read.stream_source import open_stream_source
 from exactlog.pipeline.tasks import SparkTasks, collect_results
 from exactlog.pipeline.typed.spellings import spellings_warning
 from exactlog.pipeline.typed.value_schema import (
@@ -73,13 +83,17 @@ def open_export(
     """Open the source and the target of a run, and close both afterwards."""
     target = target_of(spark, address, settings)
     schema = TableSchema(spark, target, settings, progress)
-    with closing(open_source(settings.options, schema.columns.read_schema.names)) as source, closing(target):
+    # A run polls the log as a stream does, so it needs the source that notices a replaced directory.
+    source = open_stream_source(settings.options, tuple(schema.columns.read_schema.names))
+    with closing(source), closing(target):
         # This fails on an unreadable source before the target is created.
         if settings.follow:
             tally.saw(source.extents())
         else:
             tally.saw(complete_extents(source, settings.options, source.extents, _log.warning))
-        if tally.version is not None and target.stored_type() is None:  # Its volume may not be mounted.
+        # A following run opens its table again after a failure. If the table's volume is not mounted at that moment,
+        # it must not start a second table in the empty directory.
+        if tally.version is not None and target.stored_type() is None:
             raise StorageError(f"the table {address} has disappeared; restart the export to create it again")
         yield Export(spark, source, target, settings, schema, progress=progress, tally=tally)
 
@@ -177,7 +191,7 @@ class Export:
             self._is_maintenance_failing = False
 
     def _run_pass(self, is_stopping: Callable[[], bool], *, is_first: bool) -> bool:
-        """Run a pass, and return False if it was stopped. Plan again if records or files vanish under it."""
+        """Run a pass, and return False if it was stopped. Plan again if the log or the files change under it."""
         replans = 0
         while True:
             try:
@@ -189,7 +203,7 @@ class Export:
                     isinstance(cause, OffsetOutOfRangeError) and "records-lost" in self._settings.table.accepted_losses
                 )
                 is_vacuumed = isinstance(cause, FilesMissingError) and cause.retryable
-                if not (may_skip or is_vacuumed) or replans > _REPLANS_MAX:
+                if not (may_skip or is_vacuumed or isinstance(cause, OutdatedPlanError)) or replans > _REPLANS_MAX:
                     raise
 
     def _export_parts(self, parts: Sequence[LogPart], is_stopping: Callable[[], bool], *, is_first: bool) -> bool:
@@ -238,7 +252,9 @@ class Export:
 
     def _plan(self) -> list[LogPart]:
         extents = dict(self._source.extents())
-        if not self._settings.is_newest:  # A later run resumes from the end, so it must not skip an open transaction.
+        if not self._settings.is_newest:
+            # A read of the past can end after a transaction that was open then. The next run resumes at this run's
+            # end, and would never read that transaction's records.
             extents = {name: replace(extent, end_offset=extent.stable_offset) for name, extent in extents.items()}
         histories = self._source.histories(extents)
         self._partition_counts = Counter(name.topic for name in extents)
@@ -253,7 +269,11 @@ class Export:
         return parts
 
     def _commit_order(self) -> CommitOrder:
-        """Leave out the topics whose exported offsets may belong to a replaced log."""
+        """Return the lookup with which an upsert orders a key's records in different partitions.
+
+        It asks the log when the offset of a stored row was written. After a restore, that offset may belong to another
+        record, so such topics are left out.
+        """
         kinds = {kind.value for kind in ChangeKind if kind.is_other_log}
         replaced = {lost.topic for lost in self._positions.lost.values() if lost.kind in kinds}
         counts = {topic: count for topic, count in self._partition_counts.items() if topic not in replaced}
@@ -269,7 +289,7 @@ class Export:
         if self._mirrors is not None:
             state |= ExportState(mirrors=self._mirrors.record(files, is_last=is_last))
         self._target.commit(files, state, before=self._positions.stored)
-        if self._mirrors is not None:  # The merge may have changed a state again.
+        if self._mirrors is not None:  # A merge that finds missing rows commits a newer mirror state.
             state |= ExportState(mirrors=self._mirrors.state_ids)
         self._positions.committed(state)
         self._tally.commits += 1
@@ -277,9 +297,9 @@ class Export:
 
     def _run_wave(self, work: Wave, *, is_last: bool) -> None:
         files, counts = self._write(work.slices)
+        self._check_read(work, files)
         self._warn_of_spellings(counts)  # Before the commit, because no later run reads these records again.
         files = self._with_applicable_events(files)
-        self._positions.check_tombstones(work.reached, self._source.histories)
         self._commit(files, work.reached, is_last=is_last)
         self._tally.add_wave(files, counts, work.reached)
         if isinstance(self._target, UpsertTarget):
@@ -289,6 +309,15 @@ class Export:
             if self._tally.is_new_warning(corruption_cause(example)):
                 self._warn_of_corrupt(sum(each.corrupt_count for each in counts), example)
                 break
+
+    def _check_read(self, work: Wave, files: Sequence[WrittenFile]) -> None:
+        try:
+            if isinstance(self._source, PathSource):
+                self._source.extents()  # A directory's histories are those of the last such call.
+            self._positions.check_read(work.reached, self._source.histories(work.reached))
+        except ExactlogError:
+            discard_files(self._target.layout().root, files)
+            raise
 
     def _warn_of_spellings(self, counts: Sequence[RecordCounts | WrittenFile]) -> None:
         found = {path: other for each in counts for path, other in each.other_spellings.items()}

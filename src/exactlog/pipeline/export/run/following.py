@@ -1,7 +1,11 @@
 """The loop of every export: one pass, or passes until a stop request, for one table or several.
 
 A table's progress is stored in the table. So the recovery from any failure is that of a restart: close the source and
-the target, and open them again.
+the target, and open them again. Nothing in memory may be reused, because a commit that failed may still have taken
+effect, and only the table knows.
+
+A following run waits out an *outage*, which is a failure of a server or a disk. Any other error would occur again, so
+it ends a run with one table. A run with several tables reports it, and continues with the others.
 """
 
 import logging

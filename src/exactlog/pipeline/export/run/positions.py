@@ -1,13 +1,23 @@
 """An export's positions in the log: where each partition resumes, and what each commit must record.
 
-A target stores progress by topic id. To notice that a name now belongs to another topic, each commit also stores
-the id under the name. The first such commit also records where the topic's partitions began, so from then on
-a partition without progress is one that began at offset 0.
+The table stores a position for each partition, in the same commit as the rows. The invariant is that the table has the
+result of exactly the records before that position. An offset alone cannot keep it, because the log can change:
+
+- A topic is deleted and created again. Positions are stored by topic id, so the new topic would seem never to have been
+  exported, and its rows would join the old ones in silence. Each commit therefore also stores the id under the name.
+- The log is restored from a backup, and new records reuse offsets that were exported. A position has the leader epoch
+  of its last record, which the new records never have (see `core.log.positions`).
+- Retention deletes the first records of a partition that has no position yet. That is normal before a topic's first
+  export, and a loss after it. So the first commit of a topic records where each partition began, unless that is 0.
+  From then on, a partition without a position must be read from offset 0.
+
+`plan` checks for these changes before the tasks read. `check_read` checks again before the commit, because the log can
+also change between the two.
 """
 
 import logging
 from collections.abc import Callable, Collection, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -17,10 +27,19 @@ from exactlog.core.log.positions import (
     LogChange,
     PartitionHistory,
     ReadPosition,
+    check_continuity,
     check_tombstones,
 )
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.export.plan import ExportedUpTo, Gap, LogPart, find_change, rejection, remaining_part
+from exactlog.pipeline.export.plan import (
+    ExportedUpTo,
+    Gap,
+    LogPart,
+    LogReplacedError,
+    find_change,
+    rejection,
+    remaining_part,
+)
 from exactlog.pipeline.export.run.value_options import require_earlier_options
 from exactlog.pipeline.export.state import ExportState, Key
 from exactlog.pipeline.read.lost_records import LostRange
@@ -29,6 +48,22 @@ from exactlog.pipeline.read.source import Extent
 _log = logging.getLogger("exactlog.pipeline")
 
 _WHOLE_TOPIC: Final = -1
+
+
+class OutdatedPlanError(LogReplacedError):
+    """The log was replaced after a pass was planned. A new plan shows whether that affects the table."""
+
+
+class _Planned(NamedTuple):
+    """A partition as the last plan saw it: where its export resumes, and the last stable offset."""
+
+    key: Key
+    start: ReadPosition
+    history: PartitionHistory
+    stable_end: int
+
+    def position_at(self, offset: int) -> ReadPosition:
+        return self.history.advance(self.start, offset, stable_end=self.stable_end)
 
 
 class ExportPositions:
@@ -65,7 +100,7 @@ class ExportPositions:
         self._option_bits = option_bits
         self._began: dict[Key, ExportedUpTo] = {}  # Where this run began the partitions that have no progress.
         self._topic_ids: dict[str, int] = {}
-        self._planned: dict[TopicPartition, tuple[Key, ReadPosition, PartitionHistory, int]] = {}
+        self._planned: dict[TopicPartition, _Planned] = {}
 
     def plan(
         self,
@@ -99,10 +134,11 @@ class ExportPositions:
         """Return the state to commit with a wave that has reached these offsets and versions."""
         state = ExportState()
         for name, upto in reached.items():
-            key, position, history, stable_end = self._planned[name]
-            position = history.advance(position, upto.offset, stable_end=stable_end)
-            state.positions[key] = ExportedUpTo.of(position, upto.version)
-            if name.topic in self._topic_ids:  # Repeated, so that it never depends on an expired version.
+            planned = self._planned[name]
+            state.positions[planned.key] = ExportedUpTo.of(planned.position_at(upto.offset), upto.version)
+            # After a Delta RESTORE, an entry is read from an old version of the table, which expires one day.
+            # Repeating the id in every commit ends that dependency.
+            if name.topic in self._topic_ids:
                 state.topic_ids[name.topic] = self._topic_ids[name.topic]
             if self._option_bits is not None:
                 state.value_options[name.topic] = self._option_bits
@@ -113,20 +149,29 @@ class ExportPositions:
         self.stored |= state
         self.pending = ExportState()
 
-    def check_tombstones(
-        self,
-        topic_partitions: Collection[TopicPartition],
-        histories: Callable[[Collection[TopicPartition]], Mapping[TopicPartition, PartitionHistory]],
+    def check_read(
+        self, reached: Mapping[TopicPartition, ExportedUpTo], histories: Mapping[TopicPartition, PartitionHistory]
     ) -> None:
-        """Raise `RecordsLostError` if compaction removed tombstones while a wave was reading them."""
-        if "records-lost" in self._accepted_losses:
-            return
-        for topic_partition, history in histories(topic_partitions).items():
-            key, position, _, _ = self._planned[topic_partition]
-            committed = self.stored.positions.get(key, position)
-            change = check_tombstones(replace(position, offset=committed.offset or position.offset), history)
-            if change is not None:
-                raise rejection(f"{_named(topic_partition)} was being exported", change)
+        """Check that a wave has read what was planned, given histories that were fetched after its tasks ended.
+
+        A task fails if its offsets are gone, but it notices neither other records at them nor a missing tombstone.
+
+        Raises:
+            OutdatedPlanError: the tasks may have read a restored or recreated topic. Its rows would be committed with a
+                position in the old log, and be exported again once the user accepts that loss.
+            RecordsLostError: compaction has removed tombstones, so the table would keep the rows that they delete.
+        """
+        for name, upto in reached.items():
+            planned = self._planned[name]
+            where = f"{_named(name)} was being exported"
+            if (change := check_continuity(planned.position_at(upto.offset), histories[name])) is not None:
+                raise OutdatedPlanError(f"{where}, but {change.reason}", hint="Run the export again.")
+            # Earlier waves of this pass have applied the tombstones before the committed offset.
+            committed = self.stored.positions.get(planned.key, planned.start)
+            start = replace(planned.start, offset=committed.offset or planned.start.offset)
+            change = check_tombstones(start, histories[name])
+            if change is not None and "records-lost" not in self._accepted_losses:
+                raise rejection(where, change)
 
     def accept(self, lost: LostRange, description: str) -> None:
         """Log and list an accepted loss. A pass that is planned again can find the same one, or a longer one."""
@@ -176,7 +221,7 @@ class ExportPositions:
             self._report(topic_partition, done, change, history)
             position = change.resume
             self.pending.positions[key] = ExportedUpTo.of(change.resume, extent.version)
-        self._planned[topic_partition] = key, position, history, extent.end_offset
+        self._planned[topic_partition] = _Planned(key, position, history, extent.end_offset)
         return part
 
     def _report(
