@@ -65,7 +65,7 @@ ELSEWHERE: Final = {
     "network": "bad_input conformance/protocol/*request_order* security/*listeners* security/*certificates*",
     "node": "durability conformance/protocol/*restart* unit/cli/*serve*",
     "pipeline": "contract/positions compatibility/*pipeline*",
-    "pipeline/export": "compatibility/*export*",
+    "pipeline/export": "compatibility/*export* simulation/test_exports*",
     "pipeline/load": "property/*file_loads*",
     "pipeline/typed": "unit/pipeline/read unit/pipeline/export",
     "pipeline/write": "compatibility/*sink*",

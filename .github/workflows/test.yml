@@ -60,7 +60,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        workload: [commands, feeds, feeds --real-time, wal, processor]
+        workload: [commands, feeds, feeds --real-time, wal, processor, exports]
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7

@@ -15,7 +15,7 @@ from tests.simulation.broker import SimulatedBroker
 from tests.simulation.virtual_time import VirtualLoop, real_monotonic
 from tests.simulation.world import HANG_S, World
 
-_MEMORY_FOLDER = "/dev/shm" if Path("/dev/shm").is_dir() else None
+MEMORY_FOLDER = "/dev/shm" if Path("/dev/shm").is_dir() else None
 _REPORTS_PER_KIND = 3
 
 
@@ -27,7 +27,7 @@ def search(workload, options):
         gc.disable()
     failed = defaultdict(list)
     counts = Counter()
-    for seed in _seeds(options):
+    for seed in chosen_seeds(options):
         world = run_seed(workload, seed, is_real_time=options.real_time, store_url=options.store)
         counts.update(world.counts, seeds=1)
         if options.steps or (world.failures and options.seeds == 1):
@@ -49,7 +49,7 @@ def search(workload, options):
     return not failed
 
 
-def _seeds(options):
+def chosen_seeds(options):
     if options.seeds is not None:
         yield from range(options.seed, options.seed + options.seeds)
         return
@@ -69,7 +69,7 @@ def run_seed(workload, seed, *, is_real_time, store_url):
     """Run one seed, and return its `World`."""
     random.seed(seed)  # for the libraries' own jitter and ids
     with (
-        TemporaryDirectory(dir=_MEMORY_FOLDER) as folder,
+        TemporaryDirectory(dir=MEMORY_FOLDER) as folder,
         asyncio.Runner(loop_factory=None if is_real_time else VirtualLoop) as runner,
     ):
         world = World(seed, folder, is_real_time=is_real_time, store_url=store_url)
