@@ -223,6 +223,16 @@ def _micro_batches(session: Session, _seconds: float, *, is_ours: bool) -> Figur
     )
 
 
+def _micro_batches_of_many_tasks(session: Session, _seconds: float, *, is_ours: bool) -> Figures:
+    """Both sides read with Spark's Kafka source, which has a task for each partition."""
+    micro_batches = session.size(20, quick=2)
+    source = shared_spark(session).readStream.format("kafka").options(**_connector(session), **TUNED_SOURCE)
+    topic = _stream_input(session, micro_batches)
+    rows = source.load(subscribe=topic, startingOffsets="earliest", maxOffsetsPerTrigger=_STREAM_ROWS)
+    count = micro_batches * _STREAM_ROWS
+    return _streamed_to_topic(session, rows.select("key", "value"), _new_topic(session), count, is_ours=is_ours)
+
+
 def _streamed_to_topic(session: Session, rows: DataFrame, topic: str, count: int, *, is_ours: bool) -> Figures:
     writer = rows.writeStream
     if is_ours:
@@ -348,6 +358,14 @@ ROWS: Final = (
         "ms",
         _side(_micro_batches, is_ours=True),
         _side(_micro_batches, is_ours=False),
+        _KAFKA_SINK,
+    ),
+    Row(
+        "spark-sink-tasks",
+        "Exactly-once micro-batch of 120 rows in 12 tasks, `flush.mode=none`",
+        "ms",
+        _side(_micro_batches_of_many_tasks, is_ours=True),
+        _side(_micro_batches_of_many_tasks, is_ours=False),
         _KAFKA_SINK,
     ),
     Row(
