@@ -85,6 +85,7 @@ class BatchReader(DataSourceReader):
         with preserve_hints():
             if side is not None and self._follows:
                 extents = side.extents(self._scan.current_extents)
+                side.warn_of_retention(self._scan.options, extents)
                 yield from self._scan.read_within(
                     extents, task.in_stream.offsets_in, skips_trimmed=side.is_long_lived()
                 )

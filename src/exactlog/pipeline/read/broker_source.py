@@ -122,6 +122,11 @@ class BrokerSource:
             return None
         return listed[0].transactional_id if listed else None
 
+    def topic_settings(self, topic_partition: TopicPartition) -> dict[str, str]:
+        """Return the settings of a partition's topic with their defaults, or none if this user may not read them."""
+        described = self._run(self._admin.describe_topic(topic_partition.topic, configs="optional"))
+        return {entry.name: entry.value for entry in described.configs if entry.value is not None}
+
     def commit_spans(self, topic_partition: TopicPartition, offsets: Sequence[int]) -> list[CommitSpan]:
         """Return when the broker accepted each offset. Only an exactlog broker knows it."""
         return self._run(request_commit_spans(self._cluster, self._settings, topic_partition, offsets))

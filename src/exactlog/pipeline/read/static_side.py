@@ -9,7 +9,7 @@ So the first task of each micro-batch pins the extents on its executor, and only
 """
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, Self
 from uuid import uuid4
@@ -19,7 +19,9 @@ from msgspec import Struct
 from pyspark import SparkFiles, TaskContext
 
 from exactlog.core.model.ids import TopicPartition
+from exactlog.pipeline.read.lookup_retention import retention_warning
 from exactlog.pipeline.read.pinned_extents import pinned, pinned_extents
+from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.tasks import BATCH_PROPERTY, QUERY_PROPERTY
 from exactlog.pipeline.worker_warnings import warn_from_worker
@@ -93,10 +95,23 @@ class StaticSide:
 
     def warn_of_snapshot(self, topics: Sequence[str]) -> None:
         """Warn once that the stream sees no newer records."""
-        own = uuid4().hex
-        if self.is_long_lived() and pinned(f"{self._frame_id}-warned", lambda: own, str, folder=self._folder) == own:
+        if self.is_long_lived() and self._is_first(f"{self._frame_id}-warned"):
             warn_from_worker(
                 f"a stream uses a snapshot of {', '.join(topics) or 'all topics'}, so it sees no later records there. "
                 "To read them in each micro-batch, load with the option subscribe instead of topics, or use CREATE "
                 "TABLE. To keep the snapshot without this warning, set an end such as until."
             )
+
+    def warn_of_retention(self, options: ReadOptions, partitions: Iterable[TopicPartition]) -> None:
+        """Warn of each topic that deletes old records, once in a run of the query."""
+        if options.has_time_range:  # A read with `since` asks only for recent records.
+            return
+        for topic, partition in {each.topic: each for each in partitions}.items():
+            is_unchecked = self._is_first(f"{self._run}-{crc32(topic.encode())}-retention")
+            if is_unchecked and (warning := retention_warning(options, partition)):
+                warn_from_worker(warning)
+
+    def _is_first(self, name: str) -> bool:
+        """Return True for only one of the calls that the query's tasks on this executor make with a name."""
+        own = uuid4().hex
+        return pinned(name, lambda: own, str, folder=self._folder) == own
