@@ -51,7 +51,7 @@ def test_lookups_follow_or_stay_fixed_in_each_micro_batch(spark, tmp_path, caplo
 
 def test_lookup_of_the_guide_has_the_current_row_of_each_key(spark):
     (example,) = [block.text for block in pieces() if "latest = " in block.text]
-    records = [  # key, item, count, partition, timestamp
+    records = [  # key, item, price, partition, timestamp
         ("deleted", "deleted", 1, 0, 1),
         ("deleted", None, None, 0, 2),
         ("moved", "moved", 1, 0, 3),
@@ -62,11 +62,11 @@ def test_lookup_of_the_guide_has_the_current_row_of_each_key(spark):
         (None, "cup", 1, 0, 8),
     ]
     with Broker(config={"log.retention.ms": -1}) as broker:
-        broker.create_topic("counts", partitions=2)
+        broker.create_topic("prices", partitions=2)
         producer = Producer(broker.client_config())
-        for key, item, count, partition, timestamp in records:
-            value = item and json.dumps({"item": item, "count": count})
-            producer.produce("counts", value, key, partition=partition, timestamp=timestamp)
+        for key, item, price, partition, timestamp in records:
+            value = item and json.dumps({"item": item, "price": price})
+            producer.produce("prices", value, key, partition=partition, timestamp=timestamp)
         assert producer.flush(30) == 0
         names = {"spark": spark, "source": {"bootstrap": broker.bootstrap_servers, "valueSchema": "item STRING"}}
 

@@ -10,9 +10,10 @@ import pytest
 
 from exactlog.cli.main import main
 from exactlog.testing import Broker
-from tests.architecture.snippets import USUAL_PORT, blocks
+from tests.architecture.snippets import USUAL_PORT, blocks, missing_outputs
 from tests.peers.gate import skip_without_peer
 from tests.peers.toolchain import PROJECT, require_tools
+from tests.support.written_topics import committed_values
 
 pytestmark = pytest.mark.peer
 
@@ -68,20 +69,23 @@ def test_documented_examples_run(tmp_path):
         done = run_page(page, tmp_path, broker)
 
     assert done.returncode == 0, done.stderr
-    assert len(page) == 9
-    assert "|1        |0     |" in done.stdout, "a table is shown"
-    assert "version-unknown: " in done.stdout
+    assert len(page) == 12
+    assert missing_outputs(page, done.stdout) == [], done.stdout
     assert '"is_stopped":false' in done.stdout
     assert "\tat " not in done.stdout + done.stderr
     assert "batch 0: 3 rows" in done.stderr
 
 
-def test_examples_of_typed_values_print_what_the_page_shows(tmp_path):
+@pytest.mark.timeout(PROGRAM_SECONDS)
+def test_stream_guide_prints_what_it_shows_and_writes_each_row_once(tmp_path):
     with skip_without_peer():
         require_tools("java")
+    page = pieces("run-a-stream.md")
     with Broker(data_dir=tmp_path / "data") as broker:
-        done = run_page(pieces("typed-values.md"), tmp_path, broker)
+        done = run_page(page, tmp_path, broker)
+        assert done.returncode == 0, done.stderr
+        counts = [len(committed_values(broker.bootstrap_servers, topic)) for topic in ("sales", "daily")]
 
-    assert done.returncode == 0, done.stderr
-    shown = [block.text for block in blocks((PROJECT / "docs/typed-values.md").read_text()) if block.language == "text"]
-    assert [text in done.stdout for text in shown] == [True, True], done.stdout
+    assert missing_outputs(page, done.stdout) == [], done.stdout
+    assert counts == [7, 2]
+    assert "as a lookup" not in done.stderr

@@ -34,6 +34,11 @@ _SPARK_LIMITS: Final = {
     ),
 }
 """The message and the hint for each of Spark's errors about what a Python data source cannot do."""
+_CHANGED_STATE_HINT: Final = (
+    "The checkpoint holds the state of a query with another grouping, aggregate, join or deduplication. Undo the "
+    "change, or start the new query with a new checkpoint, a new txnAppId (txn_app_id) and a new target topic, because "
+    "it computes all results again."
+)
 _MESSAGE_LENGTH_MAX: Final = 500
 _NOISE_PREFIXES: Final = (
     "WARNING",
@@ -61,6 +66,9 @@ _STAGE_FAILED: Final = re.compile(
     r"Task \S+ in stage \S+ failed (?P<times>\d+) times.*?(?:executor [^)]*\): )(?P<why>.*)$"
 )
 _EXECUTOR_LOST: Final = re.compile(r"ExecutorLostFailure \([^)]*\)(?: Reason: (?P<why>.*))?")
+_CHANGED_STATE: Final = re.compile(
+    r"STATE_STORE_(?:KEY|VALUE)_SCHEMA_NOT_COMPATIBLE|STREAMING_STATEFUL_OPERATOR_NOT_MATCH_IN_STATE_METADATA"
+)
 _CONDITION: Final = re.compile(r"^\[[A-Z_0-9.]+\] ")
 _SQL_STATE: Final = re.compile(r"\s*SQLSTATE: \w+.*$")
 
@@ -270,7 +278,8 @@ def _unknown(error: BaseException, text: str) -> ExactlogError:
     kinds = {kind.__name__ for kind in type(error).__mro__}
     if "AnalysisException" in kinds or "ParseException" in kinds:
         return SparkRefusedError(message)
-    return SparkFailedError(f"{type(error).__name__}: {message}" if message else type(error).__name__)
+    hint = _CHANGED_STATE_HINT if _CHANGED_STATE.search(text) else ""
+    return SparkFailedError(f"{type(error).__name__}: {message}" if message else type(error).__name__, hint=hint)
 
 
 def _python_error(text: str) -> str | None:
