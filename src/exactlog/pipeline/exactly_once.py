@@ -279,18 +279,18 @@ class _Writer(Struct, frozen=True, kw_only=True):
         check_attempt(attempt_number=0, is_speculative=speculation.lower() == "true")
         try:
             with driver_client(options, CONTACT_SETTINGS) as thread:
-                counts, records = thread.run(partial(_look_up, options=options))
+                counts, progress = thread.run(partial(_look_up, options=options))
                 batch, checkpoint = _identify(df, options.txn_version, is_micro_batch=is_micro_batch)
                 if checkpoint is None and gets_every_batch:  # Only a gap can then reveal a restored target.
                     options = replace(options, is_consecutive=True)
                 target = None if checkpoint is None else TargetPositions(checkpoint, options)
                 if target is not None:
                     target.check(thread)
-                if _skip_if_written(df, options, batch, records):
+                if _skip_if_written(df, options, batch, progress):
                     return False
                 options = with_registered_schema(df.schema, options)
                 routing = Routing(options, counts, tasks_max=tasks_max or parallelism(spark), order_by=order_by)
-                is_written = _Attempts(thread, df, routing, options, batch, may_collect=may_collect).write(records)
+                is_written = _Attempts(thread, df, routing, options, batch, may_collect=may_collect).write(progress)
                 if target is not None:
                     target.record(thread)
         except ExactlogError as error:
@@ -388,7 +388,7 @@ class _Attempts:
         self._task_count = routing.unsorted_task_count(df) if batch.is_streamed else None
 
     def write(self, checked: Mapping[str, Recorded]) -> bool:
-        """Write the batch, which the `checked` records lack. Return False if another run has written it since."""
+        """Write the batch, which the `checked` progress lacks. Return False if another run has written it since."""
         is_shuffled = self._task_count is None or self._task_count > 1
         losses = fencings = 0
         try:
@@ -507,27 +507,27 @@ def _check_arguments(txn_app_id: object, order_by: object, tasks_max: object) ->
         raise InvalidOptionError(f"tasks_max must be a positive integer or None, not {tasks_max!r}")
 
 
-def _skip_if_written(df: "DataFrame", options: WriteOptions, batch: BatchId, records: Mapping[str, Recorded]) -> bool:
+def _skip_if_written(df: "DataFrame", options: WriteOptions, batch: BatchId, progress: Mapping[str, Recorded]) -> bool:
     """Skip the batch and return True if every topic that it writes to already has it."""
-    meets_stream = not batch.is_streamed and any(recorded.is_of_stream for recorded in records.values())
-    if not meets_stream and all(recorded.version < (batch.version or 0) for recorded in records.values()):
+    meets_stream = not batch.is_streamed and any(recorded.is_of_stream for recorded in progress.values())
+    if not meets_stream and all(recorded.version < (batch.version or 0) for recorded in progress.values()):
         return False
     topics = {options.topic} if options.topic else {row[0] for row in df.select("topic").distinct().collect()}
-    check_not_of_stream(options, batch, records, topics)
-    skipped = {topic for topic in topics if is_recorded(options, batch, records.get(topic))}
-    check_input(options, batch, records, skipped)
+    check_not_of_stream(options, batch, progress, topics)
+    skipped = {topic for topic in topics if is_recorded(options, batch, progress.get(topic))}
+    check_input(options, batch, progress, skipped)
     claim_topics(df, options, batch, skipped)
     if skipped != topics or not (topics or batch.is_micro_batch):
         return False
     if batch.is_streamed:
         # A stateful operator commits its state only when its output is consumed, and Spark fails the query otherwise.
         df.write.format("noop").mode("append").save()
-    _log.warning("%s", describe_skip(options, batch, records, skipped or set(records)))
+    _log.warning("%s", describe_skip(options, batch, progress, skipped or set(progress)))
     return True
 
 
 async def _look_up(client: Client, *, options: WriteOptions) -> tuple[dict[str, int], dict[str, Recorded]]:
-    """Fetch the partition count of each possible target topic, and the sink's record for each topic."""
+    """Fetch the partition count of each possible target topic, and the sink's progress in each topic."""
     if options.topic is not None:
         counts = {options.topic: await open_target(client, options.topic, options)}
     else:

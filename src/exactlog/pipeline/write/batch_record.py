@@ -1,8 +1,16 @@
-"""The record of which batches a sink has written, and the decision to write, skip or reject a batch.
+"""A sink's progress, which says which batches it has written, and the decision to write, skip or reject a batch.
 
-The record is a committed offset of the group `exactlog-sink-<txnAppId>`, for partition 0 of each target topic. The
-offset is the newest batch number plus one. Its metadata names the streaming query, the input of recent batches, and
-the numbers that a batch job has written. docs/formats/spark_sink_state.md describes it.
+Spark and schedulers repeat a batch whose success they have not seen. So the sink stores its progress in the same
+transaction as the rows, and the invariant is that a topic has a batch's rows exactly if its progress covers the batch.
+
+Skipping is safe only if the number still means the same rows. Suppose that a stream writes micro-batch 7, and its
+checkpoint is then restored to micro-batch 5. Spark plans a new micro-batch 6 over all input that has arrived since, and
+a skip would lose the part that is new. So the progress also has the query's id and a fingerprint of each recent input,
+and a batch that differs in either is rejected.
+
+The progress is a committed offset of the group `exactlog-sink-<txnAppId>`, for partition 0 of each target topic. The
+offset is the newest batch number plus one, and its metadata has the rest. docs/formats/spark_sink_state.md has the
+format. In this module's name and its functions' names, "record" means that stored entry, and never a Kafka record.
 """
 
 from collections.abc import Collection, Mapping
@@ -21,7 +29,7 @@ from exactlog.type_preparation import prepared
 METADATA_LENGTH_MAX: Final = 4096
 """The default of the broker's `offset.metadata.max.bytes`."""
 INPUTS_MAX: Final = 64
-"""How many input fingerprints a record keeps. They must fit the offset metadata."""
+"""How many input fingerprints the progress keeps. They must fit the offset metadata."""
 
 OF_ROWS: Final = "r"
 """Starts the fingerprint of a batch's rows in a classic session, which cannot be compared with that of its offsets."""
@@ -101,11 +109,11 @@ class Recorded(msgspec.Struct, frozen=True):
 
     @property
     def is_of_stream(self) -> bool:
-        """Whether the numbers are those of a query's micro-batches, whose records have no runs."""
+        """Whether the numbers are those of a query's micro-batches, which need no `runs`."""
         return self.query is not None and self.runs == ONLY_NEWEST
 
     def has_written(self, version: int) -> bool | None:
-        """Return whether a batch was written, or None if the record does not reach back to it."""
+        """Return whether a batch was written, or None if the progress does not reach back to it."""
         return is_written(self.runs, newest=self.version, version=version)
 
 
@@ -121,8 +129,8 @@ class _Metadata(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def parse_records(offsets: Mapping[TopicPartition, CommittedOffset]) -> dict[str, Recorded]:
-    """Decode the committed offsets of a sink's group into one record for each topic."""
-    records = {}
+    """Decode the committed offsets of a sink's group into the progress of each topic."""
+    progress = {}
     for topic_partition, committed in sorted(offsets.items(), key=lambda item: item[1].offset):
         if committed.offset < 1:
             continue
@@ -130,10 +138,10 @@ def parse_records(offsets: Mapping[TopicPartition, CommittedOffset]) -> dict[str
             metadata = msgspec.json.decode(committed.metadata, type=prepared(_Metadata))
         except msgspec.DecodeError:  # An operator has set the offset. The batch number still applies.
             metadata = _Metadata(None)
-        records[topic_partition.topic] = Recorded(
+        progress[topic_partition.topic] = Recorded(
             committed.offset - 1, metadata.query, metadata.inputs, metadata.consecutive, metadata.runs or ONLY_NEWEST
         )
-    return records
+    return progress
 
 
 def next_record(
@@ -162,18 +170,18 @@ def next_record(
     return max(previous.version, batch.version) + 1, encoded.decode()
 
 
-def newest_record(options: WriteOptions, records: Mapping[str, Recorded]) -> tuple[str, Recorded] | None:
-    """Return the topic and the record of the newest batch among the possible targets of a write."""
-    own = [(topic, recorded) for topic, recorded in sorted(records.items()) if options.topic in {None, topic}]
+def newest_record(options: WriteOptions, progress: Mapping[str, Recorded]) -> tuple[str, Recorded] | None:
+    """Return the topic and the progress that has the newest batch, among the possible targets of a write."""
+    own = [(topic, recorded) for topic, recorded in sorted(progress.items()) if options.topic in {None, topic}]
     return max(own, key=lambda each: each[1].version, default=None)
 
 
-def check_no_gap(options: WriteOptions, batch: BatchId, records: Mapping[str, Recorded]) -> None:
+def check_no_gap(options: WriteOptions, batch: BatchId, progress: Mapping[str, Recorded]) -> None:
     """Raise `TargetChangedError` if a writer that records every batch number finds the previous one missing.
 
-    A restore of the target rolls the record back together with the rows. This check needs no file in a checkpoint.
+    A restore of the target rolls the progress back together with the rows. This check needs no file in a checkpoint.
     """
-    if not options.is_consecutive or batch.version is None or (newest := newest_record(options, records)) is None:
+    if not options.is_consecutive or batch.version is None or (newest := newest_record(options, progress)) is None:
         return
     topic, recorded = newest
     if recorded.is_consecutive and recorded.version < batch.version - 1:
@@ -185,13 +193,13 @@ def check_no_gap(options: WriteOptions, batch: BatchId, records: Mapping[str, Re
 
 
 def check_not_of_stream(
-    options: WriteOptions, batch: BatchId, records: Mapping[str, Recorded], topics: Collection[str]
+    options: WriteOptions, batch: BatchId, progress: Mapping[str, Recorded], topics: Collection[str]
 ) -> None:
     """Raise `TwoQueriesError` if a batch job writes to one of these topics under the txnAppId of a stream.
 
     A lower number would be skipped, and a higher one would make the stream's next batches look like replays.
     """
-    for topic, recorded in sorted(records.items()):
+    for topic, recorded in sorted(progress.items()):
         if not batch.is_streamed and recorded.is_of_stream and (topic in topics or topic == options.topic):
             raise TwoQueriesError(
                 f"txnAppId {options.txn_app_id} belongs to the streaming query {recorded.query}, which has written up "
@@ -201,10 +209,11 @@ def check_not_of_stream(
 
 
 def is_recorded(options: WriteOptions, batch: BatchId, recorded: Recorded | None) -> bool:
-    """Return whether a topic's record covers the batch's number. `check_input` decides whether skipping is safe.
+    """Return whether a topic's progress covers the batch's number. `check_input` decides whether skipping is safe.
 
-    A number that the record has forgotten counts as written. So does every earlier micro-batch, because Spark returns
-    to one only from an older checkpoint, whose input later batches have written.
+    A number that the progress has forgotten counts as written. So does every micro-batch below the newest, even one
+    that the sink never got. Spark returns to it only from an older checkpoint, and then plans it over input that the
+    later micro-batches have already written.
 
     Raises:
         TwoQueriesError: another query wrote that number.
@@ -222,7 +231,7 @@ def is_recorded(options: WriteOptions, batch: BatchId, recorded: Recorded | None
     return batch.is_micro_batch or recorded.has_written(batch.version) is not False
 
 
-def check_input(options: WriteOptions, batch: BatchId, records: Mapping[str, Recorded], skipped: set[str]) -> None:
+def check_input(options: WriteOptions, batch: BatchId, progress: Mapping[str, Recorded], skipped: set[str]) -> None:
     """Reject a batch whose number was written over other input, because skipping it would drop rows.
 
     A micro-batch is skipped only if its fingerprint matches. Its number proves nothing, because a deleted or restored
@@ -232,15 +241,15 @@ def check_input(options: WriteOptions, batch: BatchId, records: Mapping[str, Rec
     Args:
         options: the options of the write.
         batch: the batch to check.
-        records: the record of each topic.
-        skipped: the topics whose rows are skipped because their record covers the batch.
+        progress: the progress of each topic.
+        skipped: the topics whose rows are skipped because their progress covers the batch.
 
     Raises:
         InputChangedError: the input differs, or that of a micro-batch cannot be verified.
     """
     if batch.version is None:
         return
-    for topic, recorded in sorted(records.items()):
+    for topic, recorded in sorted(progress.items()):
         # All topics of one query share its input. Other jobs may use one number for unrelated frames.
         if topic not in skipped and not (batch.is_micro_batch and recorded.query == batch.query):
             continue
@@ -270,13 +279,13 @@ def check_input(options: WriteOptions, batch: BatchId, records: Mapping[str, Rec
         )
 
 
-def describe_skip(options: WriteOptions, batch: BatchId, records: Mapping[str, Recorded], topics: set[str]) -> str:
+def describe_skip(options: WriteOptions, batch: BatchId, progress: Mapping[str, Recorded], topics: set[str]) -> str:
     """Return the log message for a batch that is skipped in these topics."""
     skipped = f"skipped batch {batch.version} of txnAppId {options.txn_app_id} for topic {', '.join(sorted(topics))}"
-    if batch.is_micro_batch or all(records[topic].has_written(batch.version or 0) for topic in topics):
+    if batch.is_micro_batch or all(progress[topic].has_written(batch.version or 0) for topic in topics):
         return f"{skipped}: it was already written"
-    oldest = max(records[topic].version + 1 - sum(records[topic].runs) for topic in topics)
+    oldest = max(progress[topic].version + 1 - sum(progress[topic].runs) for topic in topics)
     return (
-        f"{skipped}: the sink cannot tell whether it was written, because its record reaches back only to batch "
+        f"{skipped}: the sink cannot tell whether it was written, because its progress reaches back only to batch "
         f"{oldest}. If it is missing, write it with a txnAppId of its own."
     )

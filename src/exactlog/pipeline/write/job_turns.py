@@ -1,7 +1,7 @@
 """Lets overlapping batch runs of one job take turns.
 
 All runs of a txnAppId share a transactional id, and beginning a transaction fences the run that holds it. Fencing is
-what keeps the job's record exact, so this wait is not a lock. It only avoids wasted work.
+what keeps the job's progress exact, so this wait is not a lock. It only avoids wasted work.
 
 A broker cannot say whether the holder is alive. A killed one would block the job until its transaction times out, so a
 holder that sends nothing for `STALLED_S` is fenced.
@@ -47,8 +47,8 @@ def wait_for_turn(
     """Return when no other run holds the job's transactional id, or when its holder has stalled.
 
     Args:
-        prepare: work to do instead of idling. It starts only while the holder has sent no rows, because those could
-            hide this run's input.
+        prepare: work to do instead of idling. It starts only while the holder has sent no rows. This run may read the
+            topic that the holder writes, and a read stops at the first record of an open transaction.
     """
     seen = None
     began_at = moved_at = time.monotonic()
@@ -76,9 +76,10 @@ def begin_in_turn(options: WriteOptions, warn: Callable[[str], None]) -> SinkTra
     group_id = options.group_id
     assert group_id is not None, "only the runs of a txnAppId take turns"
     with driver_client(options) as thread:
-        # This process cannot see whether it runs in a `foreachBatch`, but the job's record names a stream.
-        records = parse_records(thread.run(lambda client: client.list_committed_offsets(group_id)))
-        if options.txn_query is not None or any(each.query is not None for each in records.values()):
+        # A restarted stream must fence its dead predecessor immediately, and not wait for it. This process cannot see
+        # whether it runs in a `foreachBatch`, but the progress shows whether a stream wrote the earlier batches.
+        progress = parse_records(thread.run(lambda client: client.list_committed_offsets(group_id)))
+        if options.txn_query is not None or any(each.query is not None for each in progress.values()):
             return begin(options, group_id, thread)
         while True:
             wait_for_turn(thread, options, warn)

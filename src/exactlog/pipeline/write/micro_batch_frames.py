@@ -1,6 +1,6 @@
 """Rejects a second DataFrame that a `foreachBatch` function writes to one topic under one txnAppId and number.
 
-To the sink's record, the second DataFrame looks like a replay of the first, because both have the micro-batch's number
+In the sink's progress, the second DataFrame looks like a replay of the first, because both have the same number
 and input. Only the process that runs the function can tell them apart. The sink does not number the calls instead,
 because a replay that makes them in another order would lose one DataFrame and write the other twice.
 """
@@ -30,12 +30,14 @@ _LATEST: Final[dict[str, _Execution]] = {}  # by query id
 
 
 def claim_topics(df: "DataFrame", options: WriteOptions, batch: BatchId, topics: Iterable[str]) -> None:
-    """Remember that the batch's record in these topics stands for this DataFrame, whether it was written or skipped.
+    """Remember that the batch's number in these topics stands for this DataFrame, whether it was written or skipped.
 
     Raises:
         InputChangedError: the running micro-batch has already claimed one of them for other rows.
     """
-    if batch.query is None or batch.run is None:  # Without a run, the record itself has a hash of the rows.
+    # The run is unknown only if the checkpoint is out of reach. The batch is then identified by a hash of its rows, so
+    # `check_input` already rejects a second DataFrame.
+    if batch.query is None or batch.run is None:
         return
     run_and_batch = (batch.run, df.sparkSession.sparkContext.getLocalProperty(BATCH_PROPERTY))
     execution = _LATEST.get(batch.query)

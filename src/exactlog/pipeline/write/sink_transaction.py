@@ -1,7 +1,14 @@
 """The transaction of one batch. The driver begins and ends it, and all tasks write in it (KIP-98, KIP-447).
 
-The record that the batch was written (see `batch_record`) is a consumer offset in the same transaction, so the rows and
-the record commit atomically.
+Many processes write one batch, and any of them can die, or keep running after Spark has given it up. The batch must
+still commit whole and once. Three steps ensure that, and their order matters:
+
+1. `begin` takes the transactional id, which ends an earlier driver's transaction and fences that driver. Only then does
+   it read the sink's progress (see `batch_record`). In the other order, the earlier driver could commit this batch
+   just after the read, and it would be written twice.
+2. The tasks write with the driver's producer id and epoch, and report how many records they sent to each partition.
+3. `commit` adds the new progress as a consumer offset, so that it commits atomically with the rows. It then compares
+   the reports with the broker's sequence numbers, because a task that Spark has given up writes but never reports.
 """
 
 import logging
@@ -55,7 +62,7 @@ CONTACT_SETTINGS: Final = ClientSettings(client_id="exactlog-sink", deadline_ms=
 """A shorter deadline for the first contact and for aborts, so that an unreachable broker is reported soon."""
 
 RECORD_PARTITION: Final = 0
-"""The partition of a target topic whose committed offset holds the record."""
+"""The partition of a target topic whose committed offset holds the sink's progress."""
 
 _ENDED_BY_COORDINATOR: Final = frozenset({PREPARE_ABORT, "CompleteAbort", "PrepareEpochFence"})
 _RUN_AGAIN: Final = "Run the batch again. It was not committed."
@@ -63,7 +70,7 @@ _NEARLY: Final = 0.9  # Allows for clock differences between machines.
 _TRANSACTION_ENDED: Final = frozenset({ErrorCode.INVALID_TXN_STATE, ErrorCode.INVALID_PRODUCER_ID_MAPPING})
 
 OwnRecords: TypeAlias = Callable[[Client], Awaitable[Mapping[str, str]]]
-"""Returns the offset metadata to commit for each group, for a writer that keeps its own records, as a load does."""
+"""Returns the offset metadata to commit for each group, for a writer that keeps its own progress, as a load does."""
 
 
 class TakenOverError(FencedError):
@@ -112,7 +119,7 @@ class SinkTransaction(msgspec.Struct, frozen=True):
     Attributes:
         shared: the producer id and epoch with which all tasks write.
         began_at_ms: the start time on the driver's clock.
-        recorded: the sink's record for each topic when the transaction began.
+        recorded: the sink's progress in each topic when the transaction began.
     """
 
     shared: SharedTransaction
@@ -186,7 +193,7 @@ async def open_target(client: Client, topic: str, options: WriteOptions) -> int:
 def begin(options: WriteOptions, transactional_id: str, thread: ClientThread | None = None) -> SinkTransaction:
     """Take the transactional id and begin a transaction that outlives this process.
 
-    This aborts any transaction that an earlier driver left open, and fences that driver. The sink's record is read
+    This aborts any transaction that an earlier driver left open, and fences that driver. The sink's progress is read
     afterwards, so it includes an earlier commit whose outcome was unknown.
 
     Raises:
@@ -221,7 +228,7 @@ def commit(
     own_records: OwnRecords | None = None,
     thread: ClientThread | None = None,
 ) -> set[str]:
-    """Commit the rows of all tasks together with the record of the batch, and return the topics that record it.
+    """Commit the rows of all tasks together with the sink's progress, and return the topics that store it.
 
     Args:
         options: the options of the write.
@@ -240,7 +247,7 @@ def commit(
         UnlikeReportError: a partition does not hold what its task reported.
         TakenOverError, TransactionTimedOutError, TransactionEndedError: the transaction had already ended.
         SurplusCommittedError: the batch is committed, with further rows of a lost task.
-        OutcomeUnknownError: the batch may or may not be committed. The next attempt finds out from the record.
+        OutcomeUnknownError: the batch may or may not be committed. The next attempt finds out from the progress.
     """
     outcomes = _all_written(ends)
     transaction, batch = outcomes[0].transaction, replace(outcomes[0].batch, input=batch_input)
@@ -260,22 +267,22 @@ def commit(
         abort(options, transaction)  # Other runs of the job wait until the transaction has ended.
         return topics
 
-    async def records_in(client: Client, topic: str) -> dict[str, tuple[int, str]]:
+    async def progress_in(client: Client, topic: str) -> dict[str, tuple[int, str]]:
         """Return the offset and the metadata that each group commits for a topic."""
         if own_records is not None:
             return {group_id: (0, metadata) for group_id, metadata in (await own_records(client)).items()}
         if options.group_id is None or batch.version is None:
             return {}
         previous = transaction.recorded.get(topic)
-        record = next_record(batch, previous, has_rows=bool(written), is_consecutive=options.is_consecutive)
-        return {options.group_id: record}
+        progress = next_record(batch, previous, has_rows=bool(written), is_consecutive=options.is_consecutive)
+        return {options.group_id: progress}
 
     async def work(client: Client) -> None:
         producer = client.resume_transaction(transaction.shared, timeout_ms=options.transaction_timeout_ms)
         try:
             for topic in sorted(topics):
                 anchor = TopicPartition(topic, RECORD_PARTITION)
-                for group_id, (offset, metadata) in (await records_in(client, topic)).items():
+                for group_id, (offset, metadata) in (await progress_in(client, topic)).items():
                     await producer.send_offsets(group_id, {anchor: Offset(offset)}, metadata=metadata)
             await _verify_written_records(client, transaction, written)  # Last, because a zombie task may still write.
             await producer.commit()
@@ -297,14 +304,14 @@ def commit(
 def _recording_topics(
     options: WriteOptions,
     batch: BatchId,
-    records: Mapping[str, Recorded],
+    progress: Mapping[str, Recorded],
     written: Sequence[WrittenPartition],
     warn: Callable[[str], None],
 ) -> set[str]:
     """Return the topics under which a batch is recorded."""
     topics = {each.topic_partition.topic for each in written} if options.topic is None else {options.topic}
     if options.is_consecutive and batch.version:
-        newest = newest_record(options, records)
+        newest = newest_record(options, progress)
         if newest is None and topics and batch.is_micro_batch:
             warn(
                 f"txnAppId {options.txn_app_id} has no record of the batches before {batch.version}; if it wrote any, "

@@ -1,8 +1,8 @@
 """Notices that a stream's target has lost batches which the stream's checkpoint counts as written.
 
-The sink's record is in the target, so a restore of the target or a recreated topic rolls it back together with the
+The sink's progress is in the target, so a restore of the target or a recreated topic rolls it back together with the
 rows. Spark never writes a committed batch again. A gap in the batch numbers does not reveal every loss, because a job
-may skip batches and the whole record may be missing. So the sink also keeps what it has written in the checkpoint.
+may skip batches and the progress may be missing. So the sink also keeps what it has written in the checkpoint.
 
 See docs/formats/spark_sink_state.md.
 """
@@ -55,15 +55,15 @@ class TargetPositions:
         written = self._read()
 
         async def work(client: Client) -> None:
-            records = parse_records(await client.list_committed_offsets(self._group_id))
+            progress = parse_records(await client.list_committed_offsets(self._group_id))
             histories = await _histories(client, written)
             for topic, known in written.items():
-                record = records.get(topic)
-                if record is not None and record.version < known.batch:
-                    raise self._changed(topic, known, f"it now has only the batches up to {record.version}")
+                stored = progress.get(topic)
+                if stored is not None and stored.version < known.batch:
+                    raise self._changed(topic, known, f"it now has only the batches up to {stored.version}")
                 for partition, position in known.positions.items():
                     history = histories.get(TopicPartition(topic, partition), MISSING_PARTITION)
-                    change = check_written(position, history, has_last_commit=record is not None)
+                    change = check_written(position, history, has_last_commit=stored is not None)
                     if change is not None:
                         raise self._changed(topic, known, change.reason)
 
@@ -76,11 +76,11 @@ class TargetPositions:
         written = self._read()
 
         async def work(client: Client) -> dict[str, _Topic]:
-            records = parse_records(await client.list_committed_offsets(self._group_id, is_stable=True))
+            progress = parse_records(await client.list_committed_offsets(self._group_id, is_stable=True))
             new = {
-                topic: _Topic(record.version, {})
-                for topic, record in records.items()
-                if topic not in written or written[topic].batch < record.version
+                topic: _Topic(stored.version, {})
+                for topic, stored in progress.items()
+                if topic not in written or written[topic].batch < stored.version
             }
             for (topic, partition), history in (await _histories(client, new)).items():
                 new[topic].positions[partition] = history.begin(history.end_offset)

@@ -2,6 +2,12 @@
 
 The task's thread builds batches while the client's thread sends them. Different partitions are sent concurrently, and
 the batches of one partition in order. The amount of unacknowledged data is bounded.
+
+All tasks share one producer, and a producer numbers its records in each partition from 0. The broker takes a batch
+whose numbers it has already seen for a retry: it acknowledges the batch, and drops it. If two tasks both sent records
+0 to 9 to one partition, ten rows would be lost without an error. So a task either owns a partition, and checks before
+its first batch that no other task has written there, or it competes for each number (`shared_partitions`). Two owners
+can pass that check at the same moment, so the driver also compares their reports before it commits.
 """
 
 import asyncio

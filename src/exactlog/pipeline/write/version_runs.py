@@ -10,7 +10,7 @@ from itertools import accumulate
 from typing import Final
 
 ONLY_NEWEST: Final = (1,)
-"""The runs of a record that stores none: its number is written, and the lower ones are unknown."""
+"""The runs that apply if none are stored: the newest number is written, and the lower ones are unknown."""
 
 
 def is_written(runs: Sequence[int], *, newest: int, version: int) -> bool | None:
