@@ -31,6 +31,7 @@ def test_only_a_deleting_topic_gets_a_warning_and_its_command_ends_it(tmp_path, 
         where = {source: broker.bootstrap_servers if source == "bootstrap" else str(tmp_path)}
         for topic, config in (DELETING | KEEPING).items():
             broker.create_topic(topic, config=config)
+            broker.produce(topic, "Oslo", key="ana")
 
         assert [topic for topic in DELETING | KEEPING if warning_of(topic, where)] == list(DELETING)
 
