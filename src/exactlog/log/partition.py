@@ -15,7 +15,7 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import AppendConditions, Committed, Unavailable
 from exactlog.core.deltalog.origin_alias import with_shown_origins
 from exactlog.core.deltalog.table_state import TableSnapshot
-from exactlog.core.model.errors import DamageError, NotFoundError
+from exactlog.core.model.errors import DamageError, DirectoryLockedError, NotFoundError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.batch_builder import NewRecord
@@ -91,7 +91,12 @@ def open_partition(
         return Partition(directory, disk, None)
     if not disk.exists(root):
         parse_new_partition_name(location.name)  # reject a bad name before the data directory is created
-    return Partition(directory, disk, claim_partition(root, location.name, filesystem))
+    try:
+        claim = claim_partition(root, location.name, filesystem)
+    except DirectoryLockedError as error:
+        error.hint = "pass read_only=True to read while that process runs, or stop it to write"
+        raise
+    return Partition(directory, disk, claim)
 
 
 class Partition:

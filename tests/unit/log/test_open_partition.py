@@ -118,6 +118,7 @@ def test_lock_error_names_the_owners_pid(path):
         second = subprocess.run([sys.executable, "-c", code, str(path)], capture_output=True, text=True, check=False)
         assert "DirectoryLockedError" in second.stderr
         assert f"process {os.getpid()} " in second.stderr
+        assert "hint: pass read_only=True" in second.stderr
         with pytest.raises(DirectoryLockedError, match=f"process {os.getpid()} "), Broker(data_dir=path.parent):
             pass
 
