@@ -1,5 +1,6 @@
 """Each test lets another process act between two facts that a call combines."""
 
+import shutil
 from functools import partial
 
 import pytest
@@ -19,6 +20,7 @@ from exactlog.journal import (
     JournalInputError,
     Journals,
     Retriable,
+    StoreMismatch,
 )
 from exactlog.journal.log.store_positions import StorePositions, record_snapshot_end
 from exactlog.journal.replication.partition_replicator import ActionApplier
@@ -222,6 +224,50 @@ async def test_block_is_a_repetition_if_another_attempt_commits_between_its_load
 
     assert results[0] == results[1]
     assert [await events_of(others[topic, name]) for name in "ab"] == [[1], [1]]
+
+
+async def test_block_does_not_return_its_own_decision_if_another_attempt_has_committed(
+    journals, journal, others, rival
+):
+    with pytest.raises(Conflict):  # noqa: PT012  the block is under test
+        async with journals.transaction(idempotency_key="k") as late:
+            await late.update(journal, int, add, lambda _: [1])
+            late.commit_offsets("readers", {TopicPartition(journal.key.topic, 0): 1})
+            async with others.transaction(idempotency_key="k") as first:
+                await first.update(rival, int, add, lambda _: [2])
+
+    assert await events_of(journal) == [2]
+
+
+@pytest.mark.parametrize("is_write", [True, False])
+async def test_cached_state_is_not_used_in_a_restored_log_of_the_same_length(tmp_path, is_write):
+    async def commit(process, name):
+        async with process.transaction() as block:
+            block.append(process["orders", name], [1])
+
+    async def load():
+        await journals["orders", ID].update(int, add, lambda _: [])
+
+    data, backup = tmp_path / "data", tmp_path / "backup"
+    async with (
+        AsyncBroker(data_dir=data) as broker,
+        Journals.open(broker.bootstrap_servers, settings=rivals._NO_POLLING) as journals,
+    ):
+        await commit(journals, ID)
+        await broker.stop()
+        shutil.copytree(data, backup)
+        await broker.restart()
+        await commit(journals, ID)
+        await load()
+        await broker.stop()
+        shutil.rmtree(data)
+        shutil.move(backup, data)
+        await broker.restart()
+        async with Journals.open(broker.bootstrap_servers) as others:
+            await commit(others, "another")
+
+        with pytest.raises(StoreMismatch):
+            await (commit(journals, ID) if is_write else load())
 
 
 async def test_purge_of_an_earlier_incarnation_needs_no_replicator(journal, rival, topic):
