@@ -13,7 +13,7 @@ several causes, so a handler's error is tested in this order:
 """
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from exactlog.client.ports import AuthenticationError
@@ -86,6 +86,11 @@ def blaming_handler(database: Database) -> Iterator[None]:
             raise RejectedError(error, is_limit=True) from error
         if is_outage(error) or database.is_outage(error) or database.is_denied(error):
             raise
+        if database.dialect == "postgresql":
+            # The server may have closed the connection of a slow handler. A statement lets the guard see why. Otherwise
+            # the rollback would be the first to fail, and its error would pass for an outage.
+            with suppress(Exception):
+                database.execute("SELECT 1")
         raise RejectedError(error) from error
 
 
