@@ -133,13 +133,14 @@ def test_stored_output_stays_stored_while_only_a_part_of_it_is_committed(broker,
         if order.offset() == 5:
             billing.stop()
 
-    def passes_order_one(request):
-        return request.topics[0].partitions[0].committed_offset > 2
+    def is_rejected(request):
+        """Let the first two orders commit, but only once the output of all five is stored."""
+        return books.rows() != ALL or request.topics[0].partitions[0].committed_offset > 2
 
     billing = processor(broker, stop_at_five, database=books.url)
     with (
         ThreadPoolExecutor() as threads,
-        broker.faults.fail("TxnOffsetCommit", "ILLEGAL_GENERATION", when=passes_order_one),
+        broker.faults.fail("TxnOffsetCommit", "ILLEGAL_GENERATION", when=is_rejected),
     ):
         running = threads.submit(billing.run)
         try:
