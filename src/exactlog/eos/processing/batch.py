@@ -43,7 +43,7 @@ class ProcessorTransaction:
             ConfigError: the processor has no database, or the handler has already returned.
         """
         if self._db is None:
-            raise ConfigError("the processor has no database", hint="Pass database= to Processor.")
+            raise ConfigError("the processor was created without database=", hint="Pass database= to Processor.")
         if self._late_sends is not None:
             raise _late_use("use the database", self._late_sends)
         return self._db
