@@ -41,13 +41,14 @@ def processor(broker, handle=copy, config=(), **options):
 
 @pytest.fixture
 def start(broker):
-    """Return a function that runs a processor in a thread, and returns its future with the processor's `status`."""
+    """Return a function that runs a processor in a thread, and returns its future with `status` and `stop`."""
     started = []
 
     def run(*arguments, **options):
         started.append(processor(broker, *arguments, **options))
         running = threads.submit(started[-1].run)
         running.status = started[-1].status
+        running.stop = started[-1].stop
         return running
 
     with ThreadPoolExecutor() as threads:
@@ -85,6 +86,11 @@ def configure(broker, topic, configs):
 
 def add_partition(broker, topic="orders"):
     with_client(broker.bootstrap_servers, lambda client: client.create_partitions(topic, 2))
+
+
+def hold(broker, api, **only):
+    """Withhold responses until the fault is removed."""
+    return broker.faults.delay(api, TIMEOUT_S * 1000, **only)
 
 
 class HeldHandler:

@@ -382,6 +382,7 @@ def test_database_that_disagrees_with_the_group_stops_it_until_accepted(broker, 
 
 
 @pytest.mark.slow
+@pytest.mark.quick
 def test_restore_that_loses_only_output_stops_it_and_doubles_no_row(books, tmp_path):
     with closing(ChangingLog(tmp_path)) as log:
         log.broker.produce("orders", "0")

@@ -9,7 +9,7 @@ import pytest
 from exactlog.eos import FatalError
 from exactlog.eos.processing import admin
 from tests.conformance.eos import processors, test_processor_database
-from tests.conformance.eos.processors import ORDERS, HeldHandler, add_partition, final_invoices
+from tests.conformance.eos.processors import ORDERS, HeldHandler, add_partition, final_invoices, hold
 from tests.support.waiting import TIMEOUT_S, wait_until
 
 broker = processors.broker
@@ -17,10 +17,6 @@ start = processors.start
 books = test_processor_database.books
 
 WATCHFUL = {"topic.metadata.refresh.interval.ms": 100, "metadata.max.age.ms": 60_000}
-
-
-def hold(broker, api):
-    return broker.faults.delay(api, TIMEOUT_S * 1000)
 
 
 def test_second_assignment_does_not_load_the_stored_output_twice(broker, start, books):

@@ -291,6 +291,7 @@ def test_record_waits_for_the_rows_of_another_partition_and_new_records_wait_for
 
 
 @pytest.mark.slow
+@pytest.mark.quick
 @pytest.mark.parametrize("is_running", [False, True], ids=["start", "failover"])
 def test_worker_stops_if_only_the_partition_of_another_went_back(broker, books, start, is_running):
     def go_back():
