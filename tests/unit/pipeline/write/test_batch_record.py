@@ -102,9 +102,10 @@ def test_other_input_is_rejected_even_if_its_rows_go_to_another_topic():
         check_input(OPTIONS, BatchId(4, "q", True, "new"), {"other": Recorded(4, "q", {4: "old"})}, set())
 
 
-def test_input_of_a_file_source_depends_on_its_files():
+@pytest.mark.parametrize("listing", ["sources/0/1", "sources/0/1.compact"])
+def test_input_of_a_file_source_depends_on_its_files(listing):
     def described(files):
-        return input_in_checkpoint({"offsets/1": 'v1\n{}\n{"logOffset":1}', "sources/0/1": files}.get, 1)
+        return input_in_checkpoint({"offsets/1": 'v1\n{}\n{"logOffset":1}', listing: files}.get, 1)
 
     assert described("a") == described("a") != described("a b")
 

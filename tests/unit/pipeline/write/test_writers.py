@@ -8,15 +8,16 @@ from pyspark import SparkFiles, TaskContext, cloudpickle
 from pyspark.sql.types import BinaryType, IntegerType, StringType, StructField, StructType
 
 from exactlog.core.model.errors import ConfigError
+from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline import write_exactly_once
 from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.pipeline.spark.spark_requirements import SparkMissingError
 from exactlog.pipeline.write.batch_record import InputChangedError, TargetChangedError, TwoQueriesError
 from exactlog.pipeline.write.batch_writer import BatchWriter
-from exactlog.pipeline.write.sink_transaction import TaskFailure
+from exactlog.pipeline.write.sink_transaction import TaskFailure, driver_client
 from exactlog.pipeline.write.stream_writer import StreamWriter
 from exactlog.pipeline.write.task_writer import RetriedTaskError, TaskContextMissingError
-from exactlog.pipeline.write.write_options import InvalidColumnsError
+from exactlog.pipeline.write.write_options import InvalidColumnsError, WriteOptions
 from exactlog.testing import Broker
 from tests.support.written_topics import committed_in, committed_values, is_ongoing, recorded_offsets
 
@@ -278,3 +279,96 @@ def test_invalid_write_is_rejected_by_the_constructor(options):
         BatchWriter(SCHEMA, options, False)
     with pytest.raises(InvalidColumnsError, match="column value"):
         StreamWriter(StructType(SCHEMA.fields[1:]), options, False)
+
+
+# --- guards against a skipped or lost batch ---------------------------------------------------------------------------
+
+
+@pytest.fixture
+def stream(options, task, tmp_path):
+    """Return a function that runs a micro-batch of a query with a local checkpoint. `end` is its source's offset."""
+    (tmp_path / "offsets").mkdir()
+
+    def run(number, *values, end=1, query=QUERY, **changed):
+        (tmp_path / "offsets" / str(number)).write_text(f"v1\n{{}}\n{end}")
+        own = options | {"checkpointlocation": str(tmp_path)} | changed
+        task(batch=number, query=query)
+        stream_writer(own).commit([sent(stream_writer(own)).write(iter(rows(*values)))], number)
+
+    return run
+
+
+def write_batch(options, batches, schema=SCHEMA):
+    writer = BatchWriter(schema, options, False)
+    writer.commit([sent(writer).write(iter(batches))])
+
+
+def as_operator(options, work):
+    with driver_client(WriteOptions(bootstrap=options["bootstrap"], topic=None)) as thread:
+        thread.run(work)
+
+
+def test_replay_of_an_empty_micro_batch_does_not_stop_the_stream(options, stream):
+    stream(0)
+    stream(0)
+    stream(1, b"x", end=2)
+
+    assert values_of(options) == [b"x"]
+
+
+def test_input_of_another_query_does_not_prove_a_replay(stream):
+    stream(0, b"of the first query")
+    stream(1, b"later", end=2, query="second")
+
+    with pytest.raises(InputChangedError):
+        stream(0, b"other rows at equal offsets", query="second")
+
+
+def test_newer_batch_in_another_topic_does_not_hide_a_gap(options, stream):
+    stream(0, b"x", txnconsecutive="true")
+    stream(1, b"y", txnconsecutive="true", topic=f"{options['topic']}-other")
+
+    with pytest.raises(TargetChangedError):
+        stream(2, b"z", txnconsecutive="true")
+
+
+def test_stream_stops_if_its_progress_went_back(options, stream):
+    stream(5, b"x")
+    group, partition = f"exactlog-sink-{options['txnappid']}", TopicPartition(options["topic"], 0)
+    as_operator(options, lambda client: client.commit_offsets(group, {partition: 3}))
+
+    with pytest.raises(TargetChangedError):
+        stream(5, b"x")
+    assert values_of(options) == [b"x"]
+
+
+def test_deleted_target_is_noticed_after_a_batch_for_another_topic(options, stream):
+    stream(0, b"x")
+    stream(1, b"y", topic=f"{options['topic']}-other")
+    as_operator(options, lambda client: client.delete_topic(options["topic"]))
+
+    with pytest.raises(TargetChangedError):
+        stream(2, b"z")
+
+
+def test_batch_job_cannot_reach_the_topic_of_a_stream_through_a_column(options, stream, task):
+    stream(0, b"x")
+    topic = options.pop("topic")
+    schema = StructType().add("topic", "string").add("value", "binary")
+    task(batch=None, query=None)
+
+    with pytest.raises(TwoQueriesError):
+        write_batch(options | {"txnversion": "0"}, [pa.record_batch({"topic": [topic], "value": [b"y"]})], schema)
+
+
+def test_second_write_of_one_micro_batch_is_not_taken_for_a_replay(options, task):
+    options |= {"txnversion": "0", "txninput": "the same files", "txnquery": QUERY}
+    task(**{"spark.jobGroup.id": uuid.uuid4()})
+    write_batch(options, rows(b"first"))
+
+    with pytest.raises(InputChangedError):
+        write_batch(options, rows(b"second"))
+
+    task(**{"spark.jobGroup.id": uuid.uuid4()})  # The query has restarted.
+    write_batch(options, rows(b"first"))
+    assert values_of(options) == [b"first"]
