@@ -224,9 +224,9 @@ def is_recorded(options: WriteOptions, batch: BatchId, recorded: Recorded | None
         raise TwoQueriesError(
             f"two queries write under txnAppId {options.txn_app_id}: query {recorded.query} has written up to batch "
             f"{recorded.version}, and this is batch {batch.version} of query {batch.query}",
-            hint="Give each query its own txnAppId, and each flow of a declarative pipeline its own sink. A query is "
-            "new after a lost checkpoint or a full refresh. Under a new txnAppId it writes all its input again, so "
-            "give it a new topic too, or leave out the written rows: see docs/run-a-stream.md.",
+            hint="Give each query its own txnAppId (txn_app_id), and each flow of a declarative pipeline its own sink. "
+            "A query is new after a lost checkpoint or a full refresh. Under a new id it writes all its input again, "
+            "so give it a new topic too, or leave out the written rows: see docs/run-a-stream.md.",
         )
     return batch.is_micro_batch or recorded.has_written(batch.version) is not False
 
