@@ -38,8 +38,8 @@ class Screen:
         self.say(
             bold(f"Two workers bill the same {self._orders} orders, and both keep getting killed."),
             "",
-            f"  {bold('Ordinary loop')}  writes its invoices, and then commits its position.",
-            f"  {bold('Processor')}      commits its invoices and its position in one transaction.",
+            f"  {bold('Ordinary loop')}  writes its invoices, and then commits how far it has read.",
+            f"  {bold('Processor')}      does both in one transaction, with exactlog.eos.Processor.",
             "",
             "Each kill is timed for the worst moment: the invoices are written, but the",
             "commit is not. The process then restarts. All counts are read from the topics.",
