@@ -7,9 +7,16 @@ use_directory_urls: false  # so that the pages can also be read without a server
 hooks: [tools/site_hooks.py]
 
 theme:
-  name: readthedocs
-  highlightjs: false  # it would load a script from another site
-  navigation_depth: 4
+  name: material
+  font: false  # it would load fonts from another site
+  features: [content.code.copy, navigation.footer, navigation.prune, search.highlight]
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      toggle: {icon: material/weather-night, name: Switch to dark mode}
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      toggle: {icon: material/weather-sunny, name: Switch to light mode}
 extra_css: [site.css]
 
 not_in_nav: /project/
@@ -21,7 +28,7 @@ validation:
 
 markdown_extensions:
   - toc: {permalink: true}
-  - pymdownx.highlight: {noclasses: true}
+  - pymdownx.highlight: {pygments_lang_class: true}
   - pymdownx.superfences
 
 plugins:

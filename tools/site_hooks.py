@@ -1,9 +1,11 @@
 """MkDocs hooks that build the site from pages that are written to be read in the repository.
 
 The navigation follows the tables of `docs/README.md` and of the indexes that it lists, so there is no second list of
-pages. A linked file outside `docs/`, such as the changelog, is copied into the site under `project/`.
+pages. A linked file outside `docs/`, such as the changelog, is copied into the site under `project/`. The pages have
+no front matter, because a repository would show it, so their weights in the search are set here too.
 """
 
+import html
 import os
 import re
 from collections.abc import Iterator
@@ -22,6 +24,11 @@ OUTSIDE = "project"
 # Code is matched first, so that text in it is not taken for a link. It leaves the group `target` empty.
 CODE_OR_LINK = re.compile(r"^```.*?^```|`[^`\n]*`|(?<=\]\()(?P<target>[\w./-]+)(?=[#)])", re.MULTILINE | re.DOTALL)
 HEADING_OR_ROW = re.compile(r"^## (?P<heading>.+)|^\| \[(?P<title>[^]]+)\]\((?P<target>[^)#]+)\)", re.MULTILINE)
+TRANSCRIPT = re.compile(r'(?P<start><div class="language-console .*?<code)>(?P<code>.*?)(?=</code>)', re.DOTALL)
+PROMPTED_COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)", re.MULTILINE)
+
+SEARCH_BY_FOLDER = {".": {"boost": 10}, "formats": {"exclude": True}, "decisions": {"exclude": True}}
+"""Guides rank before the reference. Formats and decisions use the same words, but answer no user's question."""
 
 Navigation = list["str | dict[str, str | Navigation]"]
 
@@ -54,6 +61,18 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
         return os.path.relpath(_site_path(source.parent / match["target"]), Path(page.file.src_uri).parent)
 
     return CODE_OR_LINK.sub(relink, markdown)
+
+
+def on_page_content(content: str, page: Page, **_: object) -> str:
+    """Set the page's weight in the search, and let the copy button of a transcript take only its commands."""
+    page.meta["search"] = SEARCH_BY_FOLDER.get(str(Path(page.file.src_uri).parent), {})
+    return TRANSCRIPT.sub(_with_commands_to_copy, content)
+
+
+def _with_commands_to_copy(transcript: re.Match[str]) -> str:
+    text = html.unescape(re.sub(r"<[^>]+>", "", transcript["code"]))
+    commands = "\n".join(PROMPTED_COMMAND.findall(text))
+    return f'{transcript["start"]} data-copy="{html.escape(commands)}">{transcript["code"]}'
 
 
 def _navigation(index: Path) -> Navigation:

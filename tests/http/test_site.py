@@ -1,5 +1,6 @@
-"""The manual builds as a site without a broken link or anchor, and its search and tables work in a browser."""
+"""The manual builds as a site without a broken link or anchor, and it works in a browser."""
 
+import json
 import subprocess
 import sys
 import threading
@@ -7,6 +8,7 @@ from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from importlib import import_module
 from importlib.util import find_spec
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -17,14 +19,14 @@ from tests.peers.toolchain import PeerMissingError
 pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("browser"), pytest.mark.timeout(600)]
 
 HAS_CLIPPED_TABLE = """[...document.querySelectorAll('table')].some(
-    table => table.scrollWidth > table.parentElement.clientWidth + 1)"""
+    table => table.scrollWidth > table.closest('article').clientWidth + 1)"""
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     with skip_without_peer():
-        if find_spec("mkdocs") is None:
-            raise PeerMissingError("MkDocs is not installed; make test-full installs it")
+        if find_spec("material") is None:
+            raise PeerMissingError("Material for MkDocs is not installed; make test-full installs it")
     folder = tmp_path_factory.mktemp("site")
     command = [sys.executable, "-m", "mkdocs", "build", "--strict", "--site-dir", folder]
     done = subprocess.run(command, cwd=PROJECT, capture_output=True, text=True, check=False)
@@ -38,6 +40,7 @@ def tab(browser, site):
         threading.Thread(target=server.serve_forever, daemon=True).start()
         url = f"http://127.0.0.1:{server.server_port}"
         with browser.new_context(base_url=url, viewport={"width": 1280, "height": 800}) as context:
+            context.set_default_timeout(0)  # the browser builds the search index, so only the test has a time limit
             yield context.new_page()
         server.shutdown()
 
@@ -51,20 +54,73 @@ def test_site_builds_strictly_and_documents_every_public_name(site):
     assert "This is internal" not in pages["exactlog.journal"]
 
 
-def test_search_from_the_first_page_finds_a_guide(tab, expect):
+@pytest.mark.parametrize(
+    ("words", "page"),
+    [
+        ("retention", "/how-it-works.html"),
+        ("time travel", "/tables.html"),
+        ("dead letter", "/transactions.html"),
+        ("exactly once", "/how-it-works.html"),
+        ("backup", "/backup.html"),
+    ],
+)
+def test_search_has_the_guide_among_its_first_three_results(tab, words, page):
     tab.goto("/")
-    box = tab.get_by_placeholder("Search docs")
-    expect(box).to_be_in_viewport(ratio=1)
+    box = tab.get_by_role("textbox", name="Search")
 
-    box.fill("backup")
-    box.press("Enter")
+    box.fill(words)
+    box.press("End")  # the theme searches when a key is released
 
-    expect(tab.locator("#mkdocs-search-results").get_by_role("link", name="Backup and restore").first).to_be_visible()
+    results = tab.locator(".md-search-result__item > a:first-child")
+    results.nth(2).wait_for()
+    assert page in results.evaluate_all("links => links.map(link => link.pathname)")[:3]
+
+
+def test_search_leaves_out_formats_and_decisions(site):
+    entries = json.loads((site / "search" / "search_index.json").read_text())["docs"]
+
+    assert {entry["location"].split("/")[0] for entry in entries if "/" in entry["location"]} == {
+        "project",
+        "reference",
+    }
+
+
+def test_home_page_leads_to_the_tutorial_without_a_request_to_another_site(tab, expect):
+    hosts = set()
+    tab.context.on("request", lambda request: hosts.add(urlsplit(request.url).hostname))
+    tab.goto("/", wait_until="networkidle")
+    link = tab.get_by_role("link", name="Start the ten-minute tutorial")
+    expect(link).to_be_in_viewport()
+
+    link.click()
+
+    tab.wait_for_url("**/getting-started.html", wait_until="networkidle")
+    assert hosts == {"127.0.0.1"}
+
+
+def test_copy_button_of_a_transcript_takes_only_the_commands(tab):
+    tab.context.grant_permissions(["clipboard-read"])
+    tab.goto("/getting-started.html")
+
+    tab.locator(".language-console", has_text="CRASH=1").get_by_title("Copy to clipboard").click()
+
+    assert tab.evaluate("navigator.clipboard.readText()").splitlines() == [
+        """exactlog produce orders --key ben '{"item": "tea", "count": 3}'""",
+        "CRASH=1 python billing.py || echo 'the worker died'",
+    ]
+
+
+def test_dark_mode_also_applies_to_diagrams(tab, expect):
+    tab.goto("/")
+
+    tab.get_by_title("Switch to dark mode").click()
+
+    expect(tab.locator("article img")).to_have_css("color-scheme", "dark")
 
 
 @pytest.mark.parametrize("name", ["configuration", "cli", "metrics"])
 def test_reference_tables_fit_a_laptop_screen(tab, name):
     tab.goto(f"/reference/{name}.html")
-    tab.wait_for_selector(".wy-table-responsive")
+    tab.wait_for_selector(".md-typeset__table")
 
     assert not tab.evaluate(HAS_CLIPPED_TABLE)
