@@ -1,6 +1,7 @@
 """`Processor(concurrency=N)`. Each test decides when a call ends, so none depends on the speed of the machine."""
 
 import asyncio
+import signal
 import threading
 import time
 from collections import Counter, defaultdict
@@ -12,6 +13,7 @@ from confluent_kafka import Producer
 
 from exactlog.core.group.share.dead_letter_format import redrive_header
 from exactlog.eos import RecordFailedError, transaction_sync
+from exactlog.eos.processing import concurrent_dispatch
 from exactlog.errors import ConfigError
 from exactlog.testing import Broker
 from tests.conformance.eos.processors import copy, group_offsets, invoices, processor
@@ -230,8 +232,31 @@ def test_stop_waits_for_the_running_calls_and_commits_the_finished_prefix(shop):
     assert shop.finish() == "a1 b1 a2 c1"
 
 
+@pytest.mark.parametrize(("presses", "billed"), [(1, "a1"), (2, "")])
+def test_first_ctrl_c_commits_the_running_calls_and_a_second_abandons_them(shop, caplog, monkeypatch, presses, billed):
+    async def handle(order, transaction):
+        signal.raise_signal(signal.SIGINT)
+        await async_wait_until(lambda: "waits for the call" in caplog.text)
+        if presses == 2:
+            signal.raise_signal(signal.SIGINT)
+            await asyncio.Event().wait()
+        copy(order, transaction)
+
+    monkeypatch.setattr(concurrent_dispatch, "_LONG_WAIT_S", 0)
+    shop.order("a1 a2")
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores the signal
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            processor(shop.broker, handle, concurrency=2).run()
+    finally:
+        after = signal.signal(signal.SIGINT, before)
+
+    assert (shop.billed(), after) == (billed, signal.default_int_handler)
+
+
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_revocation_waits_for_the_running_calls_and_commits_them(shop, protocol):
+def test_revocation_waits_for_the_running_calls_and_commits_them(shop, protocol, caplog, monkeypatch):
+    monkeypatch.setattr(concurrent_dispatch, "_LONG_WAIT_S", 0)
     shop.held = {"a1", "b1"}
     shop.order("a1")
     shop.order("b1", partition=1)
@@ -239,7 +264,7 @@ def test_revocation_waits_for_the_running_calls_and_commits_them(shop, protocol)
     shop.wait_for_start("a1 b1")
 
     shop.start(PROTOCOLS[protocol])
-    time.sleep(1)  # lets the revocation begin; a later one has the same result
+    wait_until(lambda: "waits for the call for the record at offset 0" in caplog.text)
     shop.held.clear()
     shop.broker.wait_for_assignment("billing", members=2)
 

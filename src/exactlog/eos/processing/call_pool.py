@@ -58,6 +58,11 @@ class CallPool:
         self.running.discard(call)
         return call, results
 
+    def discard_results(self) -> None:
+        """Wait for the running calls and drop their results, so that the calls of new clients cannot overlap them."""
+        while self.running:
+            self.take_result(None)
+
     def close(self) -> None:
         for _ in self._threads:
             self._work.put(None)

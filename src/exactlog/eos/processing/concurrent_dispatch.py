@@ -9,9 +9,10 @@ The records behind a slow one therefore pile up. A partition's window limits the
 paused. The oldest record may always start, so a full window cannot block its own progress.
 """
 
+import logging
 from asyncio import CancelledError
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from itertools import count
 from operator import attrgetter
 from time import monotonic
@@ -22,15 +23,20 @@ from exactlog.eos.processing.batch import BATCH_DURATION_S_MAX, Output, input_by
 from exactlog.eos.processing.call_order import Call
 from exactlog.eos.processing.call_pool import CallPool, RecordCall
 from exactlog.eos.processing.clients import POLL_S
+from exactlog.eos.processing.failures import describe
 from exactlog.eos.processing.partition import PartitionState
 from exactlog.eos.processing.retries import give_up, retry_later
 from exactlog.eos.processing.run_state import RunState
+from exactlog.eos.processing.status import LOG_INTERVAL_S
+
+_logger = logging.getLogger("exactlog.eos")
 
 # A worker's partitions share the totals equally, but each gets at least the minimum.
 WINDOW_RECORDS_TOTAL: Final = 20_000
 WINDOW_RECORDS_MIN: Final = 1_000
 WINDOW_BYTES_TOTAL: Final = 64 * 2**20
 WINDOW_BYTES_MIN: Final = 4 * 2**20
+_LONG_WAIT_S: Final = 2.0
 _SLICE_S: Final = 0.01
 """One thread cannot wait for both the consumer and the calls, so it alternates between them at this interval."""
 
@@ -77,25 +83,25 @@ class ConcurrentDispatcher:
         self._commit_at = monotonic() + BATCH_DURATION_S_MAX
         return True
 
-    def wait_for_calls(self, partitions: Collection[PartitionState]) -> bool:
-        """Wait for a moment without starting a call, and return whether these partitions have no running call."""
+    def wait_for_calls(self, partitions: Collection[PartitionState], meanwhile: Callable[[], object]) -> None:
+        """Wait for the running calls of these partitions, without starting any. Call `meanwhile` at intervals."""
         awaited = set(partitions)
-        deadline = monotonic() + BATCH_DURATION_S_MAX
-        while any(call.item.partition in awaited for call in self._pool.running):
-            if (remaining_s := deadline - monotonic()) <= 0:
-                return False
-            self._collect(remaining_s)
-        return True
-
-    def close(self) -> None:
-        """Wait for the running calls and drop their results, so that the next loop's calls cannot overlap them."""
-        while self._pool.running:
-            self._pool.take_result(None)
+        warn_at = monotonic() + _LONG_WAIT_S
+        meanwhile_at = monotonic() + BATCH_DURATION_S_MAX
+        while running := [call.item for call in self._pool.running if call.item.partition in awaited]:
+            if monotonic() >= warn_at:
+                warn_at = monotonic() + LOG_INTERVAL_S
+                oldest = describe(min(running, key=attrgetter("rank")).record)
+                _logger.warning("A stop or a rebalance in group %s waits for the call for %s.", self._job.group, oldest)
+            self._collect(BATCH_DURATION_S_MAX)
+            if monotonic() >= meanwhile_at:
+                meanwhile()
+                meanwhile_at = monotonic() + BATCH_DURATION_S_MAX
 
     # --- starting -----------------------------------------------------------------------------------------------------
 
     def _start_calls(self) -> None:
-        """Give each free place to the partition that has waited longest for one."""
+        """Start calls up to the limit, each from the partition that has waited longest for its turn."""
         waiting = deque(sorted(self._assignment, key=attrgetter("last_turn")))
         while waiting and len(self._pool.running) < self._job.concurrency and not self._job.is_stopping:
             partition = waiting.popleft()

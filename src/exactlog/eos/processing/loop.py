@@ -16,6 +16,7 @@ Dropping the state loses nothing, because the next owner starts at the group's o
 waits for the partition's running calls, so that a repeated call cannot overlap the first one.
 """
 
+import sys
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from enum import Enum, auto
@@ -94,7 +95,8 @@ class ProcessingLoop:
         finally:
             self._state = LoopState.CLOSED
             self._positions.discard(self._assignment)
-            self._dispatcher.close()
+            if self._run.pool is not None and not isinstance(sys.exception(), KeyboardInterrupt):
+                self._run.pool.discard_results()
 
     def _step(self) -> None:
         self._clients.serve_callbacks()
@@ -123,8 +125,12 @@ class ProcessingLoop:
         It also commits while it waits, because a process that is slow to stop is often killed.
         """
         has_committed = True
-        while not self._dispatcher.wait_for_calls(partitions):
+
+        def commit_until_aborted() -> None:
+            nonlocal has_committed
             has_committed = has_committed and self._committer.commit()
+
+        self._dispatcher.wait_for_calls(partitions, commit_until_aborted)
         return self._committer.commit()
 
     def _restart(self, reason: str) -> NoReturn:
@@ -186,8 +192,7 @@ class ProcessingLoop:
         return [each for each in self._assignment if each.key in keys]
 
     def _end(self, partitions: Collection[PartitionState]) -> None:
-        while not self._dispatcher.wait_for_calls(partitions):
-            self._clients.serve_callbacks()
+        self._dispatcher.wait_for_calls(partitions, self._clients.serve_callbacks)
         self._positions.discard(partitions)
         for partition in partitions:
             self._assignment.end(partition)

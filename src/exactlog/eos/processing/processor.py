@@ -6,7 +6,7 @@ import os
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from contextvars import copy_context
 from functools import partial
 from importlib import import_module
@@ -27,7 +27,7 @@ from exactlog.eos.processing.settings import (
     selects,
     transactional_id,
 )
-from exactlog.eos.processing.sigterm import stopping_on_sigterm
+from exactlog.eos.processing.sigterm import stopping_on_ctrl_c, stopping_on_sigterm
 from exactlog.eos.processing.status import ProcessorStatus, WaitReasons
 from exactlog.extras import naming_missing_extra
 
@@ -152,9 +152,11 @@ class Processor:
             RetriableError: the broker could not be reached within `connect_timeout_s`.
         """
         check_flags(follow=follow, accept_loss=accept_loss, refill=refill)
+        is_concurrent = self._job.concurrency > 1
         with (
             self._one_run(accept_loss=accept_loss, refill=refill, is_guest=False),
-            own_event_loop(is_concurrent=self._job.concurrency > 1) as submit,
+            stopping_on_ctrl_c(self.stop) if is_concurrent else nullcontext(),
+            own_event_loop(is_concurrent=is_concurrent) as submit,
         ):
             self._run(submit, follow=follow)
 

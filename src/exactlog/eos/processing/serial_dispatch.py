@@ -42,12 +42,8 @@ class SerialDispatcher:
                     inbox.hold_for_retry(assignment, partition.unhandled[0], str(outage))
         return True
 
-    def wait_for_calls(self, _partitions: object) -> bool:
-        """Return True, because no call runs outside `dispatch`."""
-        return True
-
-    def close(self) -> None:
-        pass
+    def wait_for_calls(self, _partitions: object, _meanwhile: object) -> None:
+        """Return immediately, because no call runs outside `dispatch`."""
 
     def _handle_failure(self, pending: PendingRecord, error: BaseException) -> None:
         if retry_later(self._job, self._assignment, pending, error):

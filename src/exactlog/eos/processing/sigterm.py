@@ -1,5 +1,6 @@
-"""Stops the running processors on SIGTERM, without taking the signal away from the application."""
+"""Stops the running processors on a signal, without taking the signal away from the application."""
 
+import logging
 import os
 import signal
 import threading
@@ -7,6 +8,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Final
+
+_logger = logging.getLogger("exactlog.eos")
 
 GRACE_S: Final = 10.0
 
@@ -41,6 +44,12 @@ class _SigtermHandler:
         return signal.getsignal(signal.SIGTERM) is self
 
     def _raise_again(self) -> None:
+        if self.runs:
+            _logger.warning(
+                "The process ends, although a processor has not stopped within %g s of SIGTERM. Its uncommitted "
+                "records will be handled again. To wait for longer, give SIGTERM a handler that calls stop().",
+                GRACE_S,
+            )
         self._is_overdue = True
         os.kill(os.getpid(), signal.SIGTERM)
 
@@ -64,3 +73,32 @@ def stopping_on_sigterm(stop: Callable[[], None], *, is_guest: bool) -> Iterator
         if len(handler.runs) == 1 and handler.is_installed():
             signal.signal(signal.SIGTERM, handler.previous)
         del handler.runs[stop]
+
+
+@contextmanager
+def stopping_on_ctrl_c(stop: Callable[[], None]) -> Iterator[None]:
+    """Call `stop` on the first Ctrl-C, and raise its `KeyboardInterrupt` after the block. A second one interrupts.
+
+    An interrupt can come in the middle of a commit, so nothing may be committed after it. With concurrent calls, that
+    would discard the results of all running calls.
+    """
+    is_main = threading.current_thread() is threading.main_thread()
+    if not is_main or signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
+        yield
+        return
+    is_interrupted = False
+
+    def on_signal(number: int, frame: FrameType | None) -> None:
+        nonlocal is_interrupted
+        if is_interrupted:
+            signal.default_int_handler(number, frame)
+        is_interrupted = True
+        stop()
+
+    signal.signal(signal.SIGINT, on_signal)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+    if is_interrupted:
+        raise KeyboardInterrupt
