@@ -175,7 +175,10 @@ async def test_new_journal_is_read_although_the_pointer_always_moves(others, riv
     assert await rival.pointer() is None
 
 
-async def test_append_sees_a_first_event_that_a_moving_pointer_has_passed(journals, journal, rival, store, topic):
+@pytest.mark.parametrize("is_busy", [True, False])
+async def test_append_sees_a_first_event_that_a_moving_pointer_has_passed(
+    journals, journal, rival, store, topic, *, is_busy
+):
     async def create_journal():
         await journal.append(["first"])
         await replicate(journals, topic)
@@ -185,7 +188,7 @@ async def test_append_sees_a_first_event_that_a_moving_pointer_has_passed(journa
         await replicate(journals, topic)
         after_next_call(store, "head", create_journal)
 
-    after_next_call(store, "head", move_pointer)
+    after_next_call(store, "head", move_pointer if is_busy else create_journal)
 
     assert (await rival.append(["second"])).seq_nr == 2
     assert await events_of(journal) == ["first", "second"]
@@ -257,7 +260,8 @@ async def test_cached_state_is_not_used_in_a_restored_log_of_the_same_length(tmp
         await broker.stop()
         shutil.copytree(data, backup)
         await broker.restart()
-        await commit(journals, ID)
+        async with Journals.open(broker.bootstrap_servers) as others:
+            await commit(others, ID)  # the loss of an own write would show in the producer's sequence
         await load()
         await broker.stop()
         shutil.rmtree(data)
