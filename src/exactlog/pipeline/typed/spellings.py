@@ -15,7 +15,7 @@ OtherSpellings: TypeAlias = dict[FieldPath, str]
 """The columns that were NULL although a value had data under the name in another case, each with that name."""
 
 _NAMED_MAX: Final = 20
-_GUIDE: Final = "See 'Names in another case' in docs/typed-values.md."
+_GUIDE: Final = "To continue an existing table, see 'Names in another case' in docs/reference/typed-values.md."
 
 
 def two_spellings_error(path: FieldPath, other: str) -> ValueSchemaError:
@@ -40,9 +40,10 @@ def spellings_warning(found: Sequence[tuple[FieldPath, str]]) -> str:
 def _how_to_keep_both(path: FieldPath, other: str) -> str:
     first, second = (f"get_json_object(string(value), {_json_path(each)!r})" for each in (path, (*path[:-1], other)))
     return (
-        f"To keep both, read plain JSON as bytes, and select {first} and {second}. For that, give `pipeline sql` "
-        "--raw, and an export --sql without --schema or --flatten. Otherwise, read the topic once with each spelling "
-        f"in the DDL. {_GUIDE}"
+        "To keep both, read the topic once with each spelling in the DDL, or export it into a new table for each. "
+        "If the values are plain JSON, you can instead read them as bytes, and select "
+        f"{first} and {second}. For that, give `pipeline sql` --raw, and "
+        f"a new export --sql without --schema or --flatten. {_GUIDE}"
     )
 
 

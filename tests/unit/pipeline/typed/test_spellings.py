@@ -123,6 +123,16 @@ def test_export_with_ddl_keeps_the_rows_and_warns_once(broker, tmp_path, monkeyp
     assert caplog.text.count("'Total' instead of 'total'") == 1
 
 
+def test_delta_export_with_both_spellings_in_its_ddl_names_the_way_on(broker, tmp_path, monkeypatch):
+    both = StructType().add("t", "long").add("T", "long")
+    monkeypatch.setattr(table_schema, "parse_value_type", lambda *_: both)  # Needs a JVM.
+
+    with pytest.raises(ValueSchemaError) as raised:
+        export_delta(SparkInProcess(), bootstrap=broker.bootstrap_servers, target=tmp_path, schema="t LONG, T LONG")
+
+    assert "Names in another case" in raised.value.hint
+
+
 def test_inference_stops_with_the_paths_of_both_spellings(broker, tmp_path):
     source = {"bootstrap": broker.bootstrap_servers, "flatten": True}
     broker.produce("sales", {"items": [{"total": 10}]}, partition=0)

@@ -395,4 +395,9 @@ def _delta_schema(columns: StructType) -> Schema:
     try:
         return Schema.from_json(columns.json())
     except Exception as error:
+        if "Duplicate field name" in str(error):
+            raise ValueSchemaError(
+                f"Delta ignores the case of names, so two columns have the same one: {first_line(error)}",
+                hint="Give only one spelling. To keep both, see 'Names in another case' in docs/typed-values.md.",
+            ) from error
         raise ValueSchemaError(f"Delta has no type for a column of the export: {first_line(error)}") from error
