@@ -1,26 +1,35 @@
-"""Runs the examples of `docs/export.md` in order, as one program against a broker."""
+"""Runs the examples of the guides to exports, mirrors and typed values, and compares their output with the pages."""
 
 import pytest
 
 from exactlog.testing import Broker
-from tests.architecture.snippets import blocks
+from tests.architecture.snippets import missing_outputs
 from tests.peers.gate import skip_without_peer
-from tests.peers.toolchain import PROJECT, require_tools
-from tests.pipeline.test_spark_page import HERE, run_page
+from tests.peers.toolchain import require_tools
+from tests.pipeline.test_spark_page import PROGRAM_SECONDS, pieces, run_page
 from tests.support.export_targets import Delta
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(PROGRAM_SECONDS)]
 
 
-def test_documented_examples_run(tmp_path):
+def check_outputs(page, directory, *, count):
     with skip_without_peer():
         require_tools("java")
-    text = (PROJECT / "docs" / "export.md").read_text(encoding="utf-8")
-    page = [block for block in blocks(text) if block.reason_not_to_run.startswith(HERE)]
-    with Broker(data_dir=tmp_path / "data") as broker:
-        done = run_page(page, tmp_path, broker)
+    with Broker(data_dir=directory / "data") as broker:
+        done = run_page(page, directory, broker)
 
     assert done.returncode == 0, done.stderr
-    assert sorted(Delta(tmp_path / "lake/latest").rows()["total"].to_pylist()) == [7, 15]
+    assert sum(bool(block.output) for block in page) == count
+    assert missing_outputs(page, done.stdout) == [], done.stdout
+
+
+def test_examples_of_exports_and_mirrors_print_what_the_pages_show(tmp_path):
+    check_outputs(pieces("export.md") + pieces("mirror.md"), tmp_path, count=5)
+
     assert Delta(tmp_path / "lake/topics/orders").rows().num_rows == 3
-    assert Delta(tmp_path / "lake/big").rows().to_pylist() == [{"shop": "north", "total": 12}]
+    big = Delta(tmp_path / "lake/big").rows().sort_by("total")
+    assert big.to_pylist() == [{"shop": "north", "total": 12}, {"shop": "north", "total": 15}]
+
+
+def test_examples_of_typed_values_print_what_the_page_shows(tmp_path):
+    check_outputs(pieces("typed-values.md"), tmp_path, count=5)

@@ -111,7 +111,7 @@ def logs_cascades(cursor, database):
 def differences(cursor, name, mirror):
     """Compare a table with the guide's recipe."""
     recipe = {}
-    exec(re.search(r"```python\n(.*?)```", (PROJECT / "docs/mirror.md").read_text(), re.DOTALL)[1], recipe)
+    exec(re.findall(r"```python\n(.*?)```", (PROJECT / "docs/mirror.md").read_text(), re.DOTALL)[-1], recipe)
     return recipe["differences"](cursor, f"SELECT * FROM {name}", mirror.rows())
 
 

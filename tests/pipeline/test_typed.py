@@ -18,6 +18,7 @@ from exactlog.pipeline.read import inference
 from exactlog.pipeline.read.lost_records import LostRange
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
 from exactlog.testing import Broker
+from tests.peers.toolchain import PROJECT
 from tests.support.export_targets import Delta
 from tests.support.waiting import wait_until
 from tests.support.written_topics import committed_in
@@ -254,6 +255,20 @@ def test_hint_about_two_spellings_keeps_both_values_in_the_same_table(spark, bro
     export(transform=f"SELECT bigint(coalesce({both})) AS `net total`, date(timestamp) AS record_date FROM records")
 
     assert sorted(Delta(tmp_path).rows()["net total"].to_pylist()) == [10, 20, 30]
+
+
+def test_documented_query_for_two_spellings_fills_the_columns_that_readers_filter_by(spark, broker, tmp_path):
+    (query,) = re.findall(r"```sql\n(.*?)```", (PROJECT / "docs/reference/typed-values.md").read_text(), re.DOTALL)
+    export = partial(export_delta, spark, bootstrap=broker.bootstrap_servers, target=tmp_path)
+    produce(broker, {"id": 1, "total": 10})
+    export(flatten=True)
+    produce(broker, {"id": 2, "Total": 20})
+
+    export(transform=query)
+
+    rows = Delta(tmp_path).rows().sort_by("id")
+    assert rows["total"].to_pylist() == [10, 20]
+    assert not any(rows[name].null_count for name in ("record_date", "_is_deleted", "_offset", "_timestamp"))
 
 
 def test_read_stream_and_transformed_export_each_warn_once_of_another_spelling(spark, broker, tmp_path, caplog):
