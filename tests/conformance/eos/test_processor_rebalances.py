@@ -77,3 +77,21 @@ def test_coordinator_that_is_found_late_does_not_abort_the_process(broker, start
     lookups.remove()
 
     assert final_invoices(broker) == ORDERS
+
+
+def test_named_member_that_is_expelled_while_it_rejoins_commits_no_old_output(broker, start):
+    """With a cooperative strategy, librdkafka then takes a new member id, and does not report the lost partitions."""
+    cooperative = {"partition.assignment.strategy": "cooperative-sticky", "heartbeat.interval.ms": 100}
+    with HeldHandler() as held:
+        start(held, cooperative | {"client.id": "a"}, name="a")
+        wait_until(lambda: held.calls)
+        with broker.faults.drop("JoinGroup", client_id="a") as rejoin:
+            broker.faults.rebalance("billing")
+            rejoin.wait_for_hits(timeout_s=TIMEOUT_S)
+            broker.clock.advance_ms(400_000)
+            processors.processor(broker, config=cooperative).run(follow=False)
+            rejoined = broker.faults.delay("SyncGroup", 0, client_id="a")
+        rejoined.wait_for_hits(timeout_s=TIMEOUT_S)
+    broker.produce("orders", "5")
+
+    assert final_invoices(broker) == [*ORDERS, b"5"]

@@ -22,7 +22,7 @@ from exactlog.core.model.errors import ConfigError
 from exactlog.eos.confluent_client import MASKS_OF_FATAL_ERRORS, reported_error
 from exactlog.eos.errors import FatalError, FencedError, RetriableError, code_of
 from exactlog.eos.processing.batch import Output, output_bytes
-from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError
+from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError, RestartNeededError
 from exactlog.eos.processing.settings import ProcessorJob, uses_classic_protocol
 
 _logger = logging.getLogger("exactlog.eos")
@@ -64,6 +64,7 @@ class ClientPair:
         strategies = str(settings.consumer.get("partition.assignment.strategy", ""))
         self.is_eager = self.is_classic and "cooperative-sticky" not in strategies
         self._assigned_membership: object = None
+        self._owner_id: str | None = None  # the member id at the last assignment that began without partitions
         self._timeout_s = settings.producer["transaction.timeout.ms"] / 1000
         self.has_met_outage = False  # in `initialize`
         self._is_static = "group.instance.id" in settings.consumer
@@ -127,8 +128,16 @@ class ClientPair:
         that generation would be accepted even for a partition that another member now reads.
 
         The incremental protocols revoke a partition before they move it, so they commit with the current generation.
+        That holds only while the member id lasts. If a static member is expelled while it rejoins, librdkafka takes a
+        new id and keeps its partitions, although other members may have processed them in between.
         """
         self._assigned_membership = self._current_membership()
+        if not self.consumer.assignment():
+            self._owner_id = self.consumer.memberid()
+
+    def _has_missed_loss(self) -> bool:
+        """Return whether an incremental protocol has kept partitions that were assigned to an earlier member id."""
+        return not self.is_eager and self.consumer.memberid() != self._owner_id
 
     def _current_membership(self) -> object:
         """Return the group metadata, or None if the consumer is not a member.
@@ -151,13 +160,15 @@ class ClientPair:
             # A consumer that rejoins under its name displaces whichever process has that name, even its successor.
             # The successor has fenced this producer, so the producer shows which of the two must stop.
             self._check_producer()
+        if self._member_id and self._has_missed_loss():
+            raise RestartNeededError("the consumer was removed from its group, and has kept its partitions")
 
     def commit(self, outputs: Sequence[Output], offsets: list[TopicPartition]) -> None:
         """Commit a batch's output and offsets in one transaction. Raises `AbortedError` or `KafkaException`."""
         membership = self._current_membership()
         if membership is not None and self.is_eager:
             membership = self._assigned_membership
-        if membership is None:
+        if membership is None or self._has_missed_loss():
             raise AbortedError("the consumer was removed from its group")
         self._reports.undelivered = None
         self._producer.begin_transaction()
