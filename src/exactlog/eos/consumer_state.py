@@ -14,7 +14,7 @@ PartitionKey: TypeAlias = tuple[str, int]
 class Membership(NamedTuple):
     """A consumer's generation and assignment. While it is unchanged, no other member reads these partitions.
 
-    For the one exception, see docs/reference/transaction-states.md#an-assignment-without-a-revocation.
+    For the exceptions, see docs/reference/transaction-states.md#an-assignment-without-a-revocation.
     """
 
     generation: Hashable
