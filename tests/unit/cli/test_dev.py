@@ -104,7 +104,7 @@ def test_console_moves_to_a_free_port_and_runs_without_the_registry_extra(start_
         messages = start_and_stop("dev", "--port", 0)
 
     assert "http://127.0.0.1:" in messages
-    assert "exactlog[registry]" in messages
+    assert "exactlog[registry]" in messages.partition("Try this")[0]
 
 
 def test_serve_warns_only_while_another_program_has_the_port_on_ipv6(start_and_stop):

@@ -53,7 +53,7 @@ def test_unknown_name_raises_attribute_error():
     ids=["tables", "export", "copy"],
 )
 def test_job_without_spark_names_the_extra(command, tmp_path):
-    program = [sys.executable, "-c", WITHOUT_SPARK, "pipeline", *command, "-q", "-o", "json"]
+    program = [sys.executable, "-c", WITHOUT_SPARK, "pipeline", *command, "-o", "json"]
     done = subprocess.run(program, cwd=tmp_path, capture_output=True, text=True, check=False)
 
     fault = json.loads(done.stderr)["error"]

@@ -75,6 +75,12 @@ def _with_http(given: Mapping[str, str]) -> dict[str, str]:
 
 
 def _next_steps(node: RunningNode, config: BrokerConfig, settings: Settings, http_failure: str | None) -> Iterator[str]:
+    if http_failure is not None:
+        yield f"The console and the schema registry are off, because HTTP cannot start: {http_failure}."
+    elif not is_installed("http"):
+        yield f"The console and the schema registry are off. {install_hint('http')}"
+    elif not is_installed("registry"):
+        yield f"The schema registry is off. {install_hint('registry')}"
     command = "exactlog"
     if node.bootstrap_servers != BOOTSTRAP_DEFAULT or settings.bootstrap != BOOTSTRAP_DEFAULT:
         command += f" -b {node.bootstrap_servers}"
@@ -86,9 +92,3 @@ def _next_steps(node: RunningNode, config: BrokerConfig, settings: Settings, htt
     yield f"  bootstrap.servers={node.bootstrap_servers}"
     if config.schema_registry_enable:
         yield f"  schema.registry.url={node.http_url}"
-    if http_failure is not None:
-        yield f"The console and the schema registry are off, because HTTP cannot start: {http_failure}."
-    elif not is_installed("http"):
-        yield f"The console and the schema registry are off. {install_hint('http')}"
-    elif not is_installed("registry"):
-        yield f"The schema registry is off. {install_hint('registry')}"

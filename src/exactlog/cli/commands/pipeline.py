@@ -253,8 +253,10 @@ def running(settings: Settings, job: Job) -> "Iterator[tuple[SparkSession, StopO
     """Provide a session for a job, and a signal handler that records stop requests."""
     from exactlog.pipeline import session  # noqa: PLC0415  keeps startup fast
     from exactlog.pipeline.spark.signals import StopOnSignal  # noqa: PLC0415
+    from exactlog.pipeline.spark.spark_requirements import require_spark  # noqa: PLC0415
     from exactlog.pipeline.spark.spark_session import is_running  # noqa: PLC0415
 
+    require_spark()
     was_running = is_running()
     settings.say("starting Spark")
     # Otherwise Spark creates an unused warehouse in the working directory.
