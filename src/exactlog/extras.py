@@ -82,13 +82,35 @@ def is_installed(extra: str) -> bool:
 def install_hint(*extras: str) -> str:
     """Return a sentence that names the extras, with a command that installs them from any directory.
 
-    The command lists their packages. It avoids `exactlog[extra]`, because that name on PyPI is not this project's.
+    The command never installs `exactlog[extra]` by name, because that name on PyPI is not this project's.
     """
     names = ",".join(extras)
+    if command := _uv_tool_command(extras):
+        return f"Install exactlog[{names}]: run `{command}`."
     packages = _requirements(extras)
     if not packages:
         return f"Install exactlog[{names}]: run `{install_command(f'.[{names}]')}` in a clone of exactlog."
     return f"Install the packages of exactlog[{names}]: run `{install_command(*packages)}`."
+
+
+def _uv_tool_command(extras: tuple[str, ...]) -> str | None:
+    """Return a command that repeats a plain `uv tool install` of a local source, with more extras.
+
+    `uv tool upgrade` removes every package that is not in the tool's receipt, so adding packages would not last.
+    """
+    import tomllib  # noqa: PLC0415  slow to import
+
+    receipt = Path(sys.prefix, "uv-receipt.toml")
+    tool = tomllib.loads(receipt.read_text("utf-8")).get("tool", {}) if receipt.exists() else {}
+    match tool.get("requirements"):
+        case [{"name": "exactlog"} as own] if (source := own.get("directory", own.get("path"))) and Path(
+            source
+        ).exists():
+            names = ",".join(sorted({*own.get("extras", ()), *extras}))
+            python = ["--python", tool["python"]] if "python" in tool else []
+            return shlex.join(["uv", "tool", "install", *python, f"{source}[{names}]"])
+        case _:
+            return None
 
 
 def install_command(*requirements: str) -> str:

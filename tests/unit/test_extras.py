@@ -57,6 +57,18 @@ def test_hint_installs_the_packages_into_the_running_environment(tmp_path, monke
     assert f"`{command.format(python=python)} 'confluent-kafka>=2.6'`" in install_hint("kafka")
 
 
+def test_hint_of_a_uv_tool_reinstalls_its_source_with_all_extras_while_that_exists(tmp_path, monkeypatch):
+    clone = tmp_path / "clone"
+    requirement = f'{{ name = "exactlog", extras = ["http"], directory = "{clone}" }}'
+    (tmp_path / "uv-receipt.toml").write_text(f'[tool]\npython = "3.14"\nrequirements = [{requirement}]')
+    monkeypatch.setattr("sys.prefix", str(tmp_path))
+    assert "confluent-kafka" in install_hint("kafka")
+
+    clone.mkdir()
+
+    assert f"`uv tool install --python 3.14 '{clone}[http,kafka]'`" in install_hint("kafka")
+
+
 def test_broker_with_an_unsupported_uvicorn_writes_nothing(tmp_path, monkeypatch):
     monkeypatch.setattr("uvicorn.__version__", "9.0")
 
