@@ -79,6 +79,8 @@ def broker_addresses(url: str) -> tuple[Address, ...]:
     scheme, separator, _ = url.partition(":")
     if separator and scheme in _UNSUPPORTED_SCHEMES:
         raise ClientUrlError(f"{url}: the client does not support {scheme} URLs", hint=_FORMS)
+    if "://" in url and scheme != "kafka":
+        raise ClientUrlError(f"{url}: not a broker URL, because its scheme is not kafka://", hint=_FORMS)
     if not names_brokers(url):
         raise ClientUrlError(f"{url}: not a broker URL, or an address with a port", hint=_FORMS)
     return bootstrap_addresses(url)

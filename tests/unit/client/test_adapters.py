@@ -31,7 +31,7 @@ def test_kafka_url_is_parsed_into_addresses(url, addresses):
         ("a:99999", "65535"),
         ("embedded:9092", "embedded URLs"),
         ("kafka:localhost:9092", "broker URL"),
-        ("http://localhost:9092", "broker URL"),
+        ("http://localhost:9092", "broker URL.*scheme"),
         ("", "broker URL"),
         ("embedded:/data", r"\bembedded\b.*\bembedded\b"),
         ("memory:", r"\bmemory\b.*\bmemory\b"),

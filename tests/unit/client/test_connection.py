@@ -163,7 +163,8 @@ async def test_malformed_response_names_its_api():
     [
         (struct.pack(">ii", 4, 77), "77"),
         (struct.pack(">i", -1), "-1 bytes"),
-        (b"HTTP/1.1 400 Bad Request\r\n\r\n", r"\d+ bytes"),
+        (b"HTTP/1.1 400 Bad Request\r\n\r\n", "an HTTP response"),
+        (b"SSH-2.0\r\n", r"\d+ bytes"),
         (b"\x00\x00", "closed"),
         (b"", "closed"),
     ],

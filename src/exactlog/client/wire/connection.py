@@ -346,7 +346,9 @@ class WireConnection:
             while True:
                 (size,) = FRAME_SIZE.unpack(await self._reader.readexactly(FRAME_SIZE.size))
                 if not _CORRELATION_ID.size <= size <= FRAME_BYTES_MAX:
-                    self._fail(f"the peer sent a frame of {size} bytes; is it a Kafka broker?")
+                    is_http = FRAME_SIZE.pack(size) == b"HTTP"
+                    sent = "an HTTP response, as the console's port does" if is_http else f"a frame of {size} bytes"
+                    self._fail(f"the peer sent {sent}; is it a Kafka broker?")
                     return
                 frame = await self._reader.readexactly(size)
                 (correlation_id,) = _CORRELATION_ID.unpack_from(frame)
