@@ -133,5 +133,5 @@ def _variable_bytes(value: str, kind: st.DataType) -> str:
             return f"coalesce(aggregate({value}, 0L, (total, item) -> total + {element_bytes}), 0L)"
         case st.StringType() | st.BinaryType():
             return f"coalesce(octet_length({value}), 0L)"
-        case _:  # SQL has no function for the stored size of a VARIANT, so its text stands in.
+        case _:  # SQL has no function for the stored size of a VARIANT, so its text is the estimate.
             return f"coalesce(octet_length(string({value})), 0L)"

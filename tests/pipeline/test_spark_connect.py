@@ -1,0 +1,137 @@
+"""Declarative pipelines and lookups, as clients of one Spark Connect server."""
+
+import json
+import os
+import subprocess
+import sys
+from importlib.util import find_spec
+
+import pytest
+
+from demo.ports import reserve_ports
+from exactlog.testing import Broker
+from tests.architecture.snippets import USUAL_PORT, blocks
+from tests.peers.gate import skip_without_peer
+from tests.peers.toolchain import PROJECT, PeerMissingError, require_tools
+from tests.support.written_topics import committed_values
+
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(1200), pytest.mark.xdist_group("own_spark")]
+
+SERVER = """
+import sys
+from exactlog.pipeline import session
+
+config = {
+    "spark.plugins": "org.apache.spark.sql.connect.SparkConnectPlugin",
+    "spark.connect.grpc.binding.address": "127.0.0.1",
+    "spark.connect.grpc.binding.port": sys.argv[1],
+    "spark.sql.pipelines.maxFlowRetryAttempts": "0",
+}
+with session("local[2]", config=config):
+    print("ready", flush=True)
+    sys.stdin.read()
+"""
+SECOND_FLOW = """
+@dp.append_flow(target="{sink}")
+def cup_orders():
+    orders = spark.readStream.format("exactlog").load(**broker, topics="orders", valueSchema="id BIGINT, item STRING")
+    return orders.where("item = 'cup'").select("id", "item")
+"""
+SECOND_SINK = 'dp.create_sink("cup", "exactlog", {**broker, "topic": "tea-1", "txnAppId": "cup", "keyColumn": "id"})\n'
+LOOKUPS = """
+import os, sys
+from confluent_kafka import Producer
+from pyspark.sql import SparkSession
+from exactlog.pipeline import exactly_once_sink, register
+
+spark, address = SparkSession.builder.getOrCreate(), sys.argv[1]
+register(spark)
+
+def joined(rows):
+    customers = rows.sparkSession.read.format("exactlog").load(bootstrap=address, subscribe="customers")
+    return rows.join(customers, "value").select("value")
+
+orders = spark.readStream.format("exactlog").load(bootstrap=address, topics="orders")
+if sys.argv[2] == "format":
+    writer = joined(orders).writeStream.format("exactlog").options(bootstrap=address, topic="out", txnAppId="out")
+else:
+    sink = exactly_once_sink(bootstrap=address, topic="out", txn_app_id="out")
+    writer = orders.writeStream.foreachBatch(lambda rows, number: sink(joined(rows), number))
+query = writer.start(checkpointLocation=os.path.abspath("checkpoint"))
+producer = Producer({"bootstrap.servers": address})
+for customer in ("ana", "bo"):
+    for topic in ("customers", "orders"):
+        producer.produce(topic, customer)
+        producer.flush()
+    for _ in range(2):  # The first wait can end on a poll that began before the order was written.
+        query.processAllAvailable()
+query.stop()
+"""
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    """The environment of a client."""
+    with skip_without_peer():
+        require_tools("java")
+        if find_spec("grpc_status") is None:
+            raise PeerMissingError("Spark Connect needs grpcio-status, which make test-full installs")
+    (port,) = reserve_ports(1)
+    command, folder = [sys.executable, "-c", SERVER, str(port)], tmp_path_factory.mktemp("server")
+    with subprocess.Popen(command, cwd=folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as running:
+        assert "ready\n" in running.stdout
+        yield os.environ | {"SPARK_REMOTE": f"sc://127.0.0.1:{port}", "no_grpc_proxy": "127.0.0.1"}
+
+
+@pytest.fixture
+def broker():
+    with Broker() as running:
+        running.create_topic("orders")
+        yield running
+
+
+def run_client(server, folder, *arguments):
+    command = [sys.executable, *arguments]
+    return subprocess.run(
+        command, cwd=folder, env=server, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
+    )
+
+
+def test_declarative_pipeline_of_the_guide_is_exact_and_its_rules_are_checked(server, broker, tmp_path):
+    def run(flows, *arguments, hint=""):
+        (tmp_path / "flows.py").write_text(flows.replace(USUAL_PORT, str(broker.port)))
+        done = run_client(server, tmp_path, "-m", "pyspark.pipelines.cli", "run", *arguments)
+        assert done.returncode == (1 if hint else 0), done.stdout
+        assert hint in done.stdout, done.stdout
+
+    def ids_in(topic):
+        return [json.loads(value)["id"] for value in committed_values(broker.bootstrap_servers, topic)]
+
+    page = [block.text for block in blocks((PROJECT / "docs/spark.md").read_text())]
+    (example,) = [text for text in page if "dp.create_sink" in text]
+    (spec,) = [text for text in page if "libraries:" in text]
+    (tmp_path / "spark-pipeline.yml").write_text(spec.replace("/var/lib/shop", str(tmp_path)))
+    for number, item in enumerate(["tea", "cup", "tea"], start=1):
+        broker.produce("orders", json.dumps({"id": number, "item": item}))
+
+    run(example)
+    run(example + SECOND_FLOW.format(sink="tea"), hint="its own sink")
+    assert ids_in("tea-1") == [1, 3]
+
+    broker.produce("orders", '{"id":4,"item":"tea"}')
+    run(example + SECOND_SINK + SECOND_FLOW.format(sink="cup"))
+    run(example, "--full-refresh-all", hint="a full refresh")
+    run(example.replace("tea-1", "tea-2"))
+
+    assert sorted(ids_in("tea-1")) == [1, 2, 3, 4]
+    assert ids_in("tea-2") == [1, 3, 4]
+
+
+@pytest.mark.parametrize("way", ["format", "foreachBatch"])
+def test_lookup_has_the_new_records_in_each_micro_batch(server, broker, tmp_path, way):
+    broker.create_topic("customers")
+
+    done = run_client(server, tmp_path, "-c", LOOKUPS, broker.bootstrap_servers, way)
+
+    assert done.returncode == 0, done.stdout
+    assert committed_values(broker.bootstrap_servers, "out") == [b"ana", b"bo"]
