@@ -259,7 +259,7 @@ class Journal:
     ) -> Update:
         """Return the steps of `update`. This is internal to the library."""
         if not callable(decide):
-            raise JournalInputError(f"decide must be a function, not a {type(decide).__name__} object")
+            raise JournalInputError(f"decide must be a function, not {type(decide).__name__}")
         return Update(self, self._parts, initial, evolve, **options)
 
     async def load_entity(

@@ -105,8 +105,8 @@ class ClientPair:
             if timeout_s is not None and monotonic() - began > timeout_s:
                 raise RetriableError(
                     f"cannot start transactions on {servers} within {timeout_s:g} s: {reason.str()}",
-                    hint="Check that the broker runs, and check bootstrap.servers and the security settings. "
-                    "To wait for the broker, pass connect_timeout_s=None.",
+                    hint="Check that the broker runs, that the address has its Kafka port and not its HTTP console's, "
+                    "and that the security settings match. If the broker starts later, pass connect_timeout_s=None.",
                 )
         return False
 

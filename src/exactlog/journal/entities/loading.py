@@ -107,11 +107,11 @@ async def replay(
     if seq_nr < found.delete_to and not fold.allow_deleted and not await _has_first_event(key, parts, view, found):
         raise SnapshotMissing(
             f"cannot load journal {key}: events {seq_nr + 1} to {found.delete_to} are deleted, and the store has no "
-            f"{type(state).__name__} snapshot of the current revision and shape that includes them",
-            hint="open the store that has the snapshot, or call copy_snapshots with it, and list the state's class in "
-            "events=[...]; after a change to the class or revision, convert latest_snapshot(include_outdated=True) "
-            "and save it with its seq_nr= and the new revision=; or pass allow_deleted=True if the state does not "
-            "depend on the deleted events",
+            f"snapshot that includes them, and that fits this revision and the state's type, {type(state).__name__}",
+            hint="If another store has the snapshot, open that store or call copy_snapshots with it, and list the "
+            "state's class in events=[...]. If the class or the revision has changed, convert "
+            "latest_snapshot(include_outdated=True) and save it with its seq_nr= and the new revision=. If the state "
+            "does not depend on the deleted events, pass allow_deleted=True.",
         )
     yield seq_nr, state
     if seq_nr < last:
