@@ -95,3 +95,21 @@ def test_named_member_that_is_expelled_while_it_rejoins_commits_no_old_output(br
     broker.produce("orders", "5")
 
     assert final_invoices(broker) == [*ORDERS, b"5"]
+
+
+def test_commit_that_times_out_in_a_revocation_does_not_pass_for_a_successor(broker, start):
+    """The same poll then serves the next assignment, which finds a new member id and a fenced producer."""
+    with HeldHandler() as held:
+        running = start(held, WATCHFUL | {"heartbeat.interval.ms": 100}, name="a", concurrency=2)
+        wait_until(lambda: held.calls)
+        broker.faults.rebalance("billing")
+        broker.faults.delay("Heartbeat", 0).wait_for_hits(3, timeout_s=TIMEOUT_S)
+        broker.clock.advance_ms(400_000)
+        rejoined = broker.faults.delay("SyncGroup", 0)
+        add_partition(broker)
+        rejoined.wait_for_hits(timeout_s=TIMEOUT_S)
+        broker.faults.fail("EndTxn", "PRODUCER_FENCED", times=1)
+
+    wait_until(lambda: running.done() or processors.invoices(broker))
+    assert not running.done(), running.exception()
+    assert final_invoices(broker) == ORDERS

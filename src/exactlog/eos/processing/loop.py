@@ -17,9 +17,10 @@ waits for the partition's running calls, so that a repeated call cannot overlap 
 """
 
 import sys
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from enum import Enum, auto
+from functools import partial
 from time import monotonic
 from typing import Any, Final, NoReturn
 
@@ -83,7 +84,10 @@ class ProcessingLoop:
 
     def run(self) -> None:
         self._clients.consumer.subscribe(
-            list(self._job.topics), on_assign=self._on_assign, on_revoke=self._on_revoke, on_lost=self._on_lost
+            list(self._job.topics),
+            on_assign=partial(self._run_callback, self._on_assign),
+            on_revoke=partial(self._run_callback, self._on_revoke),
+            on_lost=partial(self._run_callback, self._on_lost),
         )
         try:
             while not self._job.is_stopping and not self._has_finished_backlog():
@@ -154,10 +158,24 @@ class ProcessingLoop:
 
     # --- rebalances ---------------------------------------------------------------------------------------------------
 
-    def _on_assign(self, _consumer: object, assigned: Sequence[TopicPartition]) -> None:
-        """Give each partition an explicit offset, so that librdkafka never chooses one."""
+    def _run_callback(
+        self, callback: Callable[[Sequence[TopicPartition]], None], _consumer: object, changed: Sequence[TopicPartition]
+    ) -> None:
+        """Run a callback, unless the loop has ended or an earlier callback has failed.
+
+        One poll can run several callbacks before it raises their last error. After a commit that timed out in
+        `on_revoke`, the next `on_assign` would find the producer fenced, and would take that for a successor.
+        """
         if self._state is LoopState.CLOSED:
             return
+        try:
+            callback(changed)
+        except BaseException:
+            self._state = LoopState.CLOSED
+            raise
+
+    def _on_assign(self, assigned: Sequence[TopicPartition]) -> None:
+        """Give each partition an explicit offset, so that librdkafka never chooses one."""
         self._clients.note_membership()
         if self._clients.is_eager:
             self._end(list(self._assignment))
@@ -175,17 +193,14 @@ class ProcessingLoop:
                 partition.unsaved = start.unsaved
         self._state = LoopState.PROCESSING
 
-    def _on_revoke(self, _consumer: object, revoked: Sequence[TopicPartition]) -> None:
-        if self._state is LoopState.CLOSED:
-            return
+    def _on_revoke(self, revoked: Sequence[TopicPartition]) -> None:
         partitions = self._states_of(revoked)
         if any(each.has_pending for each in partitions):
             self._drain(partitions)
         self._end(partitions)
 
-    def _on_lost(self, _consumer: object, lost: Sequence[TopicPartition]) -> None:
-        if self._state is not LoopState.CLOSED:
-            self._end(self._states_of(lost))
+    def _on_lost(self, lost: Sequence[TopicPartition]) -> None:
+        self._end(self._states_of(lost))
 
     def _states_of(self, partitions: Sequence[TopicPartition]) -> list[PartitionState]:
         keys = {(each.topic, each.partition) for each in partitions}
