@@ -67,6 +67,21 @@ def test_predecessor_that_rejoins_without_its_member_id_yields_to_the_successor(
     assert not second.done()
 
 
+def test_check_for_a_successor_that_outlasts_the_transaction_timeout_proves_none(broker, start):
+    running = start(config={"transaction.timeout.ms": 3_000}, name="a")
+    assert final_invoices(broker) == ORDERS
+    for api in ("TxnOffsetCommit", "EndTxn"):
+        broker.faults.delay(api, 1_600, times=1)
+    timed_out = broker.faults.fail("EndTxn", "PRODUCER_FENCED", times=1)
+
+    broker.clock.advance_ms(60_000)  # the consumer rejoins with a new member id, which starts the check
+    timed_out.wait_for_hits(timeout_s=TIMEOUT_S)
+    broker.produce("orders", "5")
+
+    wait_until(lambda: running.done() or b"5" in processors.invoices(broker))
+    assert not running.done(), running.exception()
+
+
 def test_processor_that_started_during_an_outage_wins_against_one_that_reconnects_later(broker):
     predecessor = processors.processor(broker, name="a")  # its run stands for the new clients after a failed commit
     successor = processors.processor(broker, name="a")

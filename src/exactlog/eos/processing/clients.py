@@ -293,8 +293,10 @@ class ClientPair:
     def _check_producer(self) -> None:
         """Raise `FencedError` if the idle producer is fenced, and `KafkaException` if that is unknown.
 
-        An empty transaction sends no request, so this adds an offset, and then aborts.
+        An empty transaction sends no request, so this adds an offset, and then aborts. If that takes longer than the
+        transaction timeout, the coordinator may have fenced the producer for this very transaction.
         """
+        expires_at = monotonic() + self._timeout_s
         with suppress(KafkaException):  # `reported_error` may have begun one; the next call repeats any other error
             self._producer.begin_transaction()
         offsets = [TopicPartition(self._input_topic, 0, 0)]
@@ -304,7 +306,7 @@ class ClientPair:
             self._producer.abort_transaction(self._timeout_s)
         except KafkaException as failure:
             error = failure.args[0]
-            if error.fatal() and error.name() in _FENCED:
+            if error.fatal() and error.name() in _FENCED and monotonic() < expires_at:
                 raise self._replaced(error) from None
             if error.name() not in _NOT_A_MEMBER:  # the group checks the member after the producer was accepted
                 raise
