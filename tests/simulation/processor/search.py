@@ -32,8 +32,9 @@ _LOG_FORMAT = "%(asctime)s %(process)d %(levelname)s %(name)s: %(message)s"
 def search(options):
     """Run the seeds that the command line asks for, and return whether all have passed."""
     isolate(os.environ)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     warm_up()
+    for number in (signal.SIGINT, signal.SIGTERM):  # only now, because the warm-up's command replaces the handlers
+        signal.signal(number, signal.default_int_handler)
     plans = _plans(options)
     counts = Counter()
     failed = []
