@@ -98,13 +98,13 @@ async def test_store_is_read_while_mark_is_in_flight(uncached, topic, store, mon
         is_asked.set()
         return await head(key)
 
-    async def slow_write(*arguments):
+    async def slow_write(_log, *arguments, **options):
         await asyncio.wait_for(is_asked.wait(), 10)  # times out if the read awaits the mark first
         await asyncio.sleep(0)
-        return await write(*arguments)
+        return await write(*arguments, **options)
 
     monkeypatch.setattr(store, "head", asked)
-    monkeypatch.setattr(type(uncached.parts.log), "write", lambda _, *arguments: slow_write(*arguments))
+    monkeypatch.setattr(type(uncached.parts.log), "write", slow_write)
     counts = Counts(uncached)
 
     assert await numbers(journal) == [1]
