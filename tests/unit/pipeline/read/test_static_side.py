@@ -20,7 +20,8 @@ both_sources = pytest.mark.parametrize("source", ["bootstrap", "path"], indirect
 @pytest.fixture
 def broker(tmp_path):
     with Broker(data_dir=tmp_path / "data") as running:
-        running.create_topic(TOPIC, config={"cleanup.policy": "compact,delete", "segment.bytes": 150})
+        config = {"cleanup.policy": "compact,delete", "retention.ms": -1, "segment.bytes": 150}
+        running.create_topic(TOPIC, config=config)
         yield running
 
 
