@@ -157,7 +157,10 @@ def test_log_line_of_an_offline_partition_separates_the_hint(run, data, caplog):
         run("produce", "orders", "-b", broker.bootstrap_servers, stdin=b"a")
     (data / SEGMENT).write_bytes(b"x")
     with Broker(data) as broker:
-        run("consume", "orders", "-b", broker.bootstrap_servers, "--timeout", "300ms")
-        wait_until(lambda: "stays offline" in caplog.text)
+        # Only a request opens the partition, and on a busy machine the command can time out before it sends one.
+        wait_until(
+            lambda: run("consume", "orders", "-b", broker.bootstrap_servers, "--timeout", "300ms"),
+            accept=lambda _: "stays offline" in caplog.text,
+        )
 
     assert "; restore a backup" in caplog.text
