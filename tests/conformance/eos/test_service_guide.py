@@ -93,7 +93,6 @@ def create_django_project(folder, broker):
 
 
 @pytest.mark.slow
-@pytest.mark.quick
 def test_django_handler_bills_a_new_order_at_the_offset_of_a_lost_one(tmp_path):
     def bill_until_the_end():
         command = [sys.executable, "-m", "django", "shell", "--settings=settings", "--command", DJANGO_RUN]
