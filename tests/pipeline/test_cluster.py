@@ -12,7 +12,6 @@ import pytest
 from deltalake import DeltaTable
 
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline import read_arrow
 from exactlog.testing import Broker
 from tests.peers.gate import skip_without_peer
 from tests.peers.spark_cluster import SparkCluster, python_without, spark_home
@@ -236,25 +235,26 @@ for _ in range(2):
 """
 
 
-def submit(cluster, *arguments):
-    home = spark_home()
-    return subprocess.run(
-        [home / "bin" / "spark-submit", "--master", cluster.url, "--executor-memory", "512m", *arguments],
-        env={**os.environ, "SPARK_HOME": str(home), "PYSPARK_PYTHON": sys.executable, "SPARK_LOCAL_IP": "127.0.0.1"},
-        capture_output=True,
-        text=True,
-        timeout=2 * JOB_SECONDS,
-        check=False,
-    )
-
-
 def test_plain_write_of_sixteen_tasks_is_exact_despite_a_lost_executor_and_lost_responses(cluster, tmp_path):
     (tmp_path / "job.py").write_text(WRITE_JOB)
-    requests = itertools.count()
+    home, requests = spark_home(), itertools.count()
+    given = ["--master", cluster.url, "--executor-memory", "512m"]
     with Broker() as broker:
         broker.create_topic("orders", partitions=2)
         lost = broker.faults.drop_response("Produce", when=lambda _: next(requests) % 5 == 0)
-        done = submit(cluster, tmp_path / "job.py", broker.bootstrap_servers, tmp_path / "lost")
+        done = subprocess.run(
+            [home / "bin" / "spark-submit", *given, tmp_path / "job.py", broker.bootstrap_servers, tmp_path / "lost"],
+            env={
+                **os.environ,
+                "SPARK_HOME": str(home),
+                "PYSPARK_PYTHON": sys.executable,
+                "SPARK_LOCAL_IP": "127.0.0.1",
+            },
+            capture_output=True,
+            text=True,
+            timeout=2 * JOB_SECONDS,
+            check=False,
+        )
 
         # The first write fails only if a task of the lost executor had already sent rows.
         results = re.findall("result: (.*)", done.stdout)
@@ -262,46 +262,6 @@ def test_plain_write_of_sixteen_tasks_is_exact_despite_a_lost_executor_and_lost_
         lost.wait_for_hits(8)
         assert sorted(map(int, committed_values(broker.bootstrap_servers, "orders"))) == list(range(16_000))
     assert len(cluster.executors_of(0) | cluster.executors_of(1)) == 3
-
-
-STREAM_JOB = """
-import sys
-from exactlog.pipeline import exactly_once_sink, session
-from exactlog.pipeline.write import small_batches
-
-def reporting(df, collect=small_batches.collect_if_small, **named):
-    rows = collect(df, **named)
-    print("writer:", "tasks" if rows is None else "driver")
-    return rows
-
-small_batches.collect_if_small = reporting
-spark = session(config={"spark.sql.shuffle.partitions": "2"})
-lines = spark.readStream.option("maxFilesPerTrigger", 1).text(sys.argv[2]).dropDuplicates()
-rows = lines.selectExpr("value", "spark_partition_id() AS partition")
-sink = exactly_once_sink(bootstrap=sys.argv[1], topic="orders", txn_app_id="stream")
-rows.writeStream.foreachBatch(sink).trigger(availableNow=True).start(checkpointLocation=sys.argv[3]).awaitTermination()
-"""
-
-
-@pytest.mark.timeout(3 * JOB_SECONDS)
-def test_stream_with_state_keeps_each_tasks_order_whether_the_driver_or_tasks_write(cluster, tmp_path):
-    (tmp_path / "job.py").write_text(STREAM_JOB)
-    lines = tmp_path / "lines"
-    lines.mkdir()
-    for end in (10, 100, 6_000, 6_010):  # Each file repeats all earlier numbers.
-        (lines / str(end)).write_text("\n".join(map(str, range(end))))
-        os.utime(lines / str(end), (end, end))
-    with Broker() as broker:
-        broker.create_topic("orders", partitions=2)
-
-        done = submit(cluster, tmp_path / "job.py", broker.bootstrap_servers, lines, tmp_path / "checkpoint")
-
-        assert done.returncode == 0, done.stdout + done.stderr
-        records = read_arrow(bootstrap=broker.bootstrap_servers, topics=["orders"]).read_all().to_pylist()
-    assert re.findall("writer: (.*)", done.stdout) == ["driver", "tasks"]
-    first, second = ([int(each["value"]) for each in records if each["partition"] == task] for task in range(2))
-    assert (first, second) == (sorted(first), sorted(second))
-    assert sorted(first + second) == list(range(6_010))
 
 
 BUCKET_JOB = """

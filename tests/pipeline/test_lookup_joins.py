@@ -41,12 +41,14 @@ def test_lookups_follow_or_stay_fixed_in_each_micro_batch(spark, tmp_path, caplo
                 orders.join(outside, "value").join(spark.table("lookups").hint("broadcast"), "value").select("value")
             )
             stream.writeStream.foreachBatch(handle).trigger(availableNow=True).start().awaitTermination()
+            wait_until(lambda: "customers as a lookup" in caplog.text)  # The topic has the default retention.
         finally:
             spark.sql("DROP TABLE lookups")
 
     assert seen == [[1, 1, 1, 1, 1, 1], [2, 2, 1, 2, 2, 2]]
     wait_until(lambda: "snapshot of customers" in caplog.text)
     assert caplog.text.count("snapshot of customers") == 1
+    assert caplog.text.count("customers as a lookup") == 1
 
 
 def test_lookup_of_the_guide_has_the_current_row_of_each_key(spark):

@@ -469,7 +469,7 @@ def test_sink_stays_exact_when_private_names_go_missing(spark, broker, name, tmp
     stream = in_lines(tmp_path / "in", spark)
     run_available(by_for_each_batch(stream, bootstrap, name, checkpoint))
     monkeypatch.setattr(checkpoint_files, "_running_query", lambda session, _: session._jsparkSession.renamedMethod())
-    monkeypatch.setattr("exactlog.pipeline.write.routing._task_count", lambda df: df._renamed_attribute)
+    monkeypatch.setattr("exactlog.pipeline.write.routing._is_one_task", lambda df: df._renamed_attribute)
     write_files(tmp_path / "in", 1, start=1)
 
     forget_last_commit(checkpoint)
@@ -587,16 +587,16 @@ def test_plain_write_works_in_a_thread_that_has_registered_the_format(spark, bro
     assert committed_values(broker.bootstrap_servers, name) == numbers(5)
 
 
-def test_tasks_are_counted_only_without_a_sort_or_a_shuffle(spark):
-    def task_count(df, *order_by):
+def test_only_one_unsorted_task_skips_the_shuffle(spark):
+    def needs_shuffle(df, *order_by):
         routing = Routing(WriteOptions(bootstrap="", topic="t"), {"t": 2}, tasks_max=2, order_by=order_by)
-        return routing.unsorted_task_count(df)
+        return routing.needs_shuffle(df)
 
     one_task = numbered(spark, 5, tasks=1)
-    assert task_count(one_task) == 1
-    assert task_count(one_task, "value") is None
-    assert task_count(numbered(spark, 5)) == 2
-    assert task_count(numbered(spark, 5).repartition(1)) is None
+    assert not needs_shuffle(one_task)
+    assert needs_shuffle(one_task, "value")
+    assert needs_shuffle(numbered(spark, 5))
+    assert needs_shuffle(numbered(spark, 5).repartition(1))
 
 
 def test_overlapping_runs_of_a_job_write_each_version_once(spark, bootstrap, name):

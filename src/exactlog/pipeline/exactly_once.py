@@ -7,12 +7,6 @@
 
 The calling process begins and commits the transaction. Through the data source, Spark would ask three more Python
 processes for that in each batch.
-
-A batch reaches its transaction in one of three ways, which use the same encoder and choose the same partitions:
-
-- Usually, the rows are shuffled, and each task writes the partitions that it owns (`write.routing`).
-- A micro-batch of one task needs no shuffle, because that task owns all partitions.
-- A small micro-batch of several tasks is collected, and the driver writes it (`write.small_batches`).
 """
 
 import logging
@@ -30,7 +24,6 @@ from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.capabilities import is_connect, parallelism
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import ExecutorLostError, InvalidOptionError, explain
-from exactlog.pipeline.session_zone import SESSION_ZONE, zone_warning
 from exactlog.pipeline.spark.spark_requirements import require_version
 from exactlog.pipeline.tasks import BATCH_PROPERTY, QUERY_PROPERTY, collect_results
 from exactlog.pipeline.typed.value_conventions import REGISTRY_OPTION
@@ -79,7 +72,6 @@ if TYPE_CHECKING:
     from pyspark.sql import DataFrame
 
     from exactlog.pipeline.write.routing import Routing
-    from exactlog.pipeline.write.small_batches import SizeForecast
 
 _log = logging.getLogger(__name__)
 
@@ -147,18 +139,18 @@ def write_exactly_once(
     """
     check_flags(trust_replay=trust_replay, consecutive=consecutive)
     writer = _Writer(
-        bootstrap=bootstrap,
-        topic=topic,
-        txn_app_id=txn_app_id,
-        transaction_timeout_ms=transaction_timeout_ms,
-        compression=compression,
-        value_format=value_format,
-        key_column=key_column,
-        timestamp_column=timestamp_column,
-        trust_replay=trust_replay,
-        consecutive=consecutive,
-        registry=registry,
-        avro_schema=avro_schema,
+        bootstrap,
+        topic,
+        txn_app_id,
+        transaction_timeout_ms,
+        compression,
+        value_format,
+        key_column,
+        timestamp_column,
+        trust_replay,
+        consecutive,
+        registry,
+        avro_schema,
     )
     is_micro_batch = _is_connect_worker(vars(sys.modules["__main__"]))
     return writer.write(df, txn_version, order_by=order_by, tasks_max=tasks_max, is_micro_batch=is_micro_batch)
@@ -189,32 +181,24 @@ def exactly_once_sink(
     check_flags(trust_replay=trust_replay, consecutive=consecutive)
     _check_arguments(txn_app_id, order_by, tasks_max)
     writer = _Writer(
-        bootstrap=bootstrap,
-        topic=topic,
-        txn_app_id=txn_app_id,
-        transaction_timeout_ms=transaction_timeout_ms,
-        compression=compression,
-        value_format=value_format,
-        key_column=key_column,
-        timestamp_column=timestamp_column,
-        trust_replay=trust_replay,
-        consecutive=consecutive,
-        registry=registry,
-        avro_schema=avro_schema,
+        bootstrap,
+        topic,
+        txn_app_id,
+        transaction_timeout_ms,
+        compression,
+        value_format,
+        key_column,
+        timestamp_column,
+        trust_replay,
+        consecutive,
+        registry,
+        avro_schema,
     )
     parse_write_options(writer.options(0))
     return partial(_write_micro_batch, writer=writer, order_by=tuple(order_by), tasks_max=tasks_max)
 
 
-def without_driver_writes(sink: Callable[..., None]) -> "Callable[[DataFrame, int], None]":
-    """Make an `exactly_once_sink` always write from tasks, for a job that reports Spark's count of input rows.
-
-    A micro-batch that proves too large for the driver is computed again, and Spark then counts its rows twice.
-    """
-    return partial(sink, may_collect=False)
-
-
-class _Writer(Struct, frozen=True, kw_only=True):
+class _Writer(Struct, frozen=True):
     """The arguments that become the options of a write."""
 
     bootstrap: str | Connection
@@ -262,7 +246,6 @@ class _Writer(Struct, frozen=True, kw_only=True):
         tasks_max: int | None,
         is_micro_batch: bool,
         gets_every_batch: bool = False,
-        may_collect: bool = True,
     ) -> bool:
         """Write one batch. `is_micro_batch` matters only on Spark Connect, which cannot detect it."""
         import pyspark  # noqa: PLC0415  optional dependency
@@ -290,7 +273,7 @@ class _Writer(Struct, frozen=True, kw_only=True):
                     return False
                 options = with_registered_schema(df.schema, options)
                 routing = Routing(options, counts, tasks_max=tasks_max or parallelism(spark), order_by=order_by)
-                is_written = _Attempts(thread, df, routing, options, batch, may_collect=may_collect).write(progress)
+                is_written = _Attempts(thread, df, routing, options, batch).write(progress)
                 if target is not None:
                     target.record(thread)
         except ExactlogError as error:
@@ -302,25 +285,13 @@ class _Writer(Struct, frozen=True, kw_only=True):
 
 
 def _write_micro_batch(
-    df: "DataFrame",
-    batch_id: int,
-    *,
-    writer: _Writer,
-    order_by: Sequence[str],
-    tasks_max: int | None,
-    may_collect: bool = True,
+    df: "DataFrame", batch_id: int, *, writer: _Writer, order_by: Sequence[str], tasks_max: int | None
 ) -> None:
     caller = sys._getframe(1).f_globals  # noqa: SLF001  the documented way to get the caller
     # A user's function that calls this one may skip batches, but Spark skips none.
     is_called_by_spark = _module_name(caller).startswith("pyspark.")
     writer.write(
-        df,
-        batch_id,
-        order_by=order_by,
-        tasks_max=tasks_max,
-        is_micro_batch=True,
-        gets_every_batch=is_called_by_spark,
-        may_collect=may_collect,
+        df, batch_id, order_by=order_by, tasks_max=tasks_max, is_micro_batch=True, gets_every_batch=is_called_by_spark
     )
 
 
@@ -368,36 +339,25 @@ class _Attempts:
     """
 
     def __init__(
-        self,
-        thread: ClientThread,
-        df: "DataFrame",
-        routing: "Routing",
-        options: WriteOptions,
-        batch: BatchId,
-        *,
-        may_collect: bool,
+        self, thread: ClientThread, df: "DataFrame", routing: "Routing", options: WriteOptions, batch: BatchId
     ) -> None:
         self._thread = thread
         self._df = df
         self._routing = routing
         self._options = options
         self._batch = batch
-        self._may_collect = may_collect
         self._is_computed = False
-        # A batch job always shuffles, which keeps its computation out of the transaction.
-        self._task_count = routing.unsorted_task_count(df) if batch.is_streamed else None
 
     def write(self, checked: Mapping[str, Recorded]) -> bool:
         """Write the batch, which the `checked` progress lacks. Return False if another run has written it since."""
-        is_shuffled = self._task_count is None or self._task_count > 1
+        # A batch job always shuffles, which keeps its computation out of the transaction.
+        is_shuffled = not self._batch.is_streamed or self._routing.needs_shuffle(self._df)
         losses = fencings = 0
         try:
             while True:
                 try:
                     return self._attempt(checked, is_shuffled=is_shuffled)
-                except (FencedError, TransactionEndedError) as error:
-                    # Another run takes the id over in two steps: the broker aborts this transaction, and then gives
-                    # that run a new epoch. Between the steps, this run sees only that its transaction has ended.
+                except (FencedError, TransactionEndedError) as error:  # Halfway, a takeover looks like an abort.
                     fencings += 1
                     if self._batch.is_streamed or fencings > _FENCED_REPEATS_MAX:
                         raise
@@ -418,32 +378,6 @@ class _Attempts:
     def _shuffled(self) -> "DataFrame":
         return self._routing.shuffled(self._df)
 
-    @cached_property
-    def _forecast(self) -> "SizeForecast | None":
-        """The forecast of this stream's sizes, or None if tasks write the batch whatever its size."""
-        from exactlog.pipeline.write import small_batches  # noqa: PLC0415  needs Spark
-
-        options = self._options
-        if not self._may_collect or self._task_count is None or self._task_count <= 1 or self._batch.run is None:
-            return None
-        if options.timestamp_column is not None and zone_warning(str(self._df.sparkSession.conf.get(SESSION_ZONE))):
-            return None  # Only a task warns that a time without a zone is read as UTC.
-        if small_batches.field_count(self._df.schema) > small_batches.FIELDS_MAX:
-            return None
-        return small_batches.forecast_of(self._batch.run, options.txn_app_id, options.topic)
-
-    def _collect(self) -> "list[pa.RecordBatch] | None":
-        """Return the rows of a small micro-batch, or None if tasks must write the batch."""
-        from exactlog.pipeline.write.small_batches import collect_if_small  # noqa: PLC0415  needs Spark
-
-        if self._forecast is None or not self._forecast.expects_small:
-            return None
-        assert self._task_count is not None, "only a batch with known tasks has a forecast"
-        rows = collect_if_small(self._df, task_count=self._task_count)
-        if rows is None:
-            self._forecast.note_miss()
-        return rows
-
     def _compute(self) -> None:
         """Compute the rows ahead of the transaction. Overlapping runs then take turns only to send them."""
         from pyspark import StorageLevel  # noqa: PLC0415  optional dependency
@@ -455,8 +389,7 @@ class _Attempts:
     def _attempt(self, checked: Mapping[str, Recorded], *, is_shuffled: bool) -> bool:
         options, batch = self._options, self._batch
         assert options.group_id is not None, "txnVersion requires txnAppId"
-        collected = self._collect()
-        rows, unshuffled = (self._shuffled, None) if is_shuffled and collected is None else (self._df, self._routing)
+        rows, unshuffled = (self._shuffled, None) if is_shuffled else (self._df, self._routing)
         if not batch.is_streamed:
             wait_for_turn(self._thread, options, _log.warning, prepare=self._compute)
         transaction = begin(options, options.group_id, self._thread)
@@ -465,16 +398,12 @@ class _Attempts:
                 abort(options, transaction)
                 return False
             task = partial(_write_task, options=options, transaction=transaction, batch=batch, routing=unshuffled)
-            ends = collect_results(rows, task) if collected is None else []
-            if not ends:  # Spark may also run no task for an empty DataFrame, whose number must still be stored.
-                ends = [run_task(options, transaction, batch, self._routing.unshuffled(collected or []), spread_from=0)]
+            # Spark may run no task for an empty DataFrame, but the batch must be recorded.
+            ends = collect_results(rows, task) or [run_task(options, transaction, batch, [], spread_from=0)]
             topics = commit(options, ends, batch.input, warn=_log.warning, thread=self._thread)
         except BaseException:
             abort(options, transaction)
             raise
-        if self._forecast is not None:
-            written = (part for end in ends if isinstance(end, TaskOutcome) for part in end.written)
-            self._forecast.note_written(sum(part.count for part in written))
         claim_topics(self._df, options, batch, topics)
         return True
 

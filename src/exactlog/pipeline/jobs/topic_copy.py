@@ -16,7 +16,7 @@ from exactlog.core.model.lag import HasOffsetLag
 from exactlog.pipeline.capabilities import is_connect
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import explain, preserve_hints
-from exactlog.pipeline.exactly_once import exactly_once_sink, without_driver_writes
+from exactlog.pipeline.exactly_once import exactly_once_sink
 from exactlog.pipeline.jobs.copy_creation import TargetCreator
 from exactlog.pipeline.jobs.copy_target import check_target, record_target
 from exactlog.pipeline.jobs.kafka_source_positions import checked_batch
@@ -135,7 +135,6 @@ def copy_topics(
     require_broker(parse_read_options(read), connector)
     found = _reject_loop(read, to, target_topic)
     sink = exactly_once_sink(bootstrap=to, topic=target_topic, txn_app_id=txn_app_id, consecutive=is_connect(spark))
-    sink = without_driver_writes(sink)
     targets = TargetCreator(parse_read_options(read), to, target_topic)
 
     def write(batch: "DataFrame", batch_id: int) -> None:

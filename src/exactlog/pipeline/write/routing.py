@@ -6,8 +6,8 @@ that does not exist yet go to one task, which has the broker create the topic an
 
 Unless Spark must sort them, the rows cross the shuffle as serialized Arrow batches, which saves work on each row.
 
-The shuffle is skipped only if one process has all rows: the only task, or the driver. Several tasks could share the
-partitions, but the rows of a key that is in two of them would then be ordered by a race.
+Only an input of one task skips the shuffle. Several tasks could share the partitions, but the rows of a key that is in
+two of them would then be ordered by a race.
 """
 
 import re
@@ -73,14 +73,14 @@ class Routing:
         owned = self._by_owner(rows.mapInArrow(self._routed, schema.toNullable()))
         return owned.sortWithinPartitions(*self._sort_columns).drop(_OWNER, *self._sort_columns)
 
-    def unsorted_task_count(self, df: DataFrame) -> int | None:
-        """Return the number of input tasks. Return None if it is unknown or the rows need sorting, so they shuffle."""
+    def needs_shuffle(self, df: DataFrame) -> bool:
+        """Return False if the rows need no sorting and are known to be in one task, which can use `unshuffled`."""
         if self._sort_columns or is_connect(df.sparkSession):
-            return None
-        return if_available(lambda: _task_count(df), otherwise="shuffles every batch")
+            return True
+        return not if_available(lambda: _is_one_task(df), otherwise="shuffles every batch")
 
     def unshuffled(self, rows: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        """Yield the records of the only writer, with the partitions that the shuffle would choose."""
+        """Yield the records of the only task, with the partitions that the shuffle would choose."""
         return (batch.drop_columns([_OWNER]) for batch in self._routed(rows))
 
     def _by_owner(self, rows: DataFrame) -> DataFrame:
@@ -136,9 +136,9 @@ def records_of(shuffled: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
             yield from pa.ipc.open_stream(packed.as_buffer())
 
 
-def _task_count(df: DataFrame) -> int | None:
+def _is_one_task(df: DataFrame) -> bool:
     execution = df._jdf.queryExecution()  # noqa: SLF001  no public API counts the tasks without running a stage
-    return None if _RUNS_STAGES.search(execution.executedPlan().toString()) else execution.toRdd().getNumPartitions()
+    return not _RUNS_STAGES.search(execution.executedPlan().toString()) and execution.toRdd().getNumPartitions() <= 1
 
 
 def _serialized(records: pa.RecordBatch) -> bytes:
