@@ -1,12 +1,15 @@
 """Forces the rare orders of events in which a single check of a processor prevents a loss or a duplicate."""
 
+import math
 from itertools import count
 
 import pytest
 from confluent_kafka import Producer
 
+from exactlog.broker.apis import offset_fetch
+from exactlog.core.model.error_code import ErrorCode
 from exactlog.eos import FatalError, transaction_sync
-from exactlog.eos.processing import histories, run_state
+from exactlog.eos.processing import histories, positions, run_state
 from exactlog.errors import LogChangedError
 from tests.conformance.eos import processors, test_processor_database
 from tests.conformance.eos.processors import ORDERS, HeldHandler, final_invoices, hold, invoices, processor
@@ -128,7 +131,10 @@ def test_commit_of_another_worker_during_a_start_is_not_taken_for_a_restore(brok
 
 
 @pytest.mark.parametrize("when", ["idle", "rebalancing"])
-def test_recreated_topic_stops_the_processor_before_it_handles_a_record(broker, start, when):
+def test_recreated_topic_stops_the_processor_before_it_handles_a_record(broker, start, when, monkeypatch):
+    # A periodic check would often notice first. The processor must not depend on that.
+    monkeypatch.setattr(positions, "CHECK_INTERVAL_S", math.inf)
+    monkeypatch.setattr(positions, "IDLE_CHECK_INTERVAL_S", math.inf)
     running = start(config={"heartbeat.interval.ms": 100})
     assert final_invoices(broker) == ORDERS
     broker.faults.delay("Heartbeat", 0).wait_for_hits(3, timeout_s=TIMEOUT_S)  # the processor becomes idle
@@ -191,3 +197,17 @@ def test_paused_partition_is_fetched_again_in_its_next_assignment(broker, start)
         errors.clear()
 
     assert final_invoices(broker) == ORDERS
+
+
+def test_partition_whose_offset_cannot_be_read_does_not_start_over(broker, start, monkeypatch):
+    processor(broker).run(follow=False)
+    broker.produce("orders", "5")
+    # An injected fault would fail the whole response. A broker reports a withdrawn permission for each partition.
+    denied = (offset_fetch._NOTHING, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+    monkeypatch.setattr(offset_fetch._Found, "lookup", lambda *_: denied)
+
+    running = start()
+
+    wait_until(lambda: running.done() or b"5" in invoices(broker))
+    assert invoices(broker) == ORDERS
+    assert isinstance(running.exception(), FatalError)
