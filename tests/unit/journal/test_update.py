@@ -12,6 +12,7 @@ import msgspec
 import pydantic
 import pytest
 
+from exactlog.core.journal.errors import JournalBusyError
 from exactlog.journal import Conflict, JournalInputError, Journals, JournalSettings, Retriable, UnreadableEventError
 
 
@@ -172,4 +173,6 @@ async def test_nested_updates_that_wait_for_each_other_end(log_url, topic):
 
     both_decide = asyncio.Barrier(2)
     async with Journals.open(log_url, settings=JournalSettings(no_progress_ms=1_000)) as journals:
-        assert Retriable in map(type, await asyncio.gather(update("a", "b"), update("b", "a"), return_exceptions=True))
+        results = await asyncio.gather(update("a", "b"), update("b", "a"), return_exceptions=True)
+
+    assert {type(each) for each in results if isinstance(each, Retriable)} == {JournalBusyError}
