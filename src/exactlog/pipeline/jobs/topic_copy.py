@@ -131,6 +131,8 @@ def copy_topics(
     """
     check_flags(keep_partitions=keep_partitions, follow=follow)
     to = connection_to(to, argument="to")
+    if not to.bootstrap:
+        raise InvalidOptionError("the target broker is missing", hint='Pass to="HOST:PORT".')
     read = options_of_log(path, bootstrap, topics) | {"failOnDataLoss": str(fail_on_data_loss)}
     require_broker(parse_read_options(read), connector)
     found = _reject_loop(read, to, target_topic)
@@ -278,14 +280,12 @@ class _Run:
         }
 
 
-def _reject_loop(read: Mapping[str, str], to: str | Connection, target_topic: str | None) -> list[str]:
+def _reject_loop(read: Mapping[str, str], to: Connection, target_topic: str | None) -> list[str]:
     """Return the source topics, and raise if one is also a target. This compares ids, because names can match."""
-    if not to:
-        raise InvalidOptionError("the target broker is missing", hint='Pass to="HOST:PORT".')
     with closing(open_source(parse_read_options(read))) as source:
         found = sorted({topic_partition.topic for topic_partition in source.extents()})
         read_ids = dict(source.topic_ids)
-    with closing(open_source(parse_read_options(connection_to(to).options()))) as target:
+    with closing(open_source(parse_read_options(to.options()))) as target:
         target.extents()
         written_ids = dict(target.topic_ids)
     for topic, topic_id in read_ids.items():
