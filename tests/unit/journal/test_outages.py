@@ -163,7 +163,7 @@ async def test_open_transaction_gives_up_after_two_deadlines(
 ):
     for name in failing:
         error = Retriable if name == "produce" else OutcomeUnknownError
-        monkeypatch.setattr(WireTransactionalProducer, name, partial(outage.request, error=error))
+        monkeypatch.setattr(WireTransactionalProducer, name, staticmethod(partial(outage.request, error=error)))
 
     with pytest.raises(expected):
         await transaction(journals, journal)
