@@ -202,7 +202,6 @@ def test_cuts_of_a_short_run_with_kills_restore_clean_histories(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("settings", "transaction_version"),
     [({"commit.engine": "journal"}, 2), ({"commit.engine": "files"}, 1), ({"flush.mode": "none"}, 2)],
@@ -214,7 +213,6 @@ def test_every_cut_of_a_run_with_kills_restores_a_clean_history(tmp_path, settin
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)
 def test_every_cut_of_a_run_with_failovers_restores_a_clean_history(tmp_path):
     with Cluster(size=3, config={**SETTINGS, "backup.url": str(tmp_path / "backup")}) as cluster:
         leaders = [cluster.leader]

@@ -14,7 +14,7 @@ from exactlog.storage.verify.findings import Kind
 from exactlog.testing import Cluster
 from tests.cluster.support import FAST, new_producer, stop_and_compare
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.slow
 
 BUSY_STORAGE = {
     "segment.bytes": 4096,

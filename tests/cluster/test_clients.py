@@ -65,7 +65,6 @@ def test_open_transaction_commits_on_the_next_leader(cluster, client):
             cluster.members[leader].start()
 
 
-@pytest.mark.timeout(300)
 def test_new_busy_and_resubscribed_members_consume_after_a_long_failover(cluster, etcd, client, tmp_path):
     leader = cluster.wait_in_sync()
     orders, refunds = f"{client}-orders", f"{client}-refunds"

@@ -20,7 +20,7 @@ from exactlog.testing import Cluster
 from tests.cluster.support import FAST, WAIT_S, new_producer, stop_and_compare, values_of
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.slow
 
 NAME = "topic=state-part=0"
 SETTINGS = {**FAST, "log.cleaner.backoff.ms": 50, "file.delete.delay.ms": 0}

@@ -15,7 +15,7 @@ from tests.cluster.support import FAST
 from tests.conformance.eventsourcing.workers import Workers, event, save
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

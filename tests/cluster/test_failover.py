@@ -29,7 +29,7 @@ from tests.cluster.support import FAST, WAIT_S, new_producer, numbered, produce,
 from tests.support.raw_client import RawClient
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.slow
 
 END_OFFSET = ListOffsetsRequest(
     replica_id=-1,

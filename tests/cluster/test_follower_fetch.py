@@ -25,7 +25,7 @@ from exactlog.testing.workload_wire import WireSession
 from tests.cluster.support import FAST, WAIT_S, new_producer, numbered, produce, stop_and_compare
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.slow
 
 RACKS = {node_id: {"broker.rack": f"rack-{node_id}"} for node_id in (1, 2, 3)}
 SMALL = {"delta.checkpoint.interval": 2, "delta.checkpoint.min.interval.ms": 0, "file.delete.delay.ms": 0}

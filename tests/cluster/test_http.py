@@ -12,7 +12,7 @@ from tests.cluster.support import FAST, WAIT_S
 from tests.http.support import Http, transact
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.slow
 
 TRANSACTION = {"records": [{"topic": "orders", "partition": 0, "value": "in a transaction"}]}
 

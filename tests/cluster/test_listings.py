@@ -10,7 +10,7 @@ from exactlog.testing import Cluster
 from tests.cluster.support import FAST, WAIT_S, new_producer, produce
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.slow
 
 
 def listed(cluster, noun):

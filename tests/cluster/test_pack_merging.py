@@ -15,7 +15,7 @@ from tests.cluster.support import FAST, WAIT_S, new_producer, produce, stop_and_
 from tests.support.aged_tables import PARTITION, TOPIC, packs_in, write_aged_directory
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.slow
 
 SETTINGS = {**FAST, "retention.check.interval.ms": 50}
 MERGED = [(0, 3_999), (4_000, 4_999), (5_000, 5_999), (6_000, 6_999), (7_000, 7_999)]

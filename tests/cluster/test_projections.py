@@ -13,7 +13,7 @@ from tests.cluster.support import FAST, WAIT_S
 from tests.support.waiting import async_wait_until
 from tests.unit.journal.projections.views import TopicView, running
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

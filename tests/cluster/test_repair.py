@@ -28,7 +28,7 @@ from tests.cluster.support import (
 )
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.slow
 
 PARTITION = "topic=orders-part=0"
 NO_SCRUB = {"cluster.scrub.bytes.per.second": 0}

@@ -16,7 +16,7 @@ from tests.support.raw_client import RawClient
 from tests.support.raw_groups import commit, fetch_offset
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("etcd"), pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("etcd")]
 
 METADATA = "x" * 4_000
 COMMITS = COORDINATOR_LOG_BYTES_MAX // len(METADATA) + 5

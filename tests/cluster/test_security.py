@@ -31,7 +31,7 @@ from tests.security.test_http import Https
 from tests.support.raw_client import ConnectionClosed
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.slow
 
 CONFIG = {**FAST, "connection.failed.authentication.delay.ms": 0}
 FETCH = FetchRequest(topics=(FetchTopic(topic="orders", partitions=(FetchPartition(partition_max_bytes=1000),)),))

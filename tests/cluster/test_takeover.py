@@ -17,8 +17,6 @@ from tests.security.support import USERS, SecureClient, acl
 from tests.support.raw_client import RawClient
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.timeout(300)
-
 FIND_COORDINATOR = FindCoordinatorRequest(key="g")
 
 

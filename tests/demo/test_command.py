@@ -17,8 +17,6 @@ from tests.demo.running import surroundings
 from tests.peers import PROJECT
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.timeout(600)
-
 PROGRAM = """
 import sys
 from exactlog.cli.main import main

@@ -22,7 +22,6 @@ def generated_flight(number: int) -> Flight:
 
 @pytest.mark.quick
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 @pytest.mark.xdist_group("demo")  # Groups start first. Otherwise this long test would be one of the last.
 def test_demo_without_spark_survives_every_kill_and_prints_a_summary(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

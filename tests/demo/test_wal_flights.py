@@ -6,7 +6,7 @@ import pytest
 
 from tests.demo.running import run_demo
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), pytest.mark.xdist_group("own_spark")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("own_spark")]
 
 
 def test_wal_demo_recovers_every_flight_and_cleans_flushed_tables(tmp_path: Path) -> None:

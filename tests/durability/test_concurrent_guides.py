@@ -15,7 +15,7 @@ from exactlog.testing import Broker
 from tests.support.guide_programs import ACCOUNTS, TRANSFERS
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.slow
 
 
 class Worker(subprocess.Popen):

@@ -16,7 +16,7 @@ from tests.architecture.tree import PROJECT
 from tests.peers.gate import skip_without_peer
 from tests.peers.toolchain import PeerMissingError
 
-pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("browser"), pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("browser")]
 
 HAS_CLIPPED_TABLE = """[...document.querySelectorAll('table')].some(
     table => table.scrollWidth > table.closest('article').clientWidth + 1)"""

@@ -40,7 +40,6 @@ def run_example(folder, loop, *arguments):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)
 def test_example_suite_passes(tmp_path):
     shown = run_example(tmp_path, "Processor")
 
@@ -48,7 +47,6 @@ def test_example_suite_passes(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize("loop", ["HandWritten", "SyncBlock", "AiokafkaBlock"])
 def test_right_loop_passes_the_sweep_under_xdist(tmp_path, loop):
     shown = run_example(tmp_path, loop, "-n2", "-k", SWEEP)

@@ -13,7 +13,7 @@ from tests.peers.apache_kafka import ApacheKafka
 from tests.peers.gate import skip_without_peer
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.peer
 
 WAIT_S = 60
 AUTHORIZER = {

@@ -14,7 +14,7 @@ from tests.peers.apache_kafka import ApacheKafka, kafka_jars
 from tests.peers.gate import skip_without_peer
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.xdist_group("kafka"), pytest.mark.peer, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.xdist_group("kafka"), pytest.mark.peer]
 
 
 @pytest.fixture

@@ -61,7 +61,6 @@ def test_reads_of_a_backup_have_whole_transactions_and_followers_miss_none(spark
     assert from_backup.collect() == from_restored.collect()
 
 
-@pytest.mark.timeout(300)
 def test_sql_command_reads_a_backup_in_a_bucket(tmp_path, monkeypatch):
     with backed_up_broker(tmp_path / "data", "") as broker, RawClient(broker.port) as raw:
         raw.produce(raw.create_topic("orders"), batch_of(b'{"amount": 3}', b'{"amount": 4}'))

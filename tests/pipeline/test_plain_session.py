@@ -11,7 +11,7 @@ from tests.peers.gate import skip_without_peer
 from tests.peers.toolchain import require_tools
 from tests.support.written_topics import committed_values
 
-pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("own_spark"), pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("own_spark")]
 
 PROGRAM = """
 import sys

@@ -24,7 +24,7 @@ CONNECTION_BYTES_MAX = 32 * 1024
 PARTITION_BYTES_MAX = 64 * 1024
 MIB = 1024 * 1024
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

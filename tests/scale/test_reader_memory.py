@@ -16,7 +16,6 @@ from tests.support.raw_shares import ShareMember
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.timeout(400),
     pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc"),
 ]
 

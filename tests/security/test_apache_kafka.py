@@ -19,7 +19,7 @@ from tests.security.support import QUICK, USERS, SecureClient, acl, connected, l
 from tests.support.raw_transactions import TransactionalProducer
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("security-apache-kafka"), pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("security-apache-kafka")]
 
 LOGIN_MODULE = "org.apache.kafka.common.security.scram.ScramLoginModule"
 

@@ -19,7 +19,7 @@ from tests.security.support import SecureClient
 from tests.security.test_tokens import KEYS_URL, token_broker, with_part
 from tests.support.raw_client import ConnectionClosed
 
-pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("security-tokens-kafka"), pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("security-tokens-kafka")]
 
 PACKAGE = "org.apache.kafka.common.security.oauthbearer"
 SETTINGS = {

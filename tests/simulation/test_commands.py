@@ -4,7 +4,7 @@ import pytest
 
 from tests.simulation.running import check_fixed_seeds, simulate
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.quick

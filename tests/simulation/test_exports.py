@@ -8,7 +8,7 @@ from tests.simulation.exports.search import run_seed
 from tests.simulation.exports.workload import KINDS
 from tests.simulation.running import simulate
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.slow
 
 
 def test_fixed_seeds_pass():

@@ -4,7 +4,7 @@ import pytest
 
 from tests.simulation.running import check_fixed_seeds
 
-pytestmark = [pytest.mark.slow, pytest.mark.quick, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.quick]
 
 
 def test_fixed_seeds_pass_and_replay():

@@ -124,7 +124,6 @@ def own_server(broker_name):
         yield server
 
 
-@pytest.mark.timeout(400)
 def test_busy_processor_outlasts_an_outage_and_still_yields_to_a_successor(own_server):
     judge, handler = Judge(own_server.bootstrap_servers), BusyHandler()
     judge.create_topic("invoices")

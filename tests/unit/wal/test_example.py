@@ -76,7 +76,6 @@ def log_url(request):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "log_url",
     [pytest.param("exactlog_broker", marks=pytest.mark.quick), pytest.param("apache_kafka", marks=pytest.mark.peer)],

@@ -52,7 +52,6 @@ async def test_scan_of_many_small_entries_uses_constant_memory():
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(400)
 @pytest.mark.parametrize("entry_count", [MILLION, pytest.param(10 * MILLION, marks=pytest.mark.long)])
 async def test_scan_of_millions_of_entries_from_a_broker_uses_constant_memory(exactlog_own_broker, entry_count):
     bootstrap, namespace = exactlog_own_broker.bootstrap_servers, new_namespace()

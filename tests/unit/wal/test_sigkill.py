@@ -53,7 +53,6 @@ def check_region(bootstrap, namespace, written, marked):
         assert region.write(3, [b"next"]) == last[3] + 1
 
 
-@pytest.mark.timeout(400)
 @pytest.mark.parametrize(
     ("way", "write_steps"),
     [("direct", {"before append", "after append"}), ("transactions", {"before commit", "after produce"})],

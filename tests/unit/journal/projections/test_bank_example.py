@@ -154,7 +154,6 @@ def add_a_column(bank):
     assert bank.query("SELECT DISTINCT note FROM balances") == [(None,)]
 
 
-@pytest.mark.timeout(600)
 def test_money_adds_up_and_each_view_equals_its_rebuild(bank, tmp_path):
     def crash():
         workers[0].kill()

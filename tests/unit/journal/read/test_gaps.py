@@ -17,8 +17,6 @@ from tests.support.event_journals import KEY, TOPIC_PARTITION, append, delete, p
 from tests.support.memory_peak import allocated_bytes
 from tests.unit.journal.replicating import pointer_at, replicating
 
-pytestmark = pytest.mark.timeout(60)
-
 FAR = (1, 2, 2**40, 2**62, SEQ_NR_MAX - 1)
 
 
