@@ -89,9 +89,10 @@ test-folder: $(VENV)/.dev ## lint and type-check a folder, and run the tests tha
 	@$(BIN)/python -m tools.check_folder "$(DIR)" $(ARGS)
 
 .PHONY: test-sample
-test-sample: ## static checks, and the two minutes of tests that depend most on the version of Python
+test-sample: ## static checks, the tests that depend most on the version of Python, and those changed since the last release
 	@$(MAKE) --silent -j3 $(VENV)/.dev
-	@$(MAKE) -j2 static quick-tier ARGS="@tests/python_sample.txt $(ARGS)"
+	@$(BIN)/python -m tools.python_sample > $(VENV)/sample.txt
+	@$(MAKE) -j2 static quick-tier ARGS="@$(VENV)/sample.txt $(ARGS)"
 
 .PHONY: test-full
 test-full: $(VENV)/.full compile-broker $(SPARK_CLASSES_FOR_PART) ## the full tier in parts, or only PART=NAME (needs JDK 17+, Maven, Go)

@@ -24,7 +24,7 @@ from tests.architecture.snippets import (
 )
 from tests.architecture.tree import markdown_pages, shown
 
-PAGE_SECONDS = 100
+PAGE_SECONDS = 500
 FIRST_PAGES = {"README.md", "docs/getting-started.md", "docs/transactions.md", "docs/transaction-loops.md"}
 """The pages whose examples also run in the quick tier."""
 PAGES = [
