@@ -80,7 +80,7 @@ jobs:
   test-full:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest
-    timeout-minutes: 35
+    timeout-minutes: 60
     strategy:
       fail-fast: false
       matrix:
@@ -110,7 +110,7 @@ jobs:
       - uses: actions/setup-python@v7
         with:
           python-version: |
-            3.13
+            3.14
             3.11
       - uses: actions/setup-java@v6
         with:
@@ -119,14 +119,15 @@ jobs:
       - uses: actions/setup-go@v7
         with:
           go-version-file: bench/loadgen/go.mod
+          cache-dependency-path: bench/loadgen/go.sum
       - uses: mamba-org/setup-micromamba@v3
-      # Ubuntu restricts the user namespaces in which a test partitions the network without root.
-      - if: matrix.part == 'failover'
-        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      # Ubuntu restricts the user namespaces in which tests partition the network and mount small disks without root.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      # Tests download some of their peers with apt, and the image's package lists are out of date.
+      - run: sudo apt-get update
       - if: matrix.part != 'deploy'
         run: make test-full PART=${{ matrix.part }}
       - if: matrix.part == 'deploy'
         run: |
-          sudo apt-get update
           sudo apt-get install --yes buildah debootstrap debian-archive-keyring
           sudo env "PATH=$PATH" CI=true make test-full PART=deploy
