@@ -78,6 +78,20 @@ def archive_broker(project: Path, archive: Path) -> None:
                 opened.addfile(entry, content)
 
 
+def outdated_brokers(records: Path, *, previous: str) -> list[Path]:
+    """Return the archives that a new release no longer needs.
+
+    Users upgrade from the previous release. If that was a candidate, most of them still run the last final release.
+    """
+    archives = {
+        Version(path.name.removeprefix("broker_").removesuffix(".tar.xz")): path
+        for path in records.glob("broker_*.*.*.tar.xz")
+    }
+    finals = [version for version in archives if not version.is_prerelease]
+    kept = {Version(previous), max(finals, default=None)}
+    return [path for version, path in archives.items() if version not in kept]
+
+
 def _record(project: Path, version: str, folder: Path) -> None:
     names = _output(project, sys.executable, "-m", "tests.compatibility.public_api")
     (folder / "released_api.txt").write_text(names, encoding="utf-8")
@@ -111,10 +125,8 @@ def release(project: Path, version: str) -> None:
         except BaseException:
             (project / VERSION_FILE).write_bytes(original)
             raise
-        # This release is tested against the previous broker, and the work after it against the new one.
-        for archive in (project / RECORDS).glob("broker_*.*.*.tar.xz"):
-            if archive.name != f"broker_{__version__}.tar.xz":
-                archive.unlink()
+        for archive in outdated_brokers(project / RECORDS, previous=__version__):
+            archive.unlink()
         for record in Path(folder).iterdir():
             shutil.copyfile(record, project / RECORDS / record.name)
     for path, text in texts.items():

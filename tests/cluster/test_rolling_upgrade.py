@@ -1,7 +1,7 @@
 """A cluster of an earlier release is upgraded one member at a time, under load.
 
 Each archive has a release's package, without its libraries and HTTP server. `make release` keeps those of the two
-newest releases. The archive of 0.4.0 stays, because that release does not know the rewrite header.
+newest releases, and of the last final one. The archive of 0.4.0 stays, because it does not know the rewrite header.
 """
 
 import pytest

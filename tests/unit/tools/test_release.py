@@ -19,7 +19,7 @@ FILES = {
     API_TEST: "RELEASED_CLUSTER_FORMAT = 1\ndef test_names(): pass\n",
     RECORDS / "public_api.py": "print('command exactlog')",
     RECORDS / "write_table.py": f"import shutil, sys\nshutil.copy('{VERSION_FILE}', sys.argv[1])",
-    RECORDS / "broker_0.1.0.tar.xz": "",
+    RECORDS / "broker_0.1.0rc1.tar.xz": "",
     RECORDS / f"broker_{__version__}.tar.xz": "",
 }
 
@@ -58,8 +58,20 @@ def test_every_kind_of_released_archive_has_a_writer_and_this_version_has_its_br
     assert (PROJECT / RECORDS / f"broker_{__version__}.tar.xz").exists()
 
 
+@pytest.mark.parametrize(
+    ("previous", "outdated"), [("1.0.0rc2", {"0.9.0", "1.0.0rc1"}), ("1.0.0", {"0.9.0", "0.10.0", "1.0.0rc1"})]
+)
+def test_brokers_of_the_previous_and_the_last_final_release_are_kept(tmp_path, previous, outdated):
+    for version in ("021ffc9e", "0.9.0", "0.10.0", "1.0.0rc1", previous):
+        (tmp_path / f"broker_{version}.tar.xz").touch()
+
+    found = release.outdated_brokers(tmp_path, previous=previous)
+
+    assert {path.name for path in found} == {f"broker_{version}.tar.xz" for version in outdated}
+
+
 @pytest.mark.slow
-def test_release_records_the_new_version_and_keeps_only_the_previous_broker(project):
+def test_release_records_the_new_version_and_deletes_an_outdated_broker(project):
     release.release(project, "99.0.0rc1")
 
     records, line = project / RECORDS, b'__version__ = "99.0.0rc1"\n'
