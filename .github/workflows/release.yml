@@ -10,9 +10,29 @@ permissions:
   contents: read
 
 jobs:
+  test:
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    strategy:
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14"]
+    steps:
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
+        with:
+          python-version: ${{ matrix.python }}
+      - uses: actions/setup-java@v6
+        with:
+          distribution: temurin
+          java-version: "17"
+      - run: make test PYTHON=python${{ matrix.python }}
+
   dist:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 20
+    env:
+      # Without this, the wheel's tag would require the runner's own version of macOS.
+      MACOSX_DEPLOYMENT_TARGET: "11.0"
     strategy:
       fail-fast: false
       matrix:
@@ -35,6 +55,8 @@ jobs:
         run: |
           python -m pip install --pre --no-index --no-deps --find-links dist exactlog
           python -c "import sys; from exactlog import compiled; sys.exit(compiled.broker_obstacle())"
+      - name: Check that each wheel serves a record
+        run: for wheel in dist/*.whl; do tools/check-wheel python "$wheel"; done
       # Every job builds these two files, and merged artifacts must not have a name in common.
       - name: Keep the pure wheel and the source archive of one job only
         if: matrix.os != 'ubuntu-latest' || matrix.python != '3.11'
@@ -63,7 +85,7 @@ jobs:
 
   release:
     if: github.event_name == 'push'
-    needs: [dist, site]
+    needs: [test, dist, site]
     runs-on: ubuntu-latest
     timeout-minutes: 10
     permissions:
