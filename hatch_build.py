@@ -1,10 +1,23 @@
-"""The build hook that adds the compiled modules to a wheel. Without them, the wheel is pure Python."""
+"""The build hooks, which write the package's description and add the compiled modules to a wheel."""
 
+import re
 import runpy
 from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+from hatchling.metadata.plugin.interface import MetadataHookInterface
+
+_RELATIVE_LINK = r"\[([^]]*)\]\((?!https?://)[^)]*\)"
+
+
+class DescriptionHook(MetadataHookInterface):
+    """Uses the README without its relative links and images, because a package index cannot resolve them."""
+
+    def update(self, metadata: dict[str, Any]) -> None:
+        text = Path(self.root, "README.md").read_text(encoding="utf-8")
+        text = re.sub(f"!?{_RELATIVE_LINK}", r"\1", text)  # a link leaves its text, and an image its description
+        metadata["readme"] = {"content-type": "text/markdown", "text": text}
 
 
 class CompileHook(BuildHookInterface[Any]):
