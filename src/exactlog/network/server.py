@@ -23,7 +23,10 @@ LISTEN_BACKLOG: Final = 1024  # connections that the kernel may queue during one
 _SWEEP_INTERVAL_MS_MAX: Final = 5_000
 
 _HINTS: Final = {
-    errno.EADDRINUSE: "stop the program that uses the port, or choose another port (0 picks a free one)",
+    errno.EADDRINUSE: (
+        "a broker that you started earlier may still be running; "
+        "stop it, or choose another port with --port or --http-port (0 picks a free one)"
+    ),
     errno.EACCES: "choose a port of 1024 or above, or 0 for a free one",
 }
 

@@ -494,7 +494,8 @@ async def test_port_in_use_raises_listen_error_and_is_free_after_stop():
                 await second.server.start("127.0.0.1", 0)
         with pytest.raises(ListenError, match=f"127.0.0.1:{port}: {os.strerror(errno.EADDRINUSE)}") as rejected:
             await served.another_server().start("127.0.0.1", port)
-        assert "another port" in rejected.value.hint
+        assert "a broker that you started earlier" in rejected.value.hint
+        assert "another port with --port" in rejected.value.hint
         await served.server.stop(drain_ms=0)
         successor = served.another_server()
         assert await successor.start("127.0.0.1", port) == ("127.0.0.1", port)
