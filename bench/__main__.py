@@ -13,7 +13,8 @@ from contextlib import closing, suppress
 from dataclasses import fields, replace
 from pathlib import Path
 
-from bench.catalog import HEADLINES, ROWS, SECTIONS, TARGETS
+from bench.catalog import ROWS, SECTIONS, TARGETS
+from bench.highlights import BARS, HEADLINES
 from bench.report import PAGE, publish, text_table
 from bench.results import Results, results_path
 from bench.rows import TRANSACTION_ROUND_FACTOR, Options
@@ -83,7 +84,7 @@ def _parser() -> argparse.ArgumentParser:
 
 def _publish(results: Results) -> None:
     try:
-        publish(PROJECT, SECTIONS, HEADLINES, results, targets=TARGETS)
+        publish(PROJECT, SECTIONS, HEADLINES, results, targets=TARGETS, bars=BARS)
     except ValueError as error:
         sys.exit(f"bench: nothing was published, because {error}.")
 

@@ -74,17 +74,6 @@ SECTIONS: Final = (
     Section("Spark", (*spark.ROWS, *spark_writes.ROWS)),  # last, because its JVM lives until this process ends
 )
 ROWS: Final = tuple(row for section in SECTIONS for row in section.rows)
-HEADLINES: Final = (
-    "startup",
-    "txn-many-2-default",
-    "txn-commit-p99",
-    "produce-default",
-    "consume",
-    "saves-embedded",
-    "spark-typed",
-    "spark-sink-rate",
-)
-"""The rows that the README repeats, if they have a published figure."""
 TARGETS: Final = {
     "txn-many-2-default": "10,000 transactions a second",
     "txn-commit-p99": "A commit P99 below 50 ms",

@@ -5,11 +5,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from html import escape
 
-TICKS = (0.1, 0.3, 1, 3, 10)
-RATIO_MIN, RATIO_MAX = 0.05, 20
-WIDTH, AXIS_LEFT, AXIS_RIGHT, TOP, ROW_HEIGHT = 960, 540, 900, 34, 36
-TITLE = "Rate as a multiple of the peer's. A black line is the range of the rounds."
-STYLE = "font: 13px sans-serif"
+TICKS = (0.25, 0.5, 1, 2, 4)
+RATIO_MIN, RATIO_MAX = 0.2, 5
+WIDTH, AXIS_LEFT, AXIS_RIGHT, TOP, ROW_HEIGHT = 360, 10, 350, 34, 62  # a phone shows this width without shrinking it
+TITLE = "exactlog's rate, divided by the peer's"
+STYLE = "font: 14px sans-serif"
 FASTER, SLOWER = "#2b7bba", "#d9822b"
 
 
@@ -32,20 +32,18 @@ def bar_chart(bars: Sequence[Bar], *, warning: str = "") -> str:
         '<rect width="100%" height="100%" fill="white"/>',
         f'<text x="10" y="20" font-weight="bold">{_text(warning or TITLE)}</text>',
     ]
-    for tick in TICKS:
-        lines += [
-            f'<path d="M{_x(tick)} {TOP}V{bottom}" stroke="{"#666" if tick == 1 else "#ddd"}"/>',
-            f'<text x="{_x(tick)}" y="{bottom + 16}" text-anchor="middle">{tick:g}x</text>',
-        ]
+    lines += [f'<text x="{_x(tick)}" y="{bottom + 14}" text-anchor="middle">{tick:g}x</text>' for tick in TICKS]
     for index, bar in enumerate(bars):
         y = TOP + ROW_HEIGHT * index
         colour = FASTER if bar.ratio >= 1 else SLOWER
+        grid = "".join(f"M{_x(tick)} {y + 36}v20" for tick in TICKS)
         lines += [
-            f'<text x="10" y="{y + 15}">{_text(bar.work)}</text>',
-            f'<text x="10" y="{y + 29}" font-size="11" fill="#666">{_text(bar.peer)}</text>',
-            f'<path d="M{_x(1)} {y + 18}H{_x(bar.ratio)}" stroke="{colour}" stroke-width="16"/>',
-            f'<path d="M{_x(bar.lowest)} {y + 18}H{_x(bar.highest)}" stroke="black" stroke-width="2"/>',
-            f'<text x="{WIDTH - 10}" y="{y + 22}" text-anchor="end">{bar.ratio:.2f}x</text>',
+            f'<text x="10" y="{y + 14}">{_text(bar.work)}</text>',
+            f'<text x="{WIDTH - 10}" y="{y + 14}" text-anchor="end" font-weight="bold">{bar.ratio:.2f}x</text>',
+            f'<text x="10" y="{y + 30}" font-size="13" fill="#555">Peer: {_text(bar.peer)}</text>',
+            f'<path d="{grid}" stroke="#bbb"/>',
+            f'<path d="M{_x(1)} {y + 46}H{_x(bar.ratio)}" stroke="{colour}" stroke-width="14"/>',
+            f'<path d="M{_x(bar.lowest)} {y + 46}H{_x(bar.highest)}" stroke="black" stroke-width="2"/>',
         ]
     return "\n".join([*lines, "</svg>\n"])
 

@@ -28,6 +28,13 @@ alternate. Do not compare the figures of unrelated rows or of different runs, be
 [The method](README.md) describes the work, and [Internals](../docs/internals.md) explains the weak ratios."""
 
 
+class Caption(NamedTuple):
+    """A row's work and peer in plain words."""
+
+    work: str
+    peer_name: str
+
+
 class Line(NamedTuple):
     """The cells of one row."""
 
@@ -87,10 +94,11 @@ def text_table(rows: Sequence[Row], results: Results) -> str:
 def publish(
     project: Path,
     sections: Sequence[Section],
-    headlines: Sequence[str],
+    headlines: Mapping[str, Caption],
     results: Results,
     *,
     targets: Mapping[str, str] | None = None,
+    bars: Mapping[str, Caption] | None = None,
 ) -> None:
     """Write the default rows' results into a checkout, beside the published figures of the rows that did not run.
 
@@ -107,8 +115,9 @@ def publish(
     shown = [name for name in headlines if name in entries]
     if len({runs[name] for name in shown}) > 1:
         raise ValueError(f"the README's rows must come from one run. Measure them with `--only {' '.join(headlines)}`")
-    table: list[Sequence[str]] = [HEADING[1:7], *(lines[name][1:7] for name in shown)]
-    blocks = [*warning, _markdown(table, text_columns=3), *_remarks(entries[name] for name in shown)]
+    table: list[Sequence[str]] = [("Work", "Compared with", "exactlog", "The other", "Ratio")]
+    table += [_headline(headlines[name], lines[name]) for name in shown]
+    blocks = [*warning, _markdown(table, text_columns=2), *_remarks(entries[name] for name in shown)]
     pages = {project / "README.md": _with_headlines(project / "README.md", blocks)}
     if targets:
         measured = [(target, lines[name]) for name, target in targets.items() if name in lines]
@@ -128,9 +137,15 @@ def publish(
             blocks += [f"## {title}", _markdown(table, text_columns=4), *_remarks(entries[name] for name in shown)]
     (project / PAGE).write_text("\n\n".join(blocks) + "\n", encoding="utf-8")
 
-    rates = [(row, entries[row.name].summary) for row in rows if row.is_rate and row.name in entries]
-    bars = [Bar(row.work, row.peer_name, each.ratio, *each.spread) for row, each in rates if each.ratio is not None]
-    (project / CHART).write_text(bar_chart(bars, warning=" ".join(warning).strip("*")), encoding="utf-8")
+    rates = [(caption, entries[name].summary) for name, caption in (bars or {}).items() if name in entries]
+    drawn = [Bar(*caption, each.ratio, *each.spread) for caption, each in rates if each.ratio is not None]
+    (project / CHART).write_text(bar_chart(drawn, warning=" ".join(warning).strip("*")), encoding="utf-8")
+
+
+def _headline(caption: Caption, cells: Line) -> tuple[str, ...]:
+    unit = "a second" if cells.unit.endswith("/s") else cells.unit
+    peer = f"{cells.peer} {unit}" if cells.peer else ""
+    return (*caption, f"{cells.ours} {unit}", peer, cells.ratio)
 
 
 def _with_headlines(page: Path, blocks: Sequence[str]) -> str:

@@ -5,7 +5,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from bench.report import BEGIN, CHART, END, PAGE, SMOKE_RUN, TARGETS_PAGE, line, publish
+from bench.report import BEGIN, CHART, END, PAGE, SMOKE_RUN, TARGETS_PAGE, Caption, line, publish
 from bench.results import Result, Results, Series, results_path
 from bench.rows import Options, Row, Section
 from tests.peers import PROJECT
@@ -15,6 +15,10 @@ MEASURED = Result(Series([100, 9_000, 600], [3, 1, 2]), Series([200, 300, 50], [
 
 def row(name, **more):
     return Row(name, f"<{name}>", "txn/s", print, print, "Kafka", **more)
+
+
+def captions(*names):
+    return {name: Caption(f"Plain <{name}>", "a peer") for name in names}
 
 
 @pytest.fixture
@@ -42,7 +46,9 @@ def test_pages_have_the_default_rows_and_name_those_without_figures(project):
     sections.append(Section("Other", [row("optional", is_default=False)]))
     known = {"a": MEASURED, "b": MEASURED, "optional": MEASURED, "fails": Result(error="broken")}
 
-    publish(project, sections, ["b", "fails"], Results("commit 1234", "2 cores", "2026-01-02", False, known))
+    results = Results("commit 1234", "2 cores", "2026-01-02", False, known)
+
+    publish(project, sections, captions("b", "fails"), results, bars=captions("a", "fails"))
 
     page, readme = (project / PAGE).read_text(), (project / "README.md").read_text()
     assert [each.split(" | ")[0] for each in page.splitlines() if each.startswith(("##", "| `"))] == [
@@ -53,31 +59,32 @@ def test_pages_have_the_default_rows_and_name_those_without_figures(project):
     for fact in ("commit 1234", "2 cores", "timed for 2 s", "**Failed:** `fails`.", "**Not run:** `skipped`."):
         assert fact in page
     assert readme.startswith(f"before\n\n{BEGIN}\n\n| Work |")
-    assert readme.endswith(f"--: |\n| <b> | Kafka | txn/s | 600 | 200 | 3.00x |\n\n{END}\n\nafter\n")
-    assert {"<a>", "<b>", "3.00x"} <= set(ET.fromstring((project / CHART).read_text()).itertext())
+    assert readme.endswith(f"--: |\n| Plain <b> | a peer | 600 a second | 200 a second | 3.00x |\n\n{END}\n\nafter\n")
+    texts = list(ET.fromstring((project / CHART).read_text()).itertext())
+    assert [text for text in texts if "<" in text or text == "3.00x"] == ["Plain <a>", "3.00x"]
 
 
 def test_remeasured_row_is_published_beside_an_earlier_one_and_each_names_its_run(project):
     sections = [Section("Broker", [row("a"), row("b")])]
     unlevel = Result(Series([1]), Series([4]), remarks=("Not level.",))
-    publish(project, sections, [], Results("commit 1", "2 cores", "2026-01-02", False, {"a": unlevel, "b": unlevel}))
+    publish(project, sections, {}, Results("commit 1", "2 cores", "2026-01-02", False, {"a": unlevel, "b": unlevel}))
 
-    publish(project, sections, ["b"], Results("commit 2", "4 cores", "2026-01-03", False, {"a": MEASURED}))
+    publish(project, sections, captions("b"), Results("commit 2", "4 cores", "2026-01-03", False, {"a": MEASURED}))
 
     page, readme = (project / PAGE).read_text(), (project / "README.md").read_text()
     assert "**Run 1:** on 2026-01-02, commit 1. 2 cores." in page
     assert "**Run 2:** on 2026-01-03, commit 2. 4 cores." in page
     assert "| 3 | 2 |\n| `b` | <b> | Kafka | txn/s | 1.00 | 4.00 | 0.25x |  |  | 1 | 1 |\n\nNot level." in page
-    assert "| <b> | Kafka | txn/s | 1.00 | 4.00 | 0.25x |\n\nNot level." in readme
+    assert "| Plain <b> | a peer | 1.00 a second | 4.00 a second | 0.25x |\n\nNot level." in readme
 
 
 def test_headlines_of_two_runs_are_rejected_and_nothing_is_written(project):
     sections = [Section("Broker", [row("a"), row("b")])]
-    publish(project, sections, ["a", "b"], Results("commit 1", "", "", False, {"a": MEASURED, "b": MEASURED}))
+    publish(project, sections, captions("a", "b"), Results("commit 1", "", "", False, {"a": MEASURED, "b": MEASURED}))
     before = {path: path.read_bytes() for path in project.rglob("*.*")}
 
     with pytest.raises(ValueError, match="--only a b"):
-        publish(project, sections, ["a", "b"], Results("commit 2", "", "", False, {"a": MEASURED}))
+        publish(project, sections, captions("a", "b"), Results("commit 2", "", "", False, {"a": MEASURED}))
 
     assert {path: path.read_bytes() for path in project.rglob("*.*")} == before
 
@@ -86,7 +93,7 @@ def test_targets_are_published_beside_their_figures(project):
     (project / TARGETS_PAGE).write_text(f"{BEGIN}{END}")
     results = Results("", "", "", False, {"a": MEASURED})
 
-    publish(project, [Section("Broker", [row("a")])], [], results, targets={"a": "1,000 a second"})
+    publish(project, [Section("Broker", [row("a")])], {}, results, targets={"a": "1,000 a second"})
 
     assert "| 1,000 a second | <a> | 600 txn/s |" in (project / TARGETS_PAGE).read_text()
 
@@ -95,15 +102,17 @@ def test_targets_are_published_beside_their_figures(project):
     ("later", "results"), [(replace(row("a"), work="Other work"), {}), (row("a"), {"a": Result(error="broken")})]
 )
 def test_figure_is_withdrawn_when_its_row_changes_or_fails(project, later, results):
-    publish(project, [Section("Broker", [row("a")])], ["a"], Results("", "", "", False, {"a": MEASURED}))
+    publish(project, [Section("Broker", [row("a")])], captions("a"), Results("", "", "", False, {"a": MEASURED}))
 
-    publish(project, [Section("Broker", [later])], ["a"], Results("", "", "", False, results))
+    publish(
+        project, [Section("Broker", [later])], captions("a"), Results("", "", "", False, results), bars=captions("a")
+    )
 
     assert not any("3.00x" in (project / name).read_text() for name in (PAGE, CHART, "README.md"))
 
 
 def test_smoke_run_is_marked_on_every_page(project):
-    publish(project, [Section("Broker", [row("a")])], ["a"], Results("", "", "", True, {"a": MEASURED}))
+    publish(project, [Section("Broker", [row("a")])], captions("a"), Results("", "", "", True, {"a": MEASURED}))
 
     assert all(SMOKE_RUN.strip("*") in (project / name).read_text() for name in (PAGE, CHART, "README.md"))
 
@@ -112,7 +121,7 @@ def test_readme_without_markers_is_rejected_and_left_unchanged(project):
     (project / "README.md").write_text("# Nothing\n")
 
     with pytest.raises(ValueError, match=r"README\.md"):
-        publish(project, [], [], Results("", "", "", False))
+        publish(project, [], {}, Results("", "", "", False))
 
     assert (project / "README.md").read_text() == "# Nothing\n"
 

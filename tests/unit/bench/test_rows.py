@@ -20,10 +20,12 @@ def test_p99_of_many_samples_is_near_the_largest():
 
 @pytest.mark.slow
 def test_every_row_can_be_selected_alone_and_every_headline_is_published():
-    from bench.catalog import HEADLINES, ROWS, TARGETS
+    from bench.catalog import ROWS, TARGETS
+    from bench.highlights import BARS, HEADLINES
 
     assert [row.name for row in ROWS if select(ROWS, [row.name]) != [row]] == []
     assert {*HEADLINES, *TARGETS} <= {row.name for row in ROWS if row.is_default}
+    assert set(BARS) <= {row.name for row in ROWS if row.is_default and row.is_rate}
 
 
 @pytest.mark.slow

@@ -1,0 +1,36 @@
+"""The few rows that the README and the chart show, named for a reader who does not know the benchmarks.
+
+Neither list has a row whose ratio mostly measures a client's retry backoff, such as `txn-one-*` or `txn-workers-*`.
+"""
+
+from typing import Final
+
+from bench.report import Caption
+
+_KAFKA: Final = "Kafka, which does not sync"
+_SYNCED_KAFKA: Final = "Kafka, set to sync"
+_CONNECTOR: Final = "Spark's Kafka connector"
+
+HEADLINES: Final = {
+    "txn-interpreted": Caption("Transactions of 200 clients, **plain installation**", _KAFKA),
+    "txn-many-2-default": Caption("The same transactions, **compiled**", _KAFKA),
+    "txn-fake-synced": Caption("The same transactions, compiled", "kfake, a test broker in Go, set to sync"),
+    "txn-commit-p99": Caption("Time within which 99% of those commits finish, compiled", _KAFKA),
+    "produce-default": Caption("Writes of 1 KiB records by one client, compiled", _KAFKA),
+    "spark-typed": Caption("Reads of JSON into columns in Spark, compiled", _CONNECTOR),
+}
+"""The rows that the README repeats, if they have a published figure."""
+
+BARS: Final = {
+    "txn-interpreted": Caption("Transactions, plain installation", _KAFKA),
+    "txn-many-2-default": Caption("Transactions, compiled", _KAFKA),
+    "produce-default": Caption("Writes of 1 KiB records", _KAFKA),
+    "produce-synced": Caption("Writes of 1 KiB records", _SYNCED_KAFKA),
+    "consume": Caption("Reads of 1 KiB records", "Kafka"),
+    "processor": Caption("Billing with Processor", "a hand-written loop"),
+    "commands-concurrent-cached": Caption("Updates of 48 entities at once", "eventsourcing on PostgreSQL"),
+    "saves-embedded": Caption("Single saves of eventsourcing", "eventsourcing on SQLite"),
+    "spark-typed": Caption("Reads of JSON in Spark", _CONNECTOR),
+    "spark-sink-rate": Caption("Exactly-once writes in Spark", f"{_CONNECTOR}, at least once"),
+}
+"""The rates in the chart. A caption must fit the width of a phone."""
