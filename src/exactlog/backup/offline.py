@@ -20,6 +20,7 @@ from exactlog.backup.cut import (
 from exactlog.backup.location import Location, open_store
 from exactlog.backup.reader import CutSummary
 from exactlog.backup.writer import BackupWriter
+from exactlog.client.arguments import check_number
 from exactlog.core.backup.backup_format import StoredTopic
 from exactlog.core.deltalog.log_path import print_partition_directory_name
 from exactlog.core.log.producer_state import KnownProducers
@@ -54,7 +55,7 @@ def create_backup(
 
     Args:
         take_over: continue a backup of this cluster that another directory wrote, as after a restore.
-        retention_ms: prune the cuts that were superseded longer ago than this. None keeps all.
+        retention_ms: prune the cuts that were superseded longer ago than this. None and -1 keep all.
         progress: receives the number of uploaded bytes and the total.
 
     Raises:
@@ -64,6 +65,8 @@ def create_backup(
         BackupUrlError, BackupConflictError, BackupUnavailableError: the location cannot be used.
     """
     check_flags(take_over=take_over)
+    if retention_ms is not None:
+        check_number("retention_ms", retention_ms, lowest=-1)
     root = user_path(data_dir)
     store = open_store(location, data_dir=root)
     if not (root / CATALOG_NAME).is_file():
@@ -87,7 +90,7 @@ def create_backup(
             ) from error
         if take_over:  # The broker then notices if this backup disappears before its own first cut.
             writer.save_complete_ms(cut.time_ms)
-        if retention_ms is not None:
+        if retention_ms is not None and retention_ms >= 0:
             writer.prune(before_ms=cut.time_ms - retention_ms, now_ms=cut.time_ms)
     return CutSummary.of(manifest)
 

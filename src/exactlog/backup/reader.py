@@ -13,6 +13,7 @@ from msgspec import Struct
 from exactlog.backup.location import Location, open_store
 from exactlog.backup.object_store import PAGE, ObjectStore
 from exactlog.backup.parallel import in_parallel
+from exactlog.client.arguments import check_integer
 from exactlog.client.host_process import unfrozen_time_ms
 from exactlog.core.backup.backup_format import (
     CUTS,
@@ -312,6 +313,8 @@ def list_cuts(location: Location, *, limit: int | None = None) -> list[CutSummar
         NotFoundError: the location holds no backup.
         DamageError: a manifest is corrupt.
     """
+    if limit is not None:
+        check_integer("limit", limit)
     reader = BackupReader(open_store(location))
     newest_first = islice(reader.manifests(reader.require_span()[::-1]), limit)
     return [CutSummary.of(manifest) for manifest in newest_first][::-1]

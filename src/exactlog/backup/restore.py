@@ -23,6 +23,7 @@ from exactlog.backup.new_history import begin_new_history
 from exactlog.backup.offline import create_backup
 from exactlog.backup.parallel import in_parallel
 from exactlog.backup.reader import BackupReader, CutSummary
+from exactlog.client.arguments import check_time_ms
 from exactlog.core.backup.backup_format import CommitRun, Extent, Manifest
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, print_commit_name
@@ -65,6 +66,7 @@ def restore_backup(
         BackupUrlError, BackupUnavailableError: the location cannot be read.
         OSError: the directory cannot be written.
     """
+    check_time_ms("time_ms", time_ms)
     check_flags(take_over=take_over)
     if time_ms is not None and cut is not None:
         raise ValueError("pass time_ms or cut, but not both")

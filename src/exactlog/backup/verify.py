@@ -15,6 +15,7 @@ from exactlog.backup.parallel import in_parallel
 from exactlog.backup.reader import BackupReader, CutPrunedError, CutSummary
 from exactlog.backup.restore import restore_cut
 from exactlog.backup.work_directory import work_directory
+from exactlog.client.arguments import check_time_ms
 from exactlog.core.backup.backup_format import CUTS, LABEL, LABEL_NAME, Manifest, print_cut_name
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.flags import check_flags
@@ -58,6 +59,7 @@ def verify_backup(
     Raises:
         DamageError: the backup is damaged. The other errors are those of `restore_backup`.
     """
+    check_time_ms("time_ms", time_ms)
     check_flags(newest=newest)
     if sum((time_ms is not None, cut is not None, bool(newest))) > 1:
         raise ValueError("pass only one of time_ms, cut and newest")

@@ -1,4 +1,4 @@
-"""Validation of write arguments. It runs before anything is sent, so a bad call writes nothing."""
+"""Validation of the client's arguments. It runs before anything is sent, so a bad call writes nothing."""
 
 from collections.abc import Collection, Mapping
 from functools import partial
@@ -8,7 +8,7 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.config.definition import format_config_value
 from exactlog.core.model.arguments import ArgumentChecks
 from exactlog.core.model.errors import EncodeError
-from exactlog.core.model.ids import NO_TIMESTAMP
+from exactlog.core.model.ids import NO_TIMESTAMP, TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 
 Value = TypeVar("Value")
@@ -26,6 +26,12 @@ class OutOfRangeError(EncodeError, ValueError):
 _CHECKS: Final = ArgumentChecks(TypeError, OutOfRangeError)
 check_integer: Final = _CHECKS.integer
 check_text: Final = partial(_CHECKS.text, bytes_max=_STRING_BYTES_MAX)
+check_number: Final = _CHECKS.number
+check_time_ms: Final = _CHECKS.time_ms
+check_collection: Final = _CHECKS.collection
+check_names: Final = _CHECKS.names
+check_ordered_items: Final = _CHECKS.ordered_items
+check_pairs: Final = _CHECKS.pairs
 
 
 def check_write(topic: object, partition: object, records: object, compression: object) -> None:
@@ -35,7 +41,8 @@ def check_write(topic: object, partition: object, records: object, compression: 
         check_integer("partition", partition, lowest=-INT32_MAX, highest=INT32_MAX)
     if not isinstance(compression, Compression):
         raise TypeError(f"compression must be a Compression, not {type(compression).__name__}")
-    if isinstance(records, str | bytes | bytearray | Mapping) or not isinstance(records, Collection):
+    check_collection("records", records)
+    if isinstance(records, Mapping) or not isinstance(records, Collection):
         raise TypeError(f"records must be a list of NewRecord, not {type(records).__name__}")
     for index, record in enumerate(records):
         _check_record(index, record)
@@ -67,6 +74,13 @@ def check_offsets(offsets: object) -> None:
         check_text(f"the topic of {key!r}", getattr(key, "topic", None))
         check_integer(f"the partition of {key!r}", key.partition, lowest=-INT32_MAX, highest=INT32_MAX)
         check_integer(f"the offset of {key}", offset, lowest=-INT64_MAX, highest=INT64_MAX)
+
+
+def check_partitions(name: str, partitions: object) -> None:
+    """Raise `TypeError` unless this is a collection. One `TopicPartition` is a tuple too, of a name and a number."""
+    if isinstance(partitions, TopicPartition):
+        raise TypeError(f"{name} must be a list, not one TopicPartition; pass [partition]")
+    check_collection(name, partitions)
 
 
 def _check_record(index: int, record: object) -> None:

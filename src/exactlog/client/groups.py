@@ -5,6 +5,7 @@ from typing import Final
 
 import msgspec
 
+from exactlog.client.doubtful_arguments import check_limits
 from exactlog.core.model.ids import LeaderEpoch, Offset, TopicPartition
 
 EMPTY: Final = "Empty"
@@ -111,3 +112,6 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     heartbeat_interval_ms: int = 3_000
     commit_interval_ms: int = 5_000
     metadata_interval_ms: int = 300_000
+
+    def __post_init__(self) -> None:
+        check_limits(self)

@@ -22,6 +22,7 @@ from uuid import UUID
 import msgspec
 
 from exactlog.client.direct_appends import DirectWriter
+from exactlog.client.doubtful_arguments import check_limits
 from exactlog.client.groups import (
     CommittedOffset,
     GroupDescription,
@@ -153,6 +154,7 @@ class ClientSettings(msgspec.Struct, frozen=True, kw_only=True):
     properties: Mapping[str, str] = ClientProperties()
 
     def __post_init__(self) -> None:
+        check_limits(self, optional=["first_connection_ms"])
         msgspec.structs.force_setattr(self, "properties", ClientProperties(self.properties))
 
 
@@ -541,7 +543,7 @@ class Consumer(Protocol):
         """Like `consume`, but yield the records in lists of whole batches, which is faster. No list is empty."""
 
     def consume_at(self, topic_partition: TopicPartition, offsets: Sequence[int]) -> AsyncIterator[ConsumedRecord]:
-        """Yield the records at these ascending offsets, with small fetches that skip the records between them.
+        """Yield the records at these offsets in log order, with small fetches that skip the records between them.
 
         The read is uncommitted. Raises the errors of `consume`.
         """

@@ -9,6 +9,7 @@ from time import sleep
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
+from exactlog.client.arguments import check_collection, check_number
 from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.aiokafka_client import AiokafkaClient
@@ -108,7 +109,7 @@ class _Block:
     def __init__(
         self, client: TransactionalClient, *, timeout_ms: int, retries: int, records: Records | None = None
     ) -> None:
-        if timeout_ms <= 0 or retries < 0:
+        if check_number("timeout_ms", timeout_ms) <= 0 or check_number("retries", retries) < 0:
             raise ConfigError(
                 f"timeout_ms must be above 0 and retries at least 0, not timeout_ms={timeout_ms}, retries={retries}"
             )
@@ -267,6 +268,7 @@ def _check_records(records: object, *, has_consumer: bool, retries: int) -> None
     # The block would exhaust an iterator, and then commit records that its body never saw.
     if not isinstance(records, Collection):
         raise TypeError(f"records must be a list of consumed records, not a {type(records).__name__}")
+    check_collection("records", records)
     if not has_consumer:
         raise ConfigError("records= needs the consumer that read them", hint="pass it after the producer")
     if retries:

@@ -2,7 +2,6 @@
 
 import socket
 from enum import Enum
-from numbers import Real
 from typing import Final
 
 from msgspec import Struct
@@ -11,6 +10,7 @@ from exactlog import __version__
 from exactlog.core.journal.action_index import ACTIONS_MAX
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.new_actions import Writer
+from exactlog.core.journal.validation import check_number
 
 
 class ReadBarrier(Enum):
@@ -77,8 +77,8 @@ class JournalSettings(Struct, frozen=True, kw_only=True):
             value, lowest = getattr(self, name), int(name == "append_attempts_max")
             if name == "abandoned_after_ms" and value is None:
                 continue
-            if name.endswith(("_ms", "_max")) and not (isinstance(value, Real) and float(value) >= lowest):
-                raise JournalInputError(f"{name} must be a number of at least {lowest}, not {value!r}")
+            if name.endswith(("_ms", "_max")):
+                check_number(name, value, lowest=lowest)
 
 
 THIS_WRITER: Final = Writer(origin=socket.gethostname(), version=__version__)

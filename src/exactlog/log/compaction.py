@@ -23,7 +23,7 @@ from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import LeaderEpoch, TopicPartition
 from exactlog.core.model.limits import COMPACTION_KEYS_MAX, OPEN_FILES_MAX
 from exactlog.core.model.topic_name import is_internal
-from exactlog.log.errors import InvalidArgumentError
+from exactlog.log.errors import CHECKS, InvalidArgumentError
 from exactlog.log.partition_hold import DirectoryHolder, PartitionHold, holder_of
 from exactlog.log.table_location import DEFAULTS, TableIdentity, identify_table, read_catalog, to_path
 from exactlog.log.table_writer import Ownership, TableWriter
@@ -362,7 +362,8 @@ def _check_named_topics(identities: Collection[TableIdentity], topics: Collectio
 
 
 def _check_topics(topics: object) -> None:
-    if isinstance(topics, str) or not isinstance(topics, Collection) or not all(isinstance(t, str) for t in topics):
+    CHECKS.collection("topics", topics)
+    if not isinstance(topics, Collection) or not all(isinstance(t, str) for t in topics):
         raise InvalidArgumentError(f"topics must be a list of topic names, not {topics!r}")
 
 

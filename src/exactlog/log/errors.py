@@ -1,5 +1,6 @@
 """The errors of the table API. Conflicts and other outcomes of an append are returned, not raised."""
 
+from exactlog.core.model.arguments import ArgumentChecks
 from exactlog.core.model.errors import ExactlogError
 
 
@@ -34,3 +35,6 @@ class TransactionEndedError(ExactlogError):
     """A transaction was used after it was committed or aborted."""
 
     code = "transaction-ended"
+
+
+CHECKS = ArgumentChecks(InvalidArgumentError, InvalidArgumentError)

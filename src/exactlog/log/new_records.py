@@ -1,8 +1,10 @@
 """Validates and copies the records that a caller appends."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import TypeAlias
 
+from exactlog.client.arguments import check_pairs
+from exactlog.client.doubtful_arguments import warn_of_lost_order
 from exactlog.core.codec.compression import Compression
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.log.record_rules import record_rules
@@ -12,7 +14,7 @@ from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.batch_validation import validate_produced
 from exactlog.core.record.record_validation import InvalidRecords, RecordRules
-from exactlog.log.errors import InvalidArgumentError
+from exactlog.log.errors import CHECKS, InvalidArgumentError
 
 Content: TypeAlias = bytes | bytearray | memoryview | str
 """A key, value or header value. A `str` is encoded as UTF-8."""
@@ -31,11 +33,8 @@ def copy_records(records: Iterable[RecordLike]) -> tuple[NewRecord, ...]:
     Raises:
         InvalidArgumentError: `records` is not an iterable of records.
     """
-    if isinstance(records, bytes | bytearray | memoryview | str | Mapping | NewRecord) or not _is_iterable(records):
-        raise InvalidArgumentError(
-            f"records must be a list of records, not {type(records).__name__}",
-            hint="put a single record into a list",
-        )
+    CHECKS.items("records", records)
+    warn_of_lost_order("records", records)
     return tuple(_copy_record(record, index) for index, record in enumerate(records))
 
 
@@ -100,7 +99,7 @@ def _copy_record(record: RecordLike, index: int) -> NewRecord:
     try:
         match record:
             case NewRecord():
-                headers = tuple(map(_copy_header, record.headers))
+                headers = tuple((name, _copy_nullable(value)) for name, value in check_pairs("headers", record.headers))
                 timestamp_ms = _check_timestamp(record.timestamp_ms)
                 return NewRecord(_copy_nullable(record.value), _copy_nullable(record.key), headers, timestamp_ms)
             case bytes() | bytearray() | memoryview() | str():
@@ -125,21 +124,6 @@ def _copy(content: object) -> bytes:
     if isinstance(content, bytes | bytearray | memoryview):
         return bytes(content)
     raise TypeError(f"expected bytes or str, not {type(content).__name__}")
-
-
-def _is_iterable(records: object) -> bool:
-    return isinstance(records, Iterable) or hasattr(records, "__getitem__")
-
-
-def _copy_header(header: object) -> tuple[str, bytes | None]:
-    # Unpacking alone would split a two-letter key of a dict into a name and a value.
-    if not isinstance(header, tuple | list) or len(header) != 2:
-        raise TypeError("headers must be a list of (name, value) pairs")
-    name, value = header
-    if not isinstance(name, str):
-        raise TypeError(f"a header name must be a str, not {type(name).__name__}")
-    name.encode()
-    return name, _copy_nullable(value)
 
 
 def _check_timestamp(timestamp_ms: object) -> TimestampMs:

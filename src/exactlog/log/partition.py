@@ -11,6 +11,7 @@ from types import TracebackType
 from typing import Final, Literal, Self, TypedDict, Unpack
 from weakref import WeakSet
 
+from exactlog.client.doubtful_arguments import warn_of_missing_zones
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import AppendConditions, Committed, Unavailable
 from exactlog.core.deltalog.origin_alias import with_shown_origins
@@ -410,6 +411,7 @@ def _parse_time(given: int | str | datetime | None) -> int | None:
 
     if isinstance(given, datetime) and given.tzinfo is None:  # Python means local time, but its text would mean UTC.
         raise InvalidArgumentError(f"as_of_timestamp {given} has no time zone", hint="pass a datetime with a tzinfo")
+    warn_of_missing_zones(as_of_timestamp=given)
     return time_in_ms(str(given), reject, now_ms=time.time_ns() // 10**6)
 
 

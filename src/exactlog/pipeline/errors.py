@@ -13,6 +13,7 @@ from typing import Any, Final, Self
 
 from msgspec import Struct
 
+from exactlog.core.model.arguments import ArgumentChecks
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import HINT_NOTE, ExactlogError, KafkaError
 from exactlog.secret_text import without_secrets
@@ -328,3 +329,6 @@ def _is_session_dead() -> bool:
 def _shortened(message: str) -> str:
     message = without_secrets(message)
     return message if len(message) <= _MESSAGE_LENGTH_MAX else f"{message[:_MESSAGE_LENGTH_MAX]}…"
+
+
+CHECKS: Final = ArgumentChecks(InvalidOptionError, InvalidOptionError)

@@ -13,7 +13,7 @@ from exactlog.broker.faults.response_faults import EXEMPT_CLIENT_ID
 from exactlog.broker.handling.topic_creation import check_is_not_internal, config_of_new_topic, create_topic
 from exactlog.broker.services import BrokerServices
 from exactlog.client.adapters import connect
-from exactlog.client.arguments import check_new_topic
+from exactlog.client.arguments import check_names, check_new_topic, check_number, check_pairs
 from exactlog.client.host_process import blocked_loop_advice
 from exactlog.client.ports import ACKS_LEADER, Client, ClientSettings
 from exactlog.core.config.broker_configs import BrokerConfig
@@ -310,7 +310,7 @@ class Broker:
         The value, the key and the headers' values may be bytes, text, None, or anything else, which is written as JSON.
         A UUID is written as text. Without `partition`, the key selects it as in Kafka's Java client.
         """
-        pairs = headers.items() if isinstance(headers, Mapping) else headers
+        pairs = check_pairs("headers", headers.items() if isinstance(headers, Mapping) else headers)
         encoded_headers = tuple((name, to_bytes(content)) for name, content in pairs)
         record = NewRecord(to_bytes(value), to_bytes(key), encoded_headers, self.clock.now_ms())
 
@@ -332,6 +332,7 @@ class Broker:
         Raises:
             TimeoutError: there are fewer after `timeout_s`. The message shows them.
         """
+        check_number("timeout_s", timeout_s)
 
         async def read() -> list[TopicRecord]:
             async with self._connect() as client:
@@ -348,7 +349,8 @@ class Broker:
         Raises:
             TimeoutError: that did not happen within `timeout_s`. The message says what remains.
         """
-        names = [topics] if isinstance(topics, str) else list(topics)
+        check_number("timeout_s", timeout_s)
+        names = list(check_names("topics", topics))
 
         async def wait() -> None:
             services = self._running_node().services
@@ -366,6 +368,7 @@ class Broker:
         Raises:
             TimeoutError: that did not happen within `timeout_s`.
         """
+        check_number("timeout_s", timeout_s)
 
         async def wait() -> None:
             services = self._running_node().services

@@ -5,6 +5,7 @@ import threading
 import time
 from collections.abc import Callable
 
+from exactlog.client.arguments import check_number
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.ids import TimestampMs
 from exactlog.node.clock import SystemClock
@@ -49,7 +50,7 @@ class MovableClock:
         Raises:
             ValueError: the duration is negative.
         """
-        if duration_ms < 0:
+        if check_number("duration_ms", duration_ms) < 0:
             raise ValueError(f"the clock can only move forward, not by {duration_ms} ms")
         self._look()
         with self._moving:

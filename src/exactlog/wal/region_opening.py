@@ -9,7 +9,7 @@ from typing import Final, TypeAlias, cast
 
 from msgspec import Struct
 
-from exactlog.client.arguments import INT64_MAX, check_integer
+from exactlog.client.arguments import INT64_MAX, check_collection, check_integer
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.errors import DecodeError, NotFoundError, OffsetOutOfRangeError, UnavailableError
 from exactlog.core.record.record_format import Record
@@ -414,6 +414,5 @@ def _sequences(flushed: Mapping[int, int]) -> dict[int, int]:
 
 def skip_set(offsets: Collection[int]) -> frozenset[int]:
     """Validate the offsets to skip, and return them as a set."""
-    if isinstance(cast("object", offsets), int | str | bytes):
-        raise TypeError(f"skip_offsets must be a list, not {type(offsets).__name__}; pass [offset] for one offset")
+    check_collection("skip_offsets", offsets)
     return frozenset(check_integer("skip_offsets", offset, lowest=0, highest=INT64_MAX) for offset in offsets)

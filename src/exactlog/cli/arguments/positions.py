@@ -6,6 +6,7 @@ from typing import Final
 from msgspec import Struct
 
 from exactlog.cli.errors import InvalidUsageError
+from exactlog.client.doubtful_arguments import warn_of_missing_zones
 from exactlog.core.model.ids import DeltaVersion, Offset, TimestampMs
 from exactlog.core.text.quantities import time_in_ms, whole_number
 
@@ -87,6 +88,7 @@ def parse_as_of(text: str) -> AsOfVersion | AsOfTime:
 
 def parse_time(text: str, *, now_ms: TimestampMs) -> TimestampMs:
     """Parse a time, which may be relative and may start with `@`. Raises `InvalidUsageError`."""
+    warn_of_missing_zones(time=text)
     return time_in_ms(text, lambda reason: InvalidUsageError(f"{text!r} {reason}", hint=_TIME_HINT), now_ms=now_ms)
 
 

@@ -94,7 +94,7 @@ def now(settings: Settings, /) -> None:
 @click.pass_obj
 def create(settings: Settings, /, *, url: str, data_dir: Path, retention: str | None, take_over: bool) -> None:
     """Back up a stopped broker. Only what the backup lacks is uploaded."""
-    retention_ms = None if retention is None else parse_duration_ms(retention)
+    retention_ms = None if retention is None or retention == "-1" else parse_duration_ms(retention)
     with _progress(settings, "bytes") as progress:
         stored = create_backup(url, data_dir, take_over=take_over, retention_ms=retention_ms, progress=progress)
     write_object(_row(stored), output=settings.output_of_list())

@@ -8,6 +8,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from exactlog.client.arguments import check_new_topic, check_offsets, either
+from exactlog.client.doubtful_arguments import warn_of_other_unit
 from exactlog.client.ports import (
     BrokerAddress,
     ClientSettings,
@@ -346,6 +347,7 @@ class WireAdmin:
         isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
     ) -> dict[TopicPartition, ListedOffset]:
         """See `Admin`."""
+        warn_of_other_unit("timestamps", timestamps.values())
         found: dict[TopicPartition, ListedOffset] = {}
 
         async def query(connection: BrokerConnection, topic_partitions: Sequence[TopicPartition]) -> list[KafkaError]:

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 from uuid import UUID
 
+from exactlog.client.arguments import check_collection
 from exactlog.client.ports import (
     EARLIEST,
     ClientSettings,
@@ -125,6 +126,8 @@ class WireConsumer:
         self, topic_partition: TopicPartition, offsets: Sequence[int]
     ) -> AsyncIterator[ConsumedRecord]:
         """See `Consumer`."""
+        check_collection("offsets", offsets)
+        offsets = sorted(offsets)  # The searches below would skip an offset that is out of order.
         reading = FetchLoop(
             self._cluster,
             self._admin,

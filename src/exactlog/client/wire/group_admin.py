@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import Final, TypeVar
 
-from exactlog.client.arguments import check_offsets, check_text
+from exactlog.client.arguments import check_offsets, check_partitions, check_text
 from exactlog.client.groups import CommittedOffset, GroupDescription, GroupListing, GroupMember
 from exactlog.client.ports import ClientSettings
 from exactlog.client.wire.cluster import Cluster
@@ -219,6 +219,7 @@ class WireGroupAdmin:
 
     async def delete_offsets(self, group_id: str, places: Collection[TopicPartition]) -> None:
         """See `GroupAdmin`."""
+        check_partitions("places", places)
         what = f"delete offsets of group {group_id}"
 
         async def attempt() -> None:

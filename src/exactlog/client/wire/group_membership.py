@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from exactlog.client.arguments import check_names
 from exactlog.client.groups import MemberSettings
 from exactlog.client.ports import ClientSettings
 from exactlog.client.tasks import stop_task
@@ -92,7 +93,7 @@ class GroupMembership:
         self._cluster = cluster
         self._coordinators = coordinators
         self._group_id = group_id
-        self._topics = (topic,) if isinstance(topic, str) else tuple(topic)
+        self._topics = check_names("topic", topic)
         self._client = client
         self._settings = member
         self._current = NO_MEMBER

@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 from uuid import UUID
 
+from exactlog.client.arguments import check_partitions
 from exactlog.client.ports import EARLIEST, LATEST, ClientSettings
 from exactlog.client.wire.admin import WireAdmin
 from exactlog.client.wire.cluster import Cluster, TopicMetadata, has_topic_id
@@ -83,6 +84,7 @@ class WireHistories:
         self, topic_partitions: Collection[TopicPartition]
     ) -> dict[TopicPartition, PartitionHistory]:
         """See `Admin`."""
+        check_partitions("topic_partitions", topic_partitions)
         if not topic_partitions:
             return {}
         # The offsets come first, so that the epochs cover them even if the leader changes in between.

@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
+from exactlog.client.arguments import check_collection, check_names, check_number, check_partitions
 from exactlog.client.ports import ClientSettings
 from exactlog.client.produced import ProducerIdentity
 from exactlog.client.transactions import ActiveProducer, TransactionDescription, TransactionListing
@@ -63,11 +64,14 @@ class WireTransactionAdmin:
         id_pattern: str | None = None,
     ) -> tuple[TransactionListing, ...]:
         """See `TransactionAdmin`."""
+        check_collection("producer_ids", producer_ids)
+        if open_for_ms_min is not None:
+            check_number("open_for_ms_min", open_for_ms_min)
         what = "list transactions"
         at_least = 0 if open_for_ms_min is None else _FIRST_LIST_WITH_DURATION
         at_least = at_least if id_pattern is None else _FIRST_LIST_WITH_PATTERN
         request = ListTransactionsRequest(
-            state_filters=tuple(states),
+            state_filters=check_names("states", states),
             producer_id_filters=tuple(producer_ids),
             duration_filter=-1 if open_for_ms_min is None else open_for_ms_min,
             transactional_id_pattern=id_pattern,
@@ -102,6 +106,7 @@ class WireTransactionAdmin:
 
     async def describe_transactions(self, transactional_ids: Collection[str]) -> dict[str, TransactionDescription]:
         """See `TransactionAdmin`."""
+        transactional_ids = check_names("transactional_ids", transactional_ids)
         described: dict[str, TransactionDescription | None] = {}
 
         async def attempt() -> None:
@@ -121,6 +126,7 @@ class WireTransactionAdmin:
         self, places: Collection[TopicPartition]
     ) -> dict[TopicPartition, tuple[ActiveProducer, ...]]:
         """See `TransactionAdmin`."""
+        check_partitions("places", places)
         found: dict[TopicPartition, tuple[ActiveProducer, ...]] = {}
 
         async def query(connection: BrokerConnection, requested: Sequence[TopicPartition]) -> list[KafkaError]:
@@ -146,6 +152,7 @@ class WireTransactionAdmin:
 
     async def fence_producers(self, transactional_id: str, *, timeout_ms: int) -> ProducerIdentity:
         """See `TransactionAdmin`."""
+        check_number("timeout_ms", timeout_ms)
         what = f"fence the producer of {transactional_id}"
         request = InitProducerIdRequest(transactional_id=transactional_id, transaction_timeout_ms=timeout_ms)
 

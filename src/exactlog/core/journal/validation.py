@@ -24,30 +24,23 @@ NAME_BYTES_MAX: Final = 65_000
 REPEATED_BYTES_MAX: Final = 256 * 1024 * 1024
 """Limit for the metadata and headers of an append times its number of events. A store repeats them in every row."""
 
-_COLLECTIONS: Final = frozenset({list, tuple, frozenset})
 _CHECKS: Final = ArgumentChecks(JournalInputError, JournalInputError)
 check_integer: Final = _CHECKS.integer
 check_text: Final = _CHECKS.text
+check_number: Final = _CHECKS.number
+check_time_ms: Final = _CHECKS.time_ms
 
 
 def check_items(values: object, *, what: str) -> tuple[object, ...]:
     """Return the items of a collection. Reject a single value that merely happens to be iterable."""
-    if type(values) in _COLLECTIONS:  # the abstract base classes below are slow to check
-        return tuple(cast("Iterable[object]", values))
-    has_fields = hasattr(values, "model_dump") or hasattr(values, "_fields")  # a pydantic model or a named tuple
-    is_single = isinstance(values, str | bytes | bytearray | memoryview | Mapping) or has_fields
-    if is_single or not isinstance(values, Iterable):
-        raise JournalInputError(
-            f"{what} must be a list, not {type(values).__name__}", hint="put a single value in a list: [value]"
-        )
-    return tuple(values)
+    _CHECKS.items(what, values)
+    return tuple(cast("Iterable[object]", values))
 
 
 def check_ordered_items(values: object, *, what: str) -> tuple[object, ...]:
     """Return the items of a collection whose order matters. A set would give them in any order."""
-    if isinstance(values, set | frozenset) and len(values) > 1:
-        raise JournalInputError(f"{what} must be a list, not a set, which has no order")
-    return check_items(values, what=what)
+    _CHECKS.ordered_items(what, values)
+    return tuple(cast("Iterable[object]", values))
 
 
 def check_function(function: object, *, what: str, hint: str) -> None:
@@ -79,9 +72,7 @@ def check_topic_prefixes(prefixes: object, *, what: str) -> tuple[str, ...]:
 
 def names_of(names: object, *, what: str) -> tuple[str, ...]:
     """Return names that select topics or tags. A single string is one name, not a sequence of letters."""
-    if isinstance(names, str):
-        return (names,)
-    return tuple(check_text(f"each of {what}", name) for name in check_items(names, what=what))
+    return _CHECKS.names(what, names)
 
 
 def check_tags(tags: object) -> frozenset[str]:

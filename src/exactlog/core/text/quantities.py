@@ -6,15 +6,13 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from exactlog.core.model.ids import TimestampMs
+from exactlog.core.model.time_units import reason_time_is_implausible
 
 UNITS_MS: Final = {"ms": 1, "s": 1_000, "min": 60_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 TIME_HINT: Final = "Use a time such as 2026-11-27T10:00:00Z (UTC by default) or -1h30m, or milliseconds since 1970."
 
 _DURATION_PART: Final = r"([0-9]{1,15})(ms|s|min|m|h|d)"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_COMPACT_DATE: Final = re.compile(r"(19|20)[0-9]{2}(0[1-9]|1[0-2])[0-3][0-9]([0-9]{2}){0,3}")
-_RECENT_S: Final = range(1_100_000_000, 4_100_000_000)  # the years 2004 to 2099
-_UNITS_PER_S: Final = {"seconds": 1, "microseconds": 10**6, "nanoseconds": 10**9}
 
 
 def whole_number(text: str) -> int | None:
@@ -49,8 +47,8 @@ def time_in_ms(text: str, reject: Callable[[str], Exception], *, now_ms: int) ->
         return TimestampMs(max(0, now_ms - ago_ms))
     text = text.strip().removeprefix("@")
     if (number := whole_number(text)) is not None:
-        if (notation := _other_notation(number)) is not None:
-            raise reject(f"looks like {notation}, but a number means milliseconds")
+        if (reason := reason_time_is_implausible(number)) is not None:
+            raise reject(reason)
         return TimestampMs(number)
     try:
         instant = datetime.fromisoformat(text)
@@ -61,12 +59,11 @@ def time_in_ms(text: str, reject: Callable[[str], Exception], *, now_ms: int) ->
     return TimestampMs(max(0, (instant - _EPOCH) // timedelta(milliseconds=1)))
 
 
-def _other_notation(number: int) -> str | None:
-    """Name the notation that a time is probably in, or return None if it is plausible as milliseconds.
-
-    As milliseconds, these numbers are before 1977 or after 2600, and would silently select all records or none.
-    """
-    if _COMPACT_DATE.fullmatch(str(number)):
-        return "a date without separators"
-    units = (unit for unit, per_s in _UNITS_PER_S.items() if number // per_s in _RECENT_S)
-    return next((f"{unit} since 1970" for unit in units), None)
+def zoneless_time(text: str) -> datetime | None:
+    """Return the time if `time_in_ms` would have to assume its zone, and otherwise None."""
+    text = text.strip().removeprefix("@")
+    try:
+        instant = datetime.fromisoformat(text)
+    except ValueError:
+        return None
+    return instant if instant.tzinfo is None and not text.isdigit() else None

@@ -13,6 +13,7 @@ from importlib import import_module
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
+from exactlog.client.arguments import check_names, check_number
 from exactlog.core.model.errors import ConfigError
 from exactlog.core.model.flags import check_flags
 from exactlog.eos.blocks import uninterrupted
@@ -91,10 +92,10 @@ class Processor:
     ) -> None:
         with naming_missing_extra():
             _, librdkafka = import_module("confluent_kafka").libversion()
-        topics = [topics] if isinstance(topics, str) else list(topics)
+        topics = list(check_names("topics", topics))
         if not group or not topics:
             raise ConfigError(f"a processor needs a group and a topic, not group={group!r}, topics={topics}")
-        if retries < 0 or batch_records_max < 1:
+        if check_number("retries", retries) < 0 or check_number("batch_records_max", batch_records_max) < 1:
             raise ConfigError(
                 f"retries must be at least 0 and batch_records_max at least 1, not {retries} and {batch_records_max}"
             )

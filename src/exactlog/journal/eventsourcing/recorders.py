@@ -26,6 +26,7 @@ from eventsourcing.persistence import (
     TrackingRecorder,
 )
 
+from exactlog.client.arguments import check_names
 from exactlog.core.journal.events import Event
 from exactlog.core.journal.keys import check_seq_nr
 from exactlog.core.journal.new_actions import NewEvent
@@ -182,6 +183,7 @@ class JournalApplicationRecorder(JournalAggregateRecorder, ApplicationRecorder):
         inclusive_of_start: bool = True,
     ) -> Sequence[Notification]:
         """Return a section of the notification log, including unreplicated notifications."""
+        topics = check_names("topics", topics or ())
         first = 1 if start is None else max(1, start if inclusive_of_start else start + 1)
         last = stop
         if not topics:
@@ -198,7 +200,7 @@ class JournalApplicationRecorder(JournalAggregateRecorder, ApplicationRecorder):
 
     def subscribe(self, gt: int | None = None, topics: Sequence[str] = ()) -> Subscription[ApplicationRecorder]:
         """Follow the notifications after `gt` indefinitely, including those that other processes record."""
-        return JournalSubscription(self, self.recorded, gt=gt, topics=topics)
+        return JournalSubscription(self, self.recorded, gt=gt, topics=check_names("topics", topics or ()))
 
     def _notifications_of(self, stored_events: Sequence[StoredEvent]) -> list[Draft]:
         return [self.recorded.draft(map(_notification_event, chunk)) for chunk in _chunks(stored_events)]

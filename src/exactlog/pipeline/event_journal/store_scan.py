@@ -17,6 +17,7 @@ from exactlog.core.model.errors import ConfigError, NotFoundError
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.errors import StoreUrlError
 from exactlog.journal.stores.store_url import cassandra_place, journal_store
+from exactlog.pipeline.errors import CHECKS
 from exactlog.pipeline.event_journal.sql_scan import SqliteKeyRange
 from exactlog.sql.postgres_location import POSTGRES_SCHEMES, postgres_location
 from exactlog.user_paths import user_path
@@ -112,6 +113,7 @@ async def replicated_topics(store: JournalStore, wanted: Sequence[str]) -> tuple
     Raises:
         NotFoundError: the store has nothing from a requested topic.
     """
+    CHECKS.collection("topics", wanted)
     existing = await store.topics()
     missing = sorted(set(wanted) - existing)
     if missing:

@@ -15,6 +15,7 @@ from exactlog.client.ports import ClientSettings
 from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.connection import Connection, connection_to
+from exactlog.pipeline.errors import CHECKS
 from exactlog.pipeline.jobs.runner import Progress, chunks_of, run_in_waves, wait_for
 from exactlog.wal import Wal
 from exactlog.wal.wal import NAMESPACE_DEFAULT
@@ -95,6 +96,7 @@ def clean_regions(
         ExactlogError: any other failure, as `explain` reports it. An error in one region appears in its outcome
             instead.
     """
+    CHECKS.collection("regions", regions)
     check_flags(dry_run=dry_run)
     ids = wait_for(_regions(bootstrap, namespace, regions))
     pieces = list(chunks_of(ids, at_a_time=REGIONS_PER_TASK))

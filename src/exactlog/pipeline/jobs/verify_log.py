@@ -21,6 +21,7 @@ from exactlog.core.deltalog.log_path import (
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.topic_name import reason_name_is_invalid
+from exactlog.pipeline.errors import CHECKS
 from exactlog.pipeline.jobs.runner import Progress, run_in_waves
 from exactlog.storage.catalog.catalog import CATALOG_NAME
 from exactlog.storage.deltalog.table_reader import find_tables
@@ -90,6 +91,7 @@ def verify_log(
         UnavailableError: a running broker keeps deleting the files that are being verified.
         ExactlogError: any other failure, as `explain` reports it.
     """
+    CHECKS.collection("topics", topics)
     check_flags(deep=deep)
     where = resolve_log_path(user_path(str(path).removeprefix("file://")))
     run = _Run(spark, where, topics=frozenset(topics), is_deep=deep, progress=progress, is_stopping=is_stopping)

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.connection import Connection, connection_to
-from exactlog.pipeline.errors import InvalidOptionError, PackedError
+from exactlog.pipeline.errors import CHECKS, InvalidOptionError, PackedError
 from exactlog.pipeline.load.file_reader import avro_target
 from exactlog.pipeline.load.loaded_files import LoadReport
 from exactlog.pipeline.load.plan import FileLoad, FileOutcome, LoadOptions, plan_load, summarize
@@ -99,6 +99,7 @@ def load_files(
         raise InvalidOptionError("unwrap and key_schema apply to a read or an export, not to a load")
     if isinstance(sources, str | Path):
         sources = [sources]
+    CHECKS.collection("sources", sources)
     addresses = [str(source) for source in sources]
     if not addresses:
         raise InvalidOptionError("sources is empty", hint="Name a file, a directory or a pattern.")

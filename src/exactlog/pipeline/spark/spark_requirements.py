@@ -12,6 +12,7 @@ from typing import Final
 
 from exactlog.core.model.errors import ExactlogError, UnavailableError
 from exactlog.extras import BOUNDS_BY_PACKAGE, install_hint, require_supported
+from exactlog.pipeline.errors import CHECKS
 
 JAVA_MIN: Final = 17
 """The oldest Java that Apache Spark 4 supports."""
@@ -132,6 +133,7 @@ def java_version(program: str) -> int:
 
 def require_jars(jars: Iterable[str | Path]) -> None:
     """Raise `JarMissingError` if a local jar does not exist. Spark resolves remote URLs itself."""
+    CHECKS.collection("jars", jars)
     for jar in jars:
         path = str(jar).removeprefix("file://")
         if "://" not in path and not Path(path).is_file():

@@ -4,6 +4,7 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from uuid import UUID
 
+from exactlog.client.arguments import check_names
 from exactlog.testing.broker import Broker
 from exactlog.testing.sweep.cases import Case, CaseFailedError
 from exactlog.testing.sweep.scenarios import BY_FAULT, Scenario
@@ -61,7 +62,7 @@ class Sweep:
             self._timeline,
             scenario=Scenario(self.broker, self._timeline) if self._has_run else self._scenario,
             group=group,
-            topics=[topics] if isinstance(topics, str) else list(topics),
+            topics=list(check_names("topics", topics)),
             timeout_s=timeout_s,
         )
         self._has_run = True
