@@ -7,13 +7,15 @@ from contextlib import closing
 import pytest
 
 from exactlog.core.journal.errors import HeadLost, Repartitioned, Retriable, StoreMismatch
+from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.replication.quarantine import SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.stores.errors import NewerSchemaError, StoreUrlError
 from exactlog.pipeline import ReplicationSettings, replicate_journals
+from exactlog.pipeline.event_journal import driver
 from exactlog.pipeline.event_journal.checkpoint import OtherQueryError
-from exactlog.pipeline.event_journal.tasks import OtherReplicatorError
+from exactlog.pipeline.event_journal.tasks import OtherReplicatorError, replicate_rows
 from exactlog.pipeline.read.stream_offsets import OtherLogError
 from exactlog.testing import Broker
 from tests.support.journal_streams import (
@@ -194,6 +196,30 @@ def test_replayed_micro_batch_writes_nothing_twice(broker, writers, replicate, c
 
     assert (again.batches, again.rows) == (1, 0)
     assert rows_in(tmp_path / "spark.db") == before
+    check()
+
+
+def test_task_that_outlives_its_failed_source_loses_no_event(broker, writers, replicate, check, monkeypatch):
+    """The task gets half of its rows, and writes them only after the next run has read the store's pointers."""
+
+    def fail_halfway(batch, assignment):
+        rows = batch.where("offset < 50").toArrow().to_batches()
+        late_tasks.append(replicate_rows(rows, assignment=assignment))
+        raise ExactlogError("the source failed")
+
+    def finish_late_task(_progress):
+        while late_tasks:
+            list(late_tasks.pop())
+
+    write_actions(broker, writers, 300)
+    late_tasks = []
+    with monkeypatch.context() as patch:
+        patch.setattr(driver, "_of_tasks", fail_halfway)
+        with pytest.raises(ExactlogError, match="the source failed"):
+            replicate()
+
+    assert replicate(progress=finish_late_task).lag == 0
+
     check()
 
 

@@ -37,7 +37,7 @@ from exactlog.pipeline.event_journal.tasks import (
     BatchAssignment,
     PartitionAssignment,
     PartitionOutcome,
-    PartitionTask,
+    complete_partition,
     decode_outcome,
     replicate_rows,
 )
@@ -309,13 +309,17 @@ class JournalDriver:
                 {topic_partition.topic: state.topics[topic_partition.topic] for topic_partition in partitions}
             )
             self._opened.loop.wait(self._record_applied_ends(partitions, state))
-            assignment = BatchAssignment(store=self._address, now_ms=self._clock.now_ms(), partitions=partitions)
-            outcomes = _of_tasks(batch, assignment)
-            outcomes += self._without_rows(assignment, {outcome.topic_partition for outcome in outcomes})
-            for outcome in outcomes:
-                self._positions[outcome.topic_partition] = ends[outcome.topic_partition]
+            assignment = BatchAssignment(
+                store=self._address, now_ms=self._clock.now_ms(), partitions=partitions, may_be_replay=not self.batches
+            )
+            outcomes = {outcome.topic_partition: outcome for outcome in _of_tasks(batch, assignment)}
+            for topic_partition in partitions:
+                outcome = self._opened.loop.wait(
+                    complete_partition(topic_partition, outcomes.get(topic_partition), assignment, self._opened.store)
+                )
+                self._positions[topic_partition] = ends[topic_partition]
                 self._apply_outcome(outcome)
-            self.batches += bool(outcomes)
+            self.batches += bool(partitions)
 
     def _assignment(self, topic_partition: TopicPartition, end: int) -> PartitionAssignment:
         return PartitionAssignment(
@@ -325,26 +329,6 @@ class JournalDriver:
             parked=self._quarantined.get(topic_partition, ()),
             skipped=self._skipped.get(topic_partition, ()),
         )
-
-    def _without_rows(self, assignment: BatchAssignment, seen: Collection[TopicPartition]) -> list[PartitionOutcome]:
-        """Advance the pointers of partitions that had only markers and aborted records."""
-
-        async def advance_pointer(topic_partition: TopicPartition) -> PartitionOutcome:
-            task = PartitionTask(
-                topic_partition,
-                assignment.partitions[topic_partition],
-                self._opened.store,
-                now_ms=assignment.now_ms,
-                is_retried=False,
-            )
-            await task.begin()
-            return await task.end()
-
-        return [
-            self._opened.loop.wait(advance_pointer(topic_partition))
-            for topic_partition in assignment.partitions
-            if topic_partition not in seen
-        ]
 
     def _apply_outcome(self, outcome: PartitionOutcome) -> None:
         metrics = self._metrics

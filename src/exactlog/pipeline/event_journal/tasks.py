@@ -3,6 +3,10 @@
 It uses the rules of the single-process replicator (`journal.replication.partition_replicator`). The state that this
 replicator keeps between polls, the position and the quarantined records, is kept by the driver and sent with each
 assignment.
+
+A task cannot know that it got all its rows. If its source fails after offset 199 of 500, Spark fails the task, but the
+Python function sees an ordinary end of its input and keeps running. So a task moves the pointer only to the last row
+that it has applied. The driver calls `complete_partition` for the remaining offsets, after Spark has reported success.
 """
 
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
@@ -10,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.core.model.errors import ExactlogError, InvariantError
 from exactlog.core.model.ids import NO_TIMESTAMP, Offset, TimestampMs, TopicPartition
@@ -62,11 +67,13 @@ class BatchAssignment(Struct, frozen=True, kw_only=True):
     Attributes:
         now_ms: the time written to the store for this batch.
         partitions: the partitions that have new offsets.
+        may_be_replay: whether an earlier run may have failed in this batch. Its tasks can outlive it for a moment.
     """
 
     store: StoreAddress
     now_ms: int
     partitions: Mapping[TopicPartition, PartitionAssignment]
+    may_be_replay: bool = False
 
 
 class PartitionOutcome(Struct, frozen=True, kw_only=True):
@@ -146,11 +153,13 @@ class PartitionTask:
         """Apply the actions in consecutive records. Raises `Retriable`."""
         if records and records[-1].offset >= self._applier.position:
             await self._applier.apply(records)
-            await self._applier.move_to(records[-1].offset + 1)
+            await self.move_to(records[-1].offset + 1)
 
-    async def end(self) -> PartitionOutcome:
-        """Advance the pointer to the end of the micro-batch and return the outcome. Raises `Retriable`."""
-        await self._applier.move_to(self._assignment.end)
+    async def move_to(self, position: int) -> None:
+        """Record that no action before this offset is left to apply. Raises `Retriable`."""
+        await self._applier.move_to(position)
+
+    def outcome(self) -> PartitionOutcome:
         counted = self._metrics
         return PartitionOutcome(
             topic_partition=self._topic_partition,
@@ -166,6 +175,26 @@ class PartitionTask:
         """Return whether an earlier attempt of this task could have left the pointer there."""
         before = -1 if self._assignment.pointer is None else self._assignment.pointer
         return pointer is not None and before < pointer < self._assignment.end
+
+
+async def complete_partition(
+    topic_partition: TopicPartition, outcome: PartitionOutcome | None, assignment: BatchAssignment, store: JournalStore
+) -> PartitionOutcome:
+    """Move a pointer past the markers and aborted records that end a successful micro-batch.
+
+    Args:
+        outcome: the result of the partition's task, or None if the partition had no rows.
+    """
+    rest = assignment.partitions[topic_partition]
+    if outcome is not None:
+        if outcome.pointer == rest.end - 1:
+            return outcome
+        rest = replace(rest, pointer=outcome.pointer, parked=outcome.parked)
+    task = PartitionTask(topic_partition, rest, store, now_ms=assignment.now_ms, is_retried=False)
+    await task.begin()
+    await task.move_to(rest.end)
+    completed = task.outcome()
+    return completed if outcome is None else replace(outcome, pointer=completed.pointer)
 
 
 def replicate_rows(batches: "Iterable[pa.RecordBatch]", *, assignment: BatchAssignment) -> "Iterator[pa.RecordBatch]":
@@ -203,11 +232,11 @@ async def _replicate(
                 assignment.partitions[topic_partition],
                 store,
                 now_ms=assignment.now_ms,
-                is_retried=is_retried,
+                is_retried=is_retried or assignment.may_be_replay,
             )
             await tasks[topic_partition].begin()
         await tasks[topic_partition].apply(records)
-    return [await task.end() for task in tasks.values()]
+    return [task.outcome() for task in tasks.values()]
 
 
 async def _by_partition(batches: "Iterable[pa.RecordBatch]") -> AsyncIterator[tuple[TopicPartition, list[Record]]]:

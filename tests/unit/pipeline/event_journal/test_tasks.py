@@ -23,10 +23,13 @@ from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.pipeline.event_journal.checkpoint import OtherQueryError
 from exactlog.pipeline.event_journal.store_cache import StoreAddress, store_of_worker
 from exactlog.pipeline.event_journal.tasks import (
+    BatchAssignment,
     FrozenClock,
     OtherReplicatorError,
     PartitionAssignment,
     PartitionTask,
+    _replicate,
+    complete_partition,
     decode_outcome,
     records_of,
 )
@@ -128,8 +131,13 @@ class Job:
         rows = [record for record in self.records if self.position <= record.offset < end]
         for start in range(0, len(rows), batch["chunk"]):
             await task.apply(rows[start : start + batch["chunk"]])
-        outcome = await task.end()
+        outcome = await complete_partition(PLACE, task.outcome() if rows else None, batch_of(order), self.store)
         self.position, self.pointer, self.parked = end, outcome.pointer, outcome.parked
+
+
+def batch_of(order):
+    address = StoreAddress(url="memory:", segment_size=2, run_id="")
+    return BatchAssignment(store=address, now_ms=NOW_MS, partitions={PLACE: order})
 
 
 def record_of(action, offset):
@@ -232,6 +240,29 @@ async def test_pointer_moved_by_another_replicator_fails_the_task():
                 await begun
         else:
             await begun
+
+
+async def test_task_whose_rows_end_early_leaves_the_rest_to_the_next_run():
+    store, script = MemoryJournalStore(), ActionScript(JournalKey(TOPIC, "a"), partition=PARTITION)
+    records = [record_of(script.append(offset + 1), offset) for offset in range(4)]
+    rows = pa.RecordBatch.from_pylist(
+        [
+            {"topic": TOPIC, "partition": PARTITION, "offset": each.offset, "timestamp": each.timestamp_ms * 1000}
+            | {"key": each.key, "value": each.value}
+            | {"headers": [{"name": name, "value": value} for name, value in each.headers]}
+            for each in records
+        ]
+    )
+    batch = batch_of(PartitionAssignment(start=0, end=6, pointer=None))
+
+    await _replicate([rows[:2]], batch, store, is_retried=False)
+    assert (await store.pointer(PLACE)).offset == 1
+
+    # The next run has read the pointer before the failed task moved it.
+    (outcome,) = await _replicate([rows], replace(batch, may_be_replay=True), store, is_retried=False)
+    completed = await complete_partition(PLACE, outcome, batch, store)
+    assert (outcome.pointer, completed.pointer, completed.records) == (3, 5, 2)
+    assert await seq_nrs(store, script.key) == [1, 2, 3, 4]
 
 
 def test_arrow_rows_convert_to_records():
