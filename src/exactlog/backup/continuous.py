@@ -1,6 +1,14 @@
 """Backs up a running broker: takes a cut on the event loop at each interval, and uploads it on a thread.
 
 Nothing in the write path waits for this module. A failed cut is logged and counted, and the next interval tries again.
+
+A cut must show all partitions and the transaction coordinator at one moment. Suppose that `_take_cut` noted one
+partition, awaited something, and then noted another. A whole transaction could commit in between, and a restore would
+have only its second half. So it finishes all its waiting first.
+
+A caller that requests a backup needs the writes that were acknowledged before its request, and the running upload may
+be older than those. So the caller gets a *ticket*, which is the number of the next attempt, and waits until that
+attempt has ended.
 """
 
 import asyncio

@@ -1,6 +1,10 @@
 """Restores the groups' offsets in a restored topic, because a broker deletes them with the topic.
 
 Without them, a processor would handle every record again, and a load or a sink would write its rows again.
+
+The stored offsets cannot be copied. The restore writes only the committed records, from offset 0, so the gaps of
+markers, aborted records and deleted records close. A group at offset 10 with 6 records before it must continue at 6, or
+it would skip four. A sink's offset is a batch number and not a position, so it stays as it is.
 """
 
 from collections import defaultdict

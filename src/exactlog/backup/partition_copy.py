@@ -3,6 +3,14 @@
 The broker keeps running and only delays packing, so a bucket that is down costs little disk space. If retention,
 compaction or packing deletes a file first, the cut is outdated. What was uploaded stays known, so the next attempt is
 shorter.
+
+An *extent* is a checksummed byte range of an object in the backup. A segment only grows, so an update adds extents for
+its new bytes, and reuses the others without reading them. The invariant is that a reused extent holds the bytes that
+the file has now. Names and sizes do not prove that: a restored directory writes other records at the same positions of
+the same segment, and a later restore would mix the two histories.
+
+So before a new writer reuses a stored copy, `is_history_of` compares the checksum chain of the partition's versions.
+The chain does not cover the *tail*, which is the committed bytes that had no version yet, so those are uploaded again.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator

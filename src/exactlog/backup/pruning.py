@@ -1,4 +1,12 @@
-"""Deletes old cuts, and the objects that only they refer to. An object's age never decides."""
+"""Deletes old cuts, and the objects that only they refer to. An object's age never decides.
+
+Cuts share objects, so the newest cut may need an object from the first day. Reading every kept manifest would be slow.
+But a cut refers only to its own uploads and to the objects of the cut before it. An object that was uploaded up to the
+oldest kept cut, and that this cut does not use, is therefore used by no later one.
+
+Objects with a higher cut number are never deleted, even if no manifest refers to them. A writer stores its objects
+before its manifest, so they may belong to an upload that is still running.
+"""
 
 from exactlog.backup.object_store import PAGE, ObjectStore
 from exactlog.backup.reader import BackupReader

@@ -1,4 +1,12 @@
-"""Decides who an HTTP client is: a user with a password, a signed token or a certificate, or `http.token`'s holder."""
+"""Decides who an HTTP client is: a user with a password, a signed token or a certificate, or `http.token`'s holder.
+
+A request is authenticated once, but a stream or a long poll can outlast its password or token. So an `Identity` keeps
+the credential that matched, or the token's expiry, and `Caller.require` checks it again with each permission. Checking
+only that the user exists would keep a stream open after a leaked password was replaced.
+
+Nothing may be awaited between the check of a password and the read of its credential. A change in between would pair
+the old password with the new credential.
+"""
 
 import base64
 import hmac

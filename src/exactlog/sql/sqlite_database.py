@@ -1,4 +1,10 @@
-"""A connection to SQLite."""
+"""A connection to SQLite.
+
+A handler's rows must commit only with the worker's position, and SQLite has two ways to commit them earlier. The
+handler can send COMMIT, which the authorizer denies. Or an error such as that of `INSERT OR ROLLBACK` ends the
+transaction, the handler catches it, and each later statement commits on its own. The repeated batch would write those
+rows again, so a lent connection checks before every statement that its transaction is still open.
+"""
 
 import sqlite3
 from collections.abc import Iterator, Sequence

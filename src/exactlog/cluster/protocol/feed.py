@@ -1,4 +1,17 @@
-"""The leader's end of a follower's two links: one sends heartbeats, and the other entries or the start of a copy."""
+"""The leader's end of a follower's two links: one sends heartbeats, and the other entries or the start of a copy.
+
+The links are separate, so that a large entry or a slow sync does not make a follower look dead.
+
+A follower that connects may differ from the leader in its last entry, because the previous leader can have crashed
+while it sent that one. Either member may also have lost data. The invariant is that the leader never overwrites what
+may be the only right copy:
+
+- If the follower is one entry ahead of a new leader, the leader adopts that entry.
+- If the follower has another last entry that is not known to be committed, the follower drops it.
+- If the follower has a committed entry that the leader lacks, it keeps its data. See `_on_lost`.
+- If the follower is too far behind or has other files, it gets a copy. See `_may_copy`: while two members disagree
+  about their files, a copy from a corrupt leader would destroy the intact ones.
+"""
 
 import logging
 import math
@@ -101,6 +114,7 @@ class _Feed:
         leader, progress = self._leader, self._progress
         reported_bytes = leader.committed_bytes  # one heartbeat old, so the follower's free space reflects them
         while not leader.is_closed:
+            # The lease counts from the request. Counted from a delayed response, it could outlast the follower's wait.
             sent_at = self._runtime.monotonic()
             if not leader.is_stuck:  # a stuck leader falls silent, so that a follower takes over
                 self._link.send(Heartbeat())

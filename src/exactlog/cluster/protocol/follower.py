@@ -1,4 +1,12 @@
-"""A follower's session with one leader: one thread returns heartbeats, and another syncs and applies entries."""
+"""A follower's session with one leader: one thread returns heartbeats, and another syncs and applies entries.
+
+Each response is a promise, so the follower acts before it responds. It notes the time before it returns a heartbeat,
+because its wait for a takeover must cover the leader's lease. It syncs an entry before it sends `Synced`, because the
+leader then acknowledges the write.
+
+It applies an entry only once that is known to be committed. The next leader may lack an uncommitted entry. The follower
+can then drop it from its log, but could not undo its changes to the data directory.
+"""
 
 import logging
 from collections.abc import Callable

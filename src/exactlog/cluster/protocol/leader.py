@@ -2,6 +2,19 @@
 
 The broker's threads call `commit`. The member's control thread calls `review` and `observe`, and does all the talking
 to etcd. Each link from a follower has a thread, which runs `feed.py`. One condition guards the protocol state.
+
+An entry is a list of file changes, which cannot be undone. Any in-sync member may be the next leader. So `commit` keeps
+this order:
+
+1. It offers the entry to the feeds, and syncs it to its own log while the followers sync it to theirs.
+2. It waits for every *awaited* member: the in-sync set, and any member that is about to enter it.
+3. It applies the entry to the data directory, and returns. Only then can the broker acknowledge a write.
+
+A silent follower stays awaited until `observe` has seen a set without it in etcd. Otherwise the leader could commit
+without the follower, fail to reach etcd, and crash. The follower would then take over without an acknowledged entry.
+
+A thread that needs both locks takes `writing` before `changed`. An entry is written without `changed`, because the
+heartbeats need that lock to renew the lease.
 """
 
 import logging

@@ -2,6 +2,19 @@
 
 Four threads last as long as the member. The control thread changes roles and talks to etcd, the listener accepts
 links, the maintenance thread settles the directory and trims the hints, and the repairer checks and repairs files.
+
+A silent leader may only be cut off, and still have clients. It cannot commit, because that needs every in-sync member,
+but it could serve outdated reads. The *lease* prevents that. By returning a heartbeat, a follower promises not to take
+over for `takeover_s`, and the leader relies on that promise for a shorter time. Three orders of events would break it:
+
+- A follower decides to take over, and its session then returns one more heartbeat. So `_campaign` closes the session,
+  and only then checks the time again.
+- A follower returns a heartbeat, restarts and forgets it. So the wait also starts at each startup.
+- A leader names its successor in etcd while it still serves. A successor does not wait, so `_lead` closes the leader
+  before it announces the handover.
+
+If several followers campaign, etcd's compare-and-set admits one. A member leads only after its own write has clearly
+succeeded. Reading its name in the state is not enough, because an earlier run of the member may have led that epoch.
 """
 
 import logging

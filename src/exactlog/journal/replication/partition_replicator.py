@@ -2,6 +2,14 @@
 
 `ActionApplier` applies the records that it is given. The in-process replicator and the Spark tasks both use it.
 `PartitionReplicator` adds access to the log, and fills any gap between the store's pointer and those records.
+
+The *pointer* says that the store has every action up to an offset. Readers take only the later actions from the log,
+and a trim may delete the earlier ones. So the pointer must never pass an action that is not stored. It moves after the
+writes, and stays before a quarantined record, even while other journals advance.
+
+A crash between the writes and the move replays some actions. That is harmless, because a journal's head row has the
+offset of its last action. A purge deletes that row, so the pointer must pass the journal's earlier actions before the
+purge is applied. See `cut_at_purges`.
 """
 
 import logging

@@ -2,6 +2,13 @@
 
 The replicators of one store share each topic's partitions as a consumer group. The store's pointers are the authority
 on progress. The group's offsets are committed periodically and before a rebalance, only for monitoring.
+
+The store must also notice if the log is restored to an earlier state, because the same offsets then name other records.
+The pointer is not enough for that. Rows are written before it moves, and a transaction's rows depend on a commit marker
+that can lie far after them. A restore that loses only the marker aborts the transaction, while the store keeps its
+events. So before each write, the replicator records the leader epochs and the end offset on which the rows depend,
+including the markers. A crash between the two steps then leaves a record that is too cautious, and never one that is
+too short.
 """
 
 import asyncio

@@ -2,6 +2,16 @@
 
 The whole file is one transaction of the Spark sink, written by this process. The transaction also commits the
 file's records, which `file_records` defines.
+
+Two loads of one file can overlap, for example if a scheduler retries a job that still runs. Both use the transactional
+id of the file's address, so `begin` fences the earlier one. A load must decide from records that it has read *after*
+`begin`. Otherwise this order writes the file twice:
+
+1. Load B reads that the file is not loaded.
+2. Load A commits the file.
+3. B begins, finds no open transaction to abort, and writes the file.
+
+The read before `begin` therefore only saves work, such as parsing a file that is already loaded.
 """
 
 import time

@@ -1,4 +1,8 @@
-"""Finds out whether a load's rows have expired."""
+"""Finds out whether a load's rows have expired.
+
+`--new` may load an unchanged file again only if none of its rows is left, because those would be doubled. So a load
+records an offset after its rows in each partition, and every one of those partitions must start at or after it.
+"""
 
 from collections.abc import Mapping
 
