@@ -8,7 +8,7 @@ from uuid import UUID
 from exactlog.client.blocking_loop import ITEMS_AT_A_TIME, BlockingLoop, BlockingWrapper, blocking_method
 from exactlog.core.journal.append_outcome import Appended
 from exactlog.core.journal.errors import JournalError, JournalInputError
-from exactlog.core.journal.expectation import ANY, Expectation
+from exactlog.core.journal.expectation import Expectation
 from exactlog.core.journal.keys import LogPosition
 from exactlog.core.journal.validation import check_function
 from exactlog.journal.append.appender import AppendOptions
@@ -23,6 +23,7 @@ from exactlog.journal.projections.projection import Projection, ProjectionOption
 from exactlog.journal.projections.target import Handler
 from exactlog.journal.scans.event_feed import SubscribedEvent
 from exactlog.journal.scans.queries import TaggedEvent
+from exactlog.journal.transaction import AS_LOADED
 from exactlog.journal.update import Decision, UpdateOptions, decide_here
 from exactlog.node.event_loop import new_event_loop
 
@@ -98,7 +99,7 @@ class BlockingTransaction:
         self,
         journal: BlockingJournal,
         events: Iterable[object],
-        expect: Expectation | int = ANY,
+        expect: Expectation | int = AS_LOADED,
         *,
         idempotency_key: str | UUID | None = None,
         **options: Unpack[AppendOptions],

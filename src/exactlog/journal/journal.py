@@ -263,14 +263,24 @@ class Journal:
         return Update(self, self._parts, initial, evolve, **options)
 
     async def load_entity(
-        self, fold: Fold, queued: Sequence[NewEvent] = (), command: CommandId | None = None, step: Step | None = None
+        self,
+        fold: Fold,
+        queued: Sequence[NewEvent] = (),
+        command: CommandId | None = None,
+        step: Step | None = None,
+        loads: list[Expectation] | None = None,
     ) -> tuple[Entity[Any], Expectation]:
-        """Return the entity after `queued` events, and its next append's expectation. This is internal too."""
+        """Return the entity after `queued` events, and its next append's expectation. This is internal too.
+
+        The journal's stored state is added to `loads`, unless the entity is that of an earlier attempt.
+        """
         fold = _check_fold(fold)
         entity, expect = await load_entity(self.key, self._parts, fold, self._encoded_for_entity, command, step=step)
         if entity.appended is not None or (step is not None and step.is_replayed):
             return entity, expect
         self._seen.note_load(entity.state, expect)
+        if loads is not None and expect not in loads:
+            loads.append(expect)
         if queued:
             advance(entity, queued, fold, self._parts.codec)
             expect = Expectation(seq_nr=cast("SeqNr", entity.seq_nr), record_id=expect.record_id)

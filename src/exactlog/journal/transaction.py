@@ -2,10 +2,11 @@
 
 import inspect
 import warnings
+from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from functools import partial
-from typing import Any, TypeVar, Unpack, cast
+from typing import Any, Final, TypeVar, Unpack, cast
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -13,7 +14,7 @@ from msgspec.structs import replace
 from exactlog.core.journal.append_outcome import Appended, in_topic
 from exactlog.core.journal.commands import IDEMPOTENCY_HEADER, command_id
 from exactlog.core.journal.errors import EventIdReused, JournalInputError
-from exactlog.core.journal.expectation import ANY, Expectation
+from exactlog.core.journal.expectation import Expectation
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import NewEvent
 from exactlog.core.model.flags import check_flags
@@ -30,6 +31,9 @@ from exactlog.journal.update import Decision, Update, UpdateOptions
 __all__ = ["JournalTransaction", "PendingAppend", "Transaction"]
 
 State = TypeVar("State")
+
+AS_LOADED: Final = Expectation()
+"""The default `expect` of a transaction's append. It equals `ANY`, so only its identity shows that none was passed."""
 
 
 class _QueueDecision:
@@ -55,6 +59,7 @@ class JournalTransaction(Transaction):
         self._parts = parts
         self._is_closed = False
         self._entities: list[tuple[Entity[Any], PendingAppend]] = []
+        self._loads: defaultdict[JournalKey, list[Expectation]] = defaultdict(list)  # shared with the pending appends
         self._due_snapshots: dict[JournalKey, Update] = {}
         self._updates: list[Coroutine[Any, Any, object]] = []
         self._dropped: dict[str, JournalKey] = {}  # the journals of the writes that were left out, by their own keys
@@ -77,7 +82,7 @@ class JournalTransaction(Transaction):
         self,
         journal: Journal,
         events: Iterable[object],
-        expect: Expectation | int = ANY,
+        expect: Expectation | int = AS_LOADED,
         *,
         idempotency_key: str | UUID | None = None,
         **options: Unpack[AppendOptions],
@@ -88,6 +93,9 @@ class JournalTransaction(Transaction):
         an earlier key or `event_ids` is left out and gets its original result, while the rest of the transaction is
         written. If that rest has an append with neither, the commit raises `EventIdReused`, because that append could
         be a duplicate. To repeat a whole block, pass the key to `Journals.transaction` instead.
+
+        If the transaction also loads the entity, the commit raises `Conflict` if it has changed since. An explicit
+        `expect`, even `ANY`, replaces that check for this append.
 
         Raises:
             JournalInputError: an argument is invalid, or the transaction's block has ended.
@@ -103,6 +111,8 @@ class JournalTransaction(Transaction):
                     return earlier
         pending = self._add_step(journal, draft, self._new_step(journal))
         pending.command = command
+        if expect is not AS_LOADED:
+            pending.loads = ()
         return pending
 
     @asynccontextmanager
@@ -118,7 +128,7 @@ class JournalTransaction(Transaction):
         """Load an entity as `Journal.for_writing` does, and add its events to this transaction when the block ends.
 
         The state includes the events that the transaction has queued. The commit raises `Conflict` if an entity that
-        gets events has changed since its load. An entity that gets none is not checked.
+        gets events, in this step or in another, has changed since its load. An entity that gets none is not checked.
 
         Raises:
             JournalInputError: the transaction got other events for this journal while the block was open.
@@ -178,7 +188,9 @@ class JournalTransaction(Transaction):
         step = self._new_step(journal)
         queued = await retry_after_delete(journal.key, partial(self._queued_new, journal))
         with recording_error(step):
-            entity, expect = await journal.load_entity(fold, _events_of(queued), step=step)
+            entity, expect = await journal.load_entity(
+                fold, _events_of(queued), step=step, loads=self._loads[journal.key]
+            )
 
         @contextmanager
         def block() -> Iterator[Entity[Any]]:
@@ -217,7 +229,7 @@ class JournalTransaction(Transaction):
                     self._dropped[own_key] = journal.key
                 return entity, None
         with recording_error(step):
-            entity = await update.load(_events_of(queued), step)
+            entity = await update.load(_events_of(queued), step, self._loads[journal.key])
         if entity.appended is not None:
             self.note_repeat(journal.key, own_key)
             return entity, None
@@ -284,6 +296,7 @@ class JournalTransaction(Transaction):
     def _add_step(self, journal: Journal, draft: Draft, step: Step | None) -> PendingAppend:
         self._check_open()
         pending = self.add(journal.key, draft)
+        pending.loads = self._loads[journal.key]
         if step is not None:
             step.pending = pending
         return pending

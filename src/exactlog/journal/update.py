@@ -51,7 +51,12 @@ class _Journal(Protocol):
     key: JournalKey
 
     async def load_entity(
-        self, fold: Fold, queued: Sequence[NewEvent] = (), command: CommandId | None = None, step: Step | None = None
+        self,
+        fold: Fold,
+        queued: Sequence[NewEvent] = (),
+        command: CommandId | None = None,
+        step: Step | None = None,
+        loads: list[Expectation] | None = None,
     ) -> tuple[Entity[Any], Expectation]: ...
 
     @property
@@ -140,10 +145,12 @@ class Update:
             turn.clear()
             _deciding.reset(token)
 
-    async def load(self, queued: Sequence[NewEvent] = (), step: Step | None = None) -> Entity[Any]:
+    async def load(
+        self, queued: Sequence[NewEvent] = (), step: Step | None = None, loads: list[Expectation] | None = None
+    ) -> Entity[Any]:
         """Return the entity to decide from. If it has `appended`, it is the result of an earlier attempt instead."""
         with self._requests:
-            self._loaded = await self._journal.load_entity(self._fold, queued, self.command, step)
+            self._loaded = await self._journal.load_entity(self._fold, queued, self.command, step, loads)
         return self._loaded[0]
 
     def apply(self, events: Decision) -> tuple[list[NewEvent], Expectation]:

@@ -7,6 +7,7 @@ from tests.simulation.commands.model import evolve
 
 BATCH_BYTES_MAX = 20_000
 """The topic's `max.message.bytes`."""
+TRANSACTIONS = ("transaction", "checked", "block")
 
 
 @dataclass
@@ -62,6 +63,27 @@ class Calls:
             entities = [await update for update in updates]
         self._command.appended = [entity.appended for entity in entities]
         return [entity.state for entity in entities]
+
+    async def checked(self):
+        """Check each entity in one step of a transaction, and write it in a later one."""
+        async with self._journals.transaction(idempotency_key=self._command.key) as block:
+            states = [await self._check(block, each) for each in self._all]
+            await self._world.pause("decide")
+            writes = [await self._write(block, *each) for each in zip(self._all, states, strict=True)]
+        return self._numbers(*(each.appended for each in writes))
+
+    async def _check(self, block, journal):
+        # A repeated request must have the same steps, so only a block without a key varies them.
+        if self._command.key is None and self._world.chance(0.5):
+            return (await block.update(journal, str, evolve, lambda _: None)).state
+        async with block.for_writing(journal, str, evolve) as entity:
+            return entity.state
+
+    async def _write(self, block, journal, checked_state):
+        events = [{"id": self._command.id, "key": self._command.key, "saw": checked_state}]
+        if self._command.key is None and self._world.chance(0.5):
+            return await block.update(journal, str, evolve, lambda _: events, **self._options())
+        return block.append(journal, events)
 
     async def append(self):
         key = self._command.key

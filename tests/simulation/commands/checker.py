@@ -5,6 +5,7 @@ from itertools import pairwise
 
 from exactlog.core.journal.actions import Purge
 from exactlog.core.model.error_code import ErrorCode
+from tests.simulation.commands.calls import TRANSACTIONS
 from tests.simulation.commands.model import State, folded
 from tests.simulation.world import DEADLINE_S
 
@@ -81,7 +82,7 @@ class Checker:
     def append(self, command):
         return self._explains_each(command, lambda state, result: result in _numbers_of(command, state))
 
-    block = padded = append
+    block = checked = padded = append
 
     def oversized(self, _command):
         return False
@@ -159,7 +160,7 @@ class Checker:
         match error:
             case "Conflict":
                 has_failed = any(not state.meets(command.expect) for state in self._span(command))
-                return has_rival if command.kind == "transaction" else has_failed
+                return has_rival if command.kind in ("transaction", "checked") else has_failed
             case "KafkaError":
                 return self._is_rightly_rejected(command)
             case "JournalDeleted":
@@ -199,7 +200,7 @@ class Checker:
 
     def _was_overtaken(self, command, *, has_rival):
         if "other writers" in str(command.call.error):
-            return has_rival or command.kind in ("block", "transaction")
+            return has_rival or command.kind in TRANSACTIONS
         return command.kind == "erase" and self._was_purged(command)
 
     def _was_purged(self, command):

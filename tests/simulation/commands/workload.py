@@ -17,17 +17,18 @@ from exactlog.errors import UnavailableError
 from exactlog.journal import Journals, JournalSettings, ReadBarrier
 from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
 from exactlog.node.clock import SystemClock
-from tests.simulation.commands.calls import BATCH_BYTES_MAX, Calls, Command
+from tests.simulation.commands.calls import BATCH_BYTES_MAX, TRANSACTIONS, Calls, Command
 from tests.simulation.commands.checker import Checker
 from tests.simulation.commands.model import LogCopy
 from tests.simulation.stores import open_store
 from tests.simulation.world import DEADLINE_S, HANG_S, undisturbed
 
-WRITES = ("update", "append", "transaction", "block")
+WRITES = ("update", "append", *TRANSACTIONS)
 WEIGHTS = {
     "update": 3,
     "append": 3,
     "transaction": 1.5,
+    "checked": 2,
     "block": 2.5,
     "snapshot": 1,
     "read": 2,
@@ -129,7 +130,7 @@ class Scenario:
         if recent and (earlier := world.pick(*recent)).key is not None and world.chance(0.5):
             return earlier.kind, earlier.names, earlier.key
         kind = world.pick(*self._kinds)
-        count = min(len(self.names), world.pick(1, 2) if kind in ("transaction", "block") else 1)
+        count = min(len(self.names), world.pick(1, 2) if kind in TRANSACTIONS else 1)
         names = "".join(sorted(world.random.sample(self.names, count)))
         has_key = kind in WRITES and world.chance(self._key_rate)
         return kind, names, f"{kind}-{names}-{len(self.commands)}" if has_key else None

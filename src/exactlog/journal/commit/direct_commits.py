@@ -200,7 +200,7 @@ def _may_be_renumbered(pending: Sequence[PendingAppend], state: JournalState | N
     return (
         state is not None
         and not state.is_reset
-        and all(each.draft.expect.is_any for each in pending)
+        and all(each.draft.expect.is_any and not each.loads for each in pending)
         and all(event.seq_nr is None for each in pending for event in each.draft.events)
     )
 

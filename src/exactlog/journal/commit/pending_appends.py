@@ -1,13 +1,15 @@
 """Numbers the appends of a transaction and evaluates them, with the rules that readers will apply."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.core.journal.actions import ActionRecord, Append
 from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, Overtaken, append_outcomes
 from exactlog.core.journal.commands import CommandId
 from exactlog.core.journal.errors import ForkedJournalError
+from exactlog.core.journal.expectation import Expectation
 from exactlog.core.journal.keys import JournalKey, LogPosition
 from exactlog.core.journal.state import JournalState, next_free_seq_nr
 from exactlog.core.model.ids import Offset
@@ -23,6 +25,7 @@ class PendingAppend:
         self.draft = draft
         self.is_update = False
         self.command: CommandId | None = None  # the key of a plain append, which the commit looks up
+        self.loads: Collection[Expectation] = ()  # the stored states that it relies on; see `outdated_draft`
         self.appended: Appended | None = None
 
 
@@ -79,15 +82,36 @@ def number(appender: Appender, key: JournalKey, pending: Sequence[PendingAppend]
     return Numbered(key, known, tuple(pending), tuple(appends))
 
 
+def outdated_draft(pending: Sequence[PendingAppend], before: JournalState | None) -> Draft | None:
+    """Return the append to report in a `Conflict` if its journal has changed since the transaction loaded it.
+
+    One step may check that an account is open, and another credit it. The credit's own expectation does not cover that
+    check. Nor can the first append carry it for the others, because that append may be left out as a repetition. So
+    each load is compared with the journal's state before all of the transaction's appends.
+    """
+    for one in pending:
+        for loaded in one.loads:
+            if not loaded.holds(before):
+                return replace(one.draft, expect=loaded)
+    return None
+
+
+def _check_loads(one: Numbered, before: JournalState | None) -> None:
+    if (outdated := outdated_draft(one.pending, before)) is not None:
+        raise ConflictFoundError(one.key, outdated, before)
+
+
 def check(one: Numbered) -> None:
     """Raise as `validate` does, unless the appends would take effect in the journal's known state."""
     state, first = one.known.state, one.appends[0]
+    _check_loads(one, state)
     if len(one.appends) > 1 or not first.expect.holds(state) or first.range.first < next_free_seq_nr(state):
         validate(one, state, range(len(one.appends)), 0)  # the result does not depend on the offsets
 
 
 def validate(one: Numbered, before: JournalState | None, offsets: Sequence[int], now_ms: int) -> Validated:
     """Evaluate a journal's appends against its state just before them. Raise unless all of them take effect."""
+    _check_loads(one, before)
     topic_partition = one.known.topic_partition
     records = [
         ActionRecord(one.key, LogPosition(topic_partition.partition, Offset(offset)), now_ms, append)

@@ -52,6 +52,7 @@ from exactlog.journal.commit.pending_appends import (
     Validated,
     by_key,
     number,
+    outdated_draft,
     validate,
 )
 from exactlog.journal.commit.pending_appends import PendingAppend as PendingAppend  # noqa: PLC0414  part of this API
@@ -255,6 +256,8 @@ class Transactor:
                     repeated.append((one, original))
                 else:
                     new.append(one)
+            if (outdated := outdated_draft(new, view.state)) is not None:
+                raise await self._appender.conflict(key, outdated, view.state)
             if new:
                 await self._appender.reject_if_stale(key, new[0].draft, view.state)
                 numbered.append(number(self._appender, key, new, self._appender.remember(key, view)))

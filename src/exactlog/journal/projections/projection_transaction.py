@@ -9,7 +9,7 @@ from exactlog.client.arguments import INT32_MAX
 from exactlog.client.blocking_loop import BlockingWrapper
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.events import NO_HEADERS
-from exactlog.core.journal.expectation import ANY, Expectation
+from exactlog.core.journal.expectation import Expectation
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.validation import (
     check_function,
@@ -27,7 +27,7 @@ from exactlog.journal.append.appender import AppendOptions
 from exactlog.journal.commit.transactor import PendingAppend
 from exactlog.journal.journal import Journal
 from exactlog.journal.parts import Fold, Parts
-from exactlog.journal.transaction import JournalTransaction
+from exactlog.journal.transaction import AS_LOADED, JournalTransaction
 from exactlog.journal.update import UpdateOptions, decide_here
 
 State = TypeVar("State")
@@ -50,7 +50,7 @@ class ProjectionTransaction(JournalTransaction):
         self,
         journal: Journal | BlockingWrapper[Journal],
         events: Iterable[object],
-        expect: Expectation | int = ANY,
+        expect: Expectation | int = AS_LOADED,
         *,
         idempotency_key: str | UUID | None = None,
         **options: Unpack[AppendOptions],
