@@ -81,6 +81,10 @@ class OutageLock:
         """Return a new turn, which does not hold the lock yet."""
         return Turn(self)
 
+    def turn_to_close(self) -> "Turn":
+        """Return a turn that waits through an outage, for a call that must release resources in any case."""
+        return _ClosingTurn(self)
+
     async def acquire(self, waiter: Waiter) -> None:
         """Wait for the lock. Raises `UnavailableError` or `Retriable` in an outage."""
         if self._free:
@@ -155,3 +159,8 @@ class Turn(Waiter):
     ) -> None:
         self.__exit__(kind, error, traceback)
         self.release()
+
+
+class _ClosingTurn(Turn):
+    def gives_up(self, failure: UnavailableError | Retriable, deadline_s: float) -> bool:  # noqa: ARG002
+        return super().gives_up(failure, math.inf)

@@ -49,6 +49,11 @@ class ClientBackend:
         self._replication_factor = check_replication_factor(replication_factor)
         self._replicas_checked: set[str] = set()
 
+    @property
+    def deadline_s(self) -> float:
+        """How long the client retries a request. This is internal."""
+        return self._client.deadline_s
+
     async def __aenter__(self) -> Self:
         return self
 

@@ -5,6 +5,7 @@ from typing import Protocol, Self, TypeVar, runtime_checkable
 
 from msgspec import Struct
 
+from exactlog.client.ports import ClientSettings
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.errors import ExactlogError, FencedError, OutcomeUnknownError, UnavailableError
 from exactlog.core.record.record_format import Record
@@ -155,6 +156,11 @@ class EpochReader(Protocol):
 
     def known_epoch(self, topic: str) -> int | None:
         """Return the leader epoch of the last request for a topic without sending one, or None if it is unknown."""
+
+
+def deadline_s_of(backend: WalBackend | None) -> float:
+    """Return how long a backend retries a request: its optional attribute `deadline_s`, or a client's default."""
+    return getattr(backend, "deadline_s", ClientSettings().deadline_ms / 1000)
 
 
 async def history_of(backend: WalBackend, topic: str) -> PartitionHistory:

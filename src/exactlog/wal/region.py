@@ -20,7 +20,7 @@ from exactlog.core.wal.write_batches import WriteBatch, check_batch
 from exactlog.wal.applier import Applier, Written, check_apply
 from exactlog.wal.entries import CleanResult, OnProgress, RegionStats, TableStats, WalEntry
 from exactlog.wal.log_check import LogCheck
-from exactlog.wal.ports import BytesCodec, PayloadCodec, WalBackend
+from exactlog.wal.ports import BytesCodec, PayloadCodec, WalBackend, deadline_s_of
 from exactlog.wal.region_opening import OpenedRegion
 from exactlog.wal.region_reader import RegionReader, check_batch_size
 from exactlog.wal.region_writer import RegionWriter, closed
@@ -64,7 +64,7 @@ class Region(Generic[Payload]):
                 backend, topics, opened.writer, opened.meta, self._log_check, meta_end=opened.meta_end
             )
             self._writer.replayed_since = opened.replayed_count
-            self._queue = WriteQueue(topics.region, self._writer, self._applier)
+            self._queue = WriteQueue(topics.region, self._writer, self._applier, deadline_s=deadline_s_of(backend))
             self._mark_flushed(self._writer)
 
     def _mark_flushed(self, writer: RegionWriter) -> None:

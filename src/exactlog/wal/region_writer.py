@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from functools import partial
 
+from exactlog.client.outage_lock import OutageLock
 from exactlog.core.model.errors import ExactlogError, UnavailableError
 from exactlog.core.wal.errors import RegionClosedError, RegionFenced, WriteOutcomeUnknownError
 from exactlog.core.wal.region_meta import RegionMeta
@@ -20,6 +21,7 @@ from exactlog.wal.ports import (
     WalBackend,
     WriterFencedError,
     WriterRenewedError,
+    deadline_s_of,
     history_of,
 )
 
@@ -59,11 +61,16 @@ class RegionWriter:
         self._meta = meta
         self._meta_end = meta_end  # every snapshot below this offset is known here
         self._must_check_owner = False
-        self._lock = asyncio.Lock()
+        self._lock = OutageLock(deadline_s_of(backend))
         self._unsettled: Sequence[AssignedRun] | None = None
         self._on_stored: Callable[[], None] | None = None  # of the last write, until it is known to be stored
         if isinstance(writer, ChecksLog):
             writer.check_log_with(self._log_check.verify)
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether the outcome of the last append is unknown."""
+        return self._unsettled is not None
 
     def check_may_write(self) -> None:
         """Raise `RegionFenced` after a takeover, or `RegionTopicsError` if the data topic was recreated."""
@@ -84,7 +91,7 @@ class RegionWriter:
             RegionFenced: another owner has the region. Nothing was written.
             ExactlogError: nothing was written.
         """
-        async with self._lock:
+        async with self._lock.turn():
             await self._settle()
             assigned = assign_sequences(self._meta, group)
             if assigned.records:
@@ -96,7 +103,7 @@ class RegionWriter:
 
     async def write_snapshot(self) -> None:
         """Write a durable snapshot, and delete the older ones. Raises as `write`."""
-        async with self._lock:
+        async with self._lock.turn():
             await self._settle()
             snapshot = self._meta.snapshot()
             replayed, marks = self.replayed_since, self.marks_since
@@ -109,13 +116,13 @@ class RegionWriter:
 
     async def settle(self) -> None:
         """Resolve an earlier write with an unknown outcome, if there is one. Raises as `write`."""
-        if self._unsettled is not None:
-            async with self._lock:
+        if self.is_in_doubt:
+            async with self._lock.turn():
                 await self._settle()
 
     async def close(self) -> None:
         """Release the writer after the current append."""
-        async with self._lock:
+        async with self._lock.turn_to_close():
             self.is_closed = True
             await self._writer.close()
 

@@ -11,6 +11,7 @@ from typing import Any, Generic, Self, TypeVar, overload
 from msgspec.structs import replace
 
 from exactlog.client.arguments import check_integer
+from exactlog.client.outage_lock import OutageLock
 from exactlog.client.ports import ClientSettings
 from exactlog.client.replication import check_replication_factor
 from exactlog.core.model.errors import ConfigError, ExactlogError
@@ -23,7 +24,7 @@ from exactlog.core.wal.region_topics import REGION_MAX, RegionTopics, check_name
 from exactlog.wal.backends import open_backend
 from exactlog.wal.blocking import SyncWal
 from exactlog.wal.entries import RegionStats
-from exactlog.wal.ports import BytesCodec, PayloadCodec, WalBackend
+from exactlog.wal.ports import BytesCodec, PayloadCodec, WalBackend, deadline_s_of
 from exactlog.wal.region import Region
 from exactlog.wal.region_opening import (
     Flushed,
@@ -68,7 +69,7 @@ class Wal(Generic[Payload]):
         self._metas: dict[int, RegionMeta] = {}  # of those regions
         self._skip_offsets: dict[int, frozenset[int]] = {}  # with which each region was last opened
         self._acknowledged: dict[int, dict[int, int]] = {}  # see `OpenOptions`; kept until the region opens again
-        self._locks: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._locks: defaultdict[int, OutageLock] = defaultdict(lambda: OutageLock(deadline_s_of(self._backend)))
         self._cleaners: dict[int, asyncio.Task[None]] = {}
 
     @overload
@@ -206,7 +207,7 @@ class Wal(Generic[Payload]):
         topics = RegionTopics(self.namespace, region)
         options = OpenOptions(create, read_only, skip_set(skip_offsets), accept_loss, check_flushed(flushed))
         marks = self._marks_of(region)
-        async with self._locks[region]:
+        async with self._locks[region].turn():
             known = self._regions.get(region)
             if known is not None and not read_only and await _is_still_owned(known):
                 await self._check_repeated_opening(known, options, marks)
@@ -229,7 +230,7 @@ class Wal(Generic[Payload]):
     async def close_region(self, region: int) -> None:
         """Finish pending writes and release the region. Do nothing if it is not open."""
         region = check_integer("region", region, lowest=0, highest=REGION_MAX)
-        async with self._locks[region]:
+        async with self._locks[region].turn_to_close():
             await self._release(region)
 
     async def stats(self) -> list[RegionStats]:

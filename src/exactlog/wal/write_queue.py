@@ -1,10 +1,19 @@
-"""Group commit for a region: writes that arrive during one append share the next one."""
+"""Group commit for a region: writes that arrive during one append share the next one.
+
+One task appends the groups in arrival order. It belongs to no caller, because cancelling one caller would otherwise
+leave the writes of its whole group in doubt.
+
+A group has a size limit, so an outage can leave many groups waiting, and each would spend a deadline on the broker.
+The queue therefore follows the rule of an `OutageLock`: a failed request also fails the calls that have waited for a
+deadline. Their entries were never sent, so their outcome is certain.
+"""
 
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from exactlog.client.outage_lock import Waiter, failed_request, gave_up_after
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.wal.errors import WalError
 from exactlog.core.wal.limits import PENDING_BYTES_MAX, WRITE_GROUP_BYTES_MAX, WRITE_GROUP_CALLS_MAX
@@ -16,11 +25,16 @@ from exactlog.wal.region_writer import RegionWriter, closed
 class _Call:
     """A pending write."""
 
-    __slots__ = ("apply", "batch", "has_ended", "outcome", "size_bytes")
+    __slots__ = ("apply", "batch", "has_ended", "outcome", "size_bytes", "waiter")
 
     def __init__(
-        self, batch: WriteBatch, outcome: asyncio.Future[Written], apply: Callable[[Written], object] | None
+        self,
+        batch: WriteBatch,
+        outcome: asyncio.Future[Written],
+        apply: Callable[[Written], object] | None,
+        waiter: Waiter,
     ) -> None:
+        self.waiter = waiter
         self.apply = apply
         self.has_ended = False  # its append has succeeded or failed
         self.batch = batch
@@ -31,7 +45,8 @@ class _Call:
 class WriteQueue:
     """A region's pending writes in arrival order. New writes wait while too many bytes are pending."""
 
-    def __init__(self, region: int, writer: RegionWriter, applier: Applier) -> None:
+    def __init__(self, region: int, writer: RegionWriter, applier: Applier, *, deadline_s: float) -> None:
+        self._deadline_s = deadline_s
         self._applier = applier
         self._region = region
         self._writer = writer
@@ -39,6 +54,7 @@ class WriteQueue:
         self._group: Sequence[_Call] = ()  # the calls that are being appended
         self._pending_bytes = 0
         self._group_ended = asyncio.Event()
+        self._last_error: ExactlogError | None = None  # of the last append, if it has failed
         self._working: asyncio.Task[None] | None = None
         self._is_closed = False
 
@@ -47,13 +63,16 @@ class WriteQueue:
 
         Cancelling the caller does not withdraw a queued write.
         """
+        waiter = Waiter()
         while self._pending_bytes >= PENDING_BYTES_MAX and not self._is_closed:
             self._group_ended.clear()
             await self._group_ended.wait()
+            if error := self._outage_error(waiter):
+                raise error
         if self._is_closed:
             raise closed(self._region)
         self._writer.check_may_write()
-        call = _Call(batch, asyncio.get_running_loop().create_future(), apply)
+        call = _Call(batch, asyncio.get_running_loop().create_future(), apply, waiter)
         self._calls.append(call)
         self._pending_bytes += call.size_bytes
         if self._working is None or self._working.done():
@@ -61,12 +80,19 @@ class WriteQueue:
         return await call.outcome
 
     async def wait_for(self, table: int) -> None:
-        """Wait until the appends of a table's queued writes have ended, whether or not their callers still wait."""
+        """Wait until the appends of a table's queued writes have ended, whether or not their callers still wait.
+
+        Raises:
+            UnavailableError: an outage has left an append in doubt, and the caller has waited for a deadline.
+        """
+        waiter = Waiter()
         queued = reversed((*self._group, *self._calls))
         last = next((call for call in queued if any(each == table for each, _ in call.batch.tables)), None)
         while last is not None and not last.has_ended:
             self._group_ended.clear()
             await self._group_ended.wait()
+            if self._writer.is_in_doubt and (error := self._outage_error(waiter)):
+                raise error
 
     async def close(self) -> None:
         """Reject new writes, and wait for the queued ones."""
@@ -87,9 +113,22 @@ class WriteQueue:
             finally:
                 self._group = ()
                 for call in group:
-                    call.has_ended = True
-                    self._pending_bytes -= call.size_bytes
+                    self._end(call)
                 self._group_ended.set()
+            while self._calls and (error := self._outage_error(self._calls[0].waiter)):
+                _fail(self._calls[0], error)
+                self._end(self._calls.popleft())
+
+    def _end(self, call: _Call) -> None:
+        call.has_ended = True
+        self._pending_bytes -= call.size_bytes
+
+    def _outage_error(self, waiter: Waiter) -> ExactlogError | None:
+        """Return the error of a call that gives up after the last append, or None if it keeps waiting."""
+        failure = failed_request(self._last_error)
+        if failure is not None and waiter.gives_up(failure, self._deadline_s):
+            return gave_up_after(failure)
+        return None
 
     def _next_group(self) -> list[_Call]:
         group = [self._calls.popleft()]
@@ -105,7 +144,9 @@ class WriteQueue:
         try:
             self._applier.check()
             await self._writer.write([call.batch for call in group], partial(self._on_stored, group))
+            self._last_error = None
         except ExactlogError as error:
+            self._last_error = error
             if len(group) > 1 and not error.retryable and not isinstance(error, WalError):
                 for call in group:  # retry one by one, so that only the rejected write fails
                     await self._write([call])
