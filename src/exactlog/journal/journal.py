@@ -438,8 +438,9 @@ class Journal:
         Raises:
             UnsupportedError: the broker cannot erase, or remnants would stay. Nothing was changed.
             JournalInputError: `to` is after the last event, or the state would be lost. With `evolve`, that means that
-                the store is in memory and the log is not, or that the state would not be read back. Without it, `to`
-                is after the newest snapshot. Nothing was changed.
+                the store is in memory and the log is not, that the state would not be read back, or that `events` lists
+                classes but lacks one of this journal's. Without it, `to` is after the newest snapshot. Nothing was
+                changed.
             SnapshotMissing: the entity cannot be loaded with `initial`, `evolve` and `revision`. Nothing was changed.
             NotFoundError: the topic does not exist.
         """
@@ -467,10 +468,20 @@ class Journal:
         if view.state is None or view.state.record_id != origin.record_id:
             return  # the journal was purged, so the erasure's expectation fails
         last = view.state.seq_nr
-        async with closing(replay(self.key, parts, fold, view)) as states:
+        dict_types: set[str] = set()
+        async with closing(replay(self.key, parts, fold, view, dict_types=dict_types)) as states:
             start, state = await anext(states)
             async for _, later in states:
                 state = later
+        # An `evolve` that matches on classes skips a dict, and the erasure would make that wrong state the only one.
+        # But a real dict with a `type` key is stored just like an object. So a program that expects dicts proceeds, and
+        # its snapshot records their names. A program that lists such a class then does not use that snapshot.
+        if dict_types and isinstance(parts.codec, TypedEvents) and not parts.codec.expects_dicts:
+            raise JournalInputError(
+                f"cannot erase events of journal {self.key}: its state would be computed without the event classes "
+                f"{sorted(dict_types)!r:.200}; nothing was changed",
+                hint="list them in Journals.open(events=[...]); if these events are meant to be dicts, list dict too",
+            )
         if start == last:  # it has that snapshot, for example from an erasure that is now being repeated
             return
         if isinstance(parts.codec, TypedEvents) and parts.codec.is_unlisted(type(state)):
@@ -478,6 +489,8 @@ class Journal:
                 f"cannot erase events of journal {self.key}: no load could decode its snapshot; nothing was changed",
                 hint=f"list the state's class in Journals.open(events=[{type(state).__name__}, ...])",
             )
+        for name in dict_types:
+            parts.remember_unlisted(self.key, name)
         try:
             await self._save_snapshot(state, origin, seq_nr=last, source=fold, traits=traits & traits_of(fold))
         except JournalInputError as error:

@@ -95,13 +95,24 @@ async def current_snapshots(
 
 
 async def replay(
-    key: JournalKey, parts: Parts, fold: Fold, view: JournalView, *, to_seq_nr: int = SEQ_NR_MAX
+    key: JournalKey,
+    parts: Parts,
+    fold: Fold,
+    view: JournalView,
+    *,
+    to_seq_nr: int = SEQ_NR_MAX,
+    dict_types: set[str] | None = None,
 ) -> AsyncIterator[tuple[int, object]]:
-    """Yield (seq_nr, state) for the newest usable snapshot or the initial state, and then after each later event."""
+    """Yield (seq_nr, state) for the newest usable snapshot or the initial state, and then after each later event.
+
+    `dict_types` collects the type names of the events that reached `evolve` as dicts, here or in the snapshot's writer.
+    """
     found = view.state
     assert found is not None
     last = min(found.seq_nr, to_seq_nr)
     seq_nr, state, unlisted = await _starting_point(key, parts, view, fold, last)
+    if dict_types is not None:
+        dict_types.update(unlisted)
     for inherited in unlisted:
         parts.remember_unlisted(key, inherited)
     if seq_nr < found.delete_to and not fold.allow_deleted and not await _has_first_event(key, parts, view, found):
@@ -109,25 +120,29 @@ async def replay(
             f"cannot load journal {key}: events {seq_nr + 1} to {found.delete_to} are deleted, and the store has no "
             f"snapshot that includes them, and that fits this revision and the state's type, {type(state).__name__}",
             hint="If another store has the snapshot, open that store or call copy_snapshots with it, and list the "
-            "state's class in events=[...]. If the class or the revision has changed, convert "
-            "latest_snapshot(include_outdated=True) and save it with its seq_nr= and the new revision=. If the state "
-            "does not depend on the deleted events, pass allow_deleted=True.",
+            "state's class in events=[...]. If the class or the revision has changed, or the snapshot's writer "
+            "lacked an event class, convert latest_snapshot(include_outdated=True) and save it with its seq_nr= and "
+            "the new revision=. If the state does not depend on the deleted events, pass allow_deleted=True.",
         )
     yield seq_nr, state
     if seq_nr < last:
         async for row in parts.appender.recent.read_view(key, view, SeqRange(SeqNr(seq_nr + 1), SeqNr(to_seq_nr))):
             event = event_of(key, row, parts.codec, is_strict=True, state=state)
-            if type(event) is dict and (name := _unlisted_name_of(event, parts.codec)) is not None:
-                parts.remember_unlisted(key, name)
+            if type(event) is dict:
+                _note_type_name(key, parts, event, dict_types)
             state = fold.evolve(state, event)
             yield row.event.seq_nr, state
 
 
-def _unlisted_name_of(event: object, codec: EventCodec) -> str | None:
-    """Return the class name in a `dict` event, unless the program uses no classes at all."""
-    if isinstance(codec, TypedEvents) and codec.classes:
-        return codec.class_name_of(event)
-    return None
+def _note_type_name(key: JournalKey, parts: Parts, event: object, dict_types: set[str] | None) -> None:
+    """Collect the type name in a `dict` event. A program that uses classes also remembers it for its snapshots."""
+    codec = parts.codec
+    if not isinstance(codec, TypedEvents):
+        return
+    if codec.classes and (name := codec.class_name_of(event)) is not None:
+        parts.remember_unlisted(key, name)
+    if dict_types is not None and (name := codec.class_name_of(event)) is not None:
+        dict_types.add(name)
 
 
 def _lacks_listed_class(recorded: SnapshotMetadata, codec: EventCodec) -> bool:

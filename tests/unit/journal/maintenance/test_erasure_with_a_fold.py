@@ -139,3 +139,65 @@ async def test_erasure_without_a_fold_or_a_snapshot_is_logged_and_no_partial_sta
     with pytest.raises(SnapshotMissing):
         await journal.erase(to=2, **TOTAL)
     assert [record.event async for record in journal.read()] == [20]
+
+
+@dataclass
+class Earned:
+    points: int
+
+
+@dataclass
+class Joined:
+    email: str
+
+
+def add_points(points, event):
+    return points + event.points if isinstance(event, Earned) else points
+
+
+POINTS = {"initial": int, "evolve": add_points}
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+async def test_list_that_lacks_an_event_class_is_rejected(opened, journal, has_snapshot):
+    await journal.append([Joined(SECRET), Earned(120)])
+    async with opened(events=[Joined]) as script:
+        if has_snapshot:
+            await script[journal.key].snapshot((await content_of(script[journal.key], **POINTS))[0])
+
+        with pytest.raises(JournalInputError, match="Earned"):
+            await script[journal.key].erase(to=2, **POINTS)
+
+    async with opened(events=[Joined, Earned]) as application:
+        assert await content_of(application[journal.key], **POINTS) == (120, [1, 2])
+        await application[journal.key].erase(to=2, **POINTS)
+        assert await content_of(application[journal.key], **POINTS) == (120, [])
+
+
+@pytest.mark.parametrize("listed", [[], [Joined, dict]], ids=["no list", "dict is listed"])
+async def test_state_from_dicts_serves_only_programs_without_their_classes(opened, journal, listed):
+    fold = {"initial": int, "evolve": lambda points, event: points + event["points"]}
+    await journal.append([{"type": "Earned", "points": 120}])
+    async with opened(events=listed) as script:
+        await script[journal.key].erase(to=1, **fold)
+        assert await content_of(script[journal.key], **fold) == (120, [])
+
+    async with opened(events=[Earned]) as application:
+        with pytest.raises(SnapshotMissing):
+            await content_of(application[journal.key], **POINTS)
+
+        await application[journal.key].snapshot(120, seq_nr=1)
+        assert await content_of(application[journal.key], **POINTS) == (120, [])
+
+
+async def test_second_store_needs_the_snapshot_of_the_first(log_url, journal, tmp_path):
+    await journal.append([10, 20])
+    await journal.erase(to=2, **TOTAL)
+    async with Journals.open(log_url, store=f"sqlite:///{tmp_path}/second.db") as second:
+        with pytest.raises(SnapshotMissing):
+            await second[journal.key].erase(to=2, **TOTAL)
+
+        await second.copy_snapshots(journal.key.topic, f"sqlite:///{tmp_path}/store.db")
+        await second[journal.key].erase(to=2, **TOTAL)
+
+        assert await content_of(second[journal.key], **TOTAL) == (30, [])
