@@ -36,6 +36,9 @@ TRANSACTION_TIMEOUT_MS_DEFAULT: Final = 60_000
 TOO_LARGE: Final = frozenset({ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE})
 """Codes that reject a batch whose records may be sent again in smaller batches."""
 
+CAUSED_BY_ONE_RECORD: Final = TOO_LARGE | {ErrorCode.INVALID_RECORD, ErrorCode.INVALID_TIMESTAMP}
+"""Codes that reject a whole batch, although all but one of its records may be valid."""
+
 
 class ProducerFencedError(KafkaError, errors.FencedError):
     """Another producer took the transactional id, the transaction timed out, or the id expired.

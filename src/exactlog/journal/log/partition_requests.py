@@ -11,6 +11,7 @@ from typing import Final
 
 from exactlog.client.ports import LATEST, Client
 from exactlog.client.produced import ProducedRecord
+from exactlog.client.transactions import CAUSED_BY_ONE_RECORD
 from exactlog.client.wire.record_distributor import batch_bytes_bound
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
@@ -21,14 +22,6 @@ from exactlog.journal.log.shared_requests import Call, SharedRequests
 GROUP_RECORDS_MAX: Final = 64
 GROUP_BYTES_MAX: Final = 256 << 10
 """Groups are small, because a reader of one unreplicated action fetches its whole batch."""
-_CAUSED_BY_ONE_RECORD: Final = frozenset(
-    {
-        ErrorCode.MESSAGE_TOO_LARGE,
-        ErrorCode.RECORD_LIST_TOO_LARGE,
-        ErrorCode.INVALID_RECORD,
-        ErrorCode.INVALID_TIMESTAMP,
-    }
-)
 
 
 class PartitionRequests:
@@ -64,7 +57,7 @@ class PartitionRequests:
         try:
             await self._produce_together(calls)
         except KafkaError as error:
-            if error.error_code not in _CAUSED_BY_ONE_RECORD:
+            if error.error_code not in CAUSED_BY_ONE_RECORD:
                 raise
             for call in calls:
                 if len(calls) == 1:

@@ -27,6 +27,7 @@ from exactlog.journal.append.appender import AppendOptions
 from exactlog.journal.commit.transactor import PendingAppend
 from exactlog.journal.journal import Journal
 from exactlog.journal.parts import Fold, Parts
+from exactlog.journal.projections.sent_records import SentRecord
 from exactlog.journal.transaction import AS_LOADED, JournalTransaction
 from exactlog.journal.update import UpdateOptions, decide_here
 
@@ -44,6 +45,7 @@ class ProjectionTransaction(JournalTransaction):
 
     def __init__(self, parts: Parts | None = None) -> None:
         super().__init__(parts)
+        self.sent: dict[str, list[SentRecord]] = {}  # by topic; the commit turns them into `records`
         self._loop = _running_loop()
 
     def append(
@@ -104,7 +106,8 @@ class ProjectionTransaction(JournalTransaction):
     ) -> Awaitable[None]:
         """Queue a plain Kafka record, as a processor's handler does. It never blocks, so `await` is optional.
 
-        Text is encoded as UTF-8. Without `partition`, the key selects the partition.
+        Text is encoded as UTF-8. Without `partition`, the key selects the partition. Each partition gets its records in
+        the order of the calls. If the broker rejects a record as invalid, only the event that sent it fails.
 
         Raises:
             JournalInputError: an argument is invalid, or the handler has already returned.
@@ -118,7 +121,7 @@ class ProjectionTransaction(JournalTransaction):
             _encoded_headers(headers),
             TimestampMs(check_integer("timestamp_ms", timestamp_ms)) if timestamp_ms else NO_TIMESTAMP,
         )
-        self.records.setdefault((check_topic(topic), partition), []).append(record)
+        self.sent.setdefault(check_topic(topic), []).append(SentRecord(record, partition))
         return DONE
 
     def produce(self, topic: str, value: Data, *, key: Data = None, headers: Mapping[str, str] = NO_HEADERS) -> None:

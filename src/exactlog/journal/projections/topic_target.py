@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from exactlog.client.ports import EARLIEST, Client
 from exactlog.client.replication import check_replication_factor
-from exactlog.client.transactions import TOO_LARGE
+from exactlog.client.transactions import CAUSED_BY_ONE_RECORD
 from exactlog.core.journal.conflict import Conflict
 from exactlog.core.journal.errors import ForkedJournalError, JournalInputError
 from exactlog.core.journal.projection_format import (
@@ -43,12 +43,15 @@ from exactlog.journal.commit.transactor import Transaction, Transactor
 from exactlog.journal.parts import Parts
 from exactlog.journal.projections.log_changes import deleted, positions_lost
 from exactlog.journal.projections.projection_transaction import ProjectionTransaction
+from exactlog.journal.projections.sent_records import by_request
 from exactlog.journal.projections.target import Call, Handler, checked_header
 from exactlog.journal.scans.event_feed import SubscribedEvent
 from exactlog.sql.errors import RejectedError
 from exactlog.sql.failures import is_outage
 from exactlog.sql.runner import HandlerThread
 
+_BAD_RECORD: Final = CAUSED_BY_ONE_RECORD | {ErrorCode.INVALID_TOPIC_EXCEPTION}
+"""A missing topic or permission is not listed. It stops the projection, which would otherwise set every event aside."""
 _RETRY: Final = "retry"
 _MARKER_WAIT_MS: Final = 2_000
 """The longest wait for a commit marker. A killed worker's transaction stays open for much longer."""
@@ -283,9 +286,10 @@ class _TopicClaim:
 
         entries = await self._thread.run(run)
         try:
+            transaction.records = await by_request(self._parts.client, transaction.sent)
             await self.execute(transaction, entries)
         except ExactlogError as error:
-            if isinstance(error, Conflict | ForkedJournalError | JournalInputError) or error.kafka_error in TOO_LARGE:
+            if _is_caused_by_handler(error, transaction):
                 raise RejectedError(error) from error
             raise
         return entries
@@ -297,6 +301,13 @@ class _TopicClaim:
 
     async def release(self) -> None:
         await self._transactor.close()
+
+
+def _is_caused_by_handler(error: ExactlogError, transaction: ProjectionTransaction) -> bool:
+    """Return whether a commit may succeed without one of its events, and has certainly not been committed."""
+    if not transaction.sent and not transaction.appends:  # the broker has rejected the position itself
+        return False
+    return isinstance(error, Conflict | ForkedJournalError | JournalInputError) or error.kafka_error in _BAD_RECORD
 
 
 def _records_of(entries: Mapping[str, str | None]) -> list[NewRecord]:
