@@ -49,6 +49,15 @@ groups:
         expr: exactlog_groups_with_recent_loss > 0
         labels: {severity: critical}
         annotations: {summary: Records were deleted before a consumer group read them. The broker's log names them.}
+      - alert: ExactlogReaderStalled
+        # A stream or an export has unread records in a topic, and its offsets there do not move. For a scheduled job,
+        # `for` must exceed the time between its runs. A short restart or a failover of the broker does not reset it.
+        expr: >-
+          max without (instance, partition) (last_over_time(kafka_consumergroup_lag{consumergroup=~"exactlog-reader-.+"}[5m])) > 0
+          unless max without (instance, partition) (changes(kafka_consumergroup_current_offset{consumergroup=~"exactlog-reader-.+"}[5m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: A stream or an export has unread records and makes no progress. The labels name it.}
       - alert: ExactlogJobsFail
         expr: increase(exactlog_share_rejected_total[1h]) + increase(exactlog_share_exhausted_total[1h]) > 0
         labels: {severity: warning}

@@ -97,3 +97,30 @@ tests:
         exp_samples:
           - {labels: '{alertname="ExactlogBackupStopped", job="stops"}', value: 1}
           - {labels: '{alertname="ExactlogBackupLost", job="unmounted"}', value: 1}
+  # Readers that are idle, wake up, work off a backlog one partition at a time, or are dead, also during a failover.
+  - interval: 1m
+    input_series:
+      - {series: 'kafka_consumergroup_lag{consumergroup="exactlog-reader-idle", instance="1", topic="a", partition="0"}', values: 0x40}
+      - {series: 'kafka_consumergroup_current_offset{consumergroup="exactlog-reader-idle", instance="1", topic="a", partition="0"}', values: 7x40}
+      - {series: 'kafka_consumergroup_lag{consumergroup="exactlog-reader-wakes", instance="1", topic="a", partition="0"}', values: 0x30 1 0x8}
+      - {series: 'kafka_consumergroup_current_offset{consumergroup="exactlog-reader-wakes", instance="1", topic="a", partition="0"}', values: 7x31 8x8}
+      - {series: 'kafka_consumergroup_lag{consumergroup="exactlog-reader-busy", instance="1", topic="a", partition="0"}', values: 9x40}
+      - {series: 'kafka_consumergroup_current_offset{consumergroup="exactlog-reader-busy", instance="1", topic="a", partition="0"}', values: 0+5x40}
+      - {series: 'kafka_consumergroup_lag{consumergroup="exactlog-reader-busy", instance="1", topic="a", partition="1"}', values: 9x40}
+      - {series: 'kafka_consumergroup_current_offset{consumergroup="exactlog-reader-busy", instance="1", topic="a", partition="1"}', values: 0x40}
+      - {series: 'kafka_consumergroup_lag{consumergroup="exactlog-reader-dead", instance="1", topic="a", partition="0"}', values: 0x9 3x30}
+      - {series: 'kafka_consumergroup_current_offset{consumergroup="exactlog-reader-dead", instance="1", topic="a", partition="0"}', values: 7x40}
+      - {series: 'kafka_consumergroup_lag{consumergroup="exactlog-reader-dead", instance="1", topic="b", partition="0"}', values: 9x40}
+      - {series: 'kafka_consumergroup_current_offset{consumergroup="exactlog-reader-dead", instance="1", topic="b", partition="0"}', values: 0+5x40}
+      - {series: 'kafka_consumergroup_lag{consumergroup="exactlog-reader-failover", instance="1", topic="a", partition="0"}', values: 0x19 3x7 stale}
+      - {series: 'kafka_consumergroup_current_offset{consumergroup="exactlog-reader-failover", instance="1", topic="a", partition="0"}', values: 7x27 stale}
+      - {series: 'kafka_consumergroup_lag{consumergroup="exactlog-reader-failover", instance="2", topic="a", partition="0"}', values: _x30 3x10}
+      - {series: 'kafka_consumergroup_current_offset{consumergroup="exactlog-reader-failover", instance="2", topic="a", partition="0"}', values: _x30 7x10}
+      - {series: 'kafka_consumergroup_lag{consumergroup="consumer", instance="1", topic="a", partition="0"}', values: 3x40}
+      - {series: 'kafka_consumergroup_current_offset{consumergroup="consumer", instance="1", topic="a", partition="0"}', values: 7x40}
+    promql_expr_test:
+      - expr: count by (alertname, consumergroup, topic) (count_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="ExactlogReaderStalled", consumergroup="exactlog-reader-dead", topic="a"}', value: 1}
+          - {labels: '{alertname="ExactlogReaderStalled", consumergroup="exactlog-reader-failover", topic="a"}', value: 1}

@@ -19,7 +19,7 @@ from exactlog.cli.main import main
 from exactlog.node.config import load_config
 from exactlog.testing import Broker, Cluster, Security
 from tests.backup.support import back_up_now, backed_up_broker
-from tests.http.support import Http
+from tests.http.support import Http, commit_offset
 from tests.peers import PROJECT, require_tools
 from tests.peers.conda_forge_programs import conda_forge_program
 from tests.peers.debian_programs import unpacked
@@ -65,8 +65,10 @@ def test_alerts_fire_for_their_conditions_only():
 
 
 def test_every_metric_of_an_alert_occurs_in_a_scrape(tmp_path):
-    expressions = " ".join(re.findall(r"expr: (.*)", (DEPLOY / "alerts.yaml").read_text()))
+    expressions = " ".join(re.findall(r"expr: (.*(?:\n {10}.*)*)", (DEPLOY / "alerts.yaml").read_text()))
     with Broker(tmp_path / "data", config={"backup.url": (tmp_path / "backup").as_uri()}, http=True) as broker:
+        broker.create_topic("orders")
+        commit_offset(broker, "exactlog-reader-sales", "orders", 0)
         scraped = Http(broker.http_url).get("/metrics").body.decode()
     with Broker(security=Security(token_lifetime_s=60)) as secured:
         scraped += "".join(f"{name} {value}\n" for name, value in secured.metrics().items())

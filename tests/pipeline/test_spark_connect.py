@@ -42,7 +42,7 @@ LOOKUPS = """
 import os, sys
 from confluent_kafka import Producer
 from pyspark.sql import SparkSession
-from exactlog.pipeline import exactly_once_sink, register
+from exactlog.pipeline import exactly_once_sink, register, report_lag
 
 spark, address = SparkSession.builder.getOrCreate(), sys.argv[1]
 register(spark)
@@ -58,6 +58,7 @@ else:
     sink = exactly_once_sink(bootstrap=address, topic="out", txn_app_id="out")
     writer = orders.writeStream.foreachBatch(lambda rows, number: sink(joined(rows), number))
 query = writer.start(checkpointLocation=os.path.abspath("checkpoint"))
+report_lag(query, bootstrap=address, lag_group="out")
 producer = Producer({"bootstrap.servers": address})
 for customer in ("ana", "bo"):
     for topic in ("customers", "orders"):
@@ -135,3 +136,4 @@ def test_lookup_has_the_new_records_in_each_micro_batch(server, broker, tmp_path
 
     assert done.returncode == 0, done.stdout
     assert committed_values(broker.bootstrap_servers, "out") == [b"ana", b"bo"]
+    broker.wait_until_consumed("exactlog-reader-out", "orders")

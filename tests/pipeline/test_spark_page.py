@@ -51,7 +51,7 @@ def run_page(page, directory, broker):
     """Run the code blocks as one program in `directory`, and return the completed process."""
     (directory / "page.py").write_text(program(page).replace(USUAL_PORT, str(broker.port)))
     return subprocess.run(
-        [sys.executable, "page.py"],
+        [sys.executable, "-u", "page.py"],
         cwd=directory,
         env={**os.environ, "PYTHONPATH": str(PROJECT), "EXACTLOG_BOOTSTRAP": broker.bootstrap_servers},
         capture_output=True,

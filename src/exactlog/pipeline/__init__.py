@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from exactlog.pipeline.jobs.tables import profile, register_tables
     from exactlog.pipeline.jobs.topic_copy import CopyReport, copy_topics
     from exactlog.pipeline.jobs.verify_log import verify_log
+    from exactlog.pipeline.lag.streams import report_lag
     from exactlog.pipeline.load.job import load_files
     from exactlog.pipeline.load.loaded_files import LoadReport
     from exactlog.pipeline.locations import StorageError
@@ -108,6 +109,7 @@ __all__ = [
     "register",
     "register_tables",
     "replicate_journals",
+    "report_lag",
     "session",
     "verify_log",
     "verify_store",
@@ -153,6 +155,7 @@ _NAMES_BY_MODULE = {
     "exactlog.pipeline.jobs.tables": ["profile", "register_tables"],
     "exactlog.pipeline.jobs.topic_copy": ["CopyReport", "copy_topics"],
     "exactlog.pipeline.jobs.verify_log": ["verify_log"],
+    "exactlog.pipeline.lag.streams": ["report_lag"],
     "exactlog.pipeline.load.job": ["load_files"],
     "exactlog.pipeline.load.loaded_files": ["LoadReport"],
     "exactlog.pipeline.locations": ["StorageError"],

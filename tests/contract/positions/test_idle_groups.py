@@ -110,6 +110,22 @@ def test_doctor_lists_only_kept_groups_that_have_long_been_idle(broker, run, tmp
     assert found == [("warn", "no member and no commit in retired (40 days)")]
 
 
+def test_group_of_a_dead_stream_outlives_its_input_and_is_listed_as_idle(broker, run, tmp_path):
+    group = "exactlog-reader-sales"
+    commit_offset(broker, group, "orders", 1)
+    broker.clock.advance_ms(8 * DAY_MS)
+    trim(broker, 4)
+    wait_until(lambda: recent_losses(broker) == 1)
+
+    page = Http(broker.http_url).get(f"/group?id={group}").body.decode()
+    for text in (page, run("group", "describe", group, "-o", "table").err):
+        assert "does not move the reader" in text
+        assert "failOnDataLoss=false" in text
+
+    broker.clock.advance_ms(32 * DAY_MS)
+    assert f"{group} (40 days)" in run("doctor", "--data-dir", str(tmp_path), "--json").out
+
+
 @pytest.mark.parametrize(("group", "offset", "lost"), [("a", 1, 2), ("a", 3, None), ("exactlog-sink-a", 1, None)])
 def test_command_api_and_console_show_the_same_loss(broker, run, group, offset, lost):
     http = Http(broker.http_url)

@@ -26,7 +26,7 @@ from exactlog.client import offset_reset
 from exactlog.client.groups import CommittedOffset, GroupDescription, GroupListing
 from exactlog.client.ports import Client, IsolationLevel
 from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
-from exactlog.core.group.limits import is_sink_record, purpose_note
+from exactlog.core.group.limits import is_lag_report, is_sink_record, purpose_note
 from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 
@@ -226,7 +226,12 @@ def _explain_purpose(settings: Settings, group_id: str) -> None:
 
 def _explain_loss(settings: Settings, group_id: str, offsets: Iterable[Row]) -> None:
     targets = [f"{row['topic']}:{row['partition']}" for row in offsets if row.get("lost_offsets")]
-    if targets:
+    if targets and is_lag_report(group_id):
+        settings.say(
+            "Records were deleted before this group read them. To accept the loss, run its stream with "
+            "failOnDataLoss=false, or its export with --accept-loss records-lost."
+        )
+    elif targets:
         command = shlex.join(["exactlog", "group", "reset-offsets", group_id, *targets, "--to", "start"])
         settings.say(f"Records were deleted before this group read them. To accept the loss, run: {command}")
 

@@ -10,6 +10,7 @@ from exactlog.cli.arguments.value_options import value_format_options
 from exactlog.cli.commands.pipeline import (
     Job,
     as_of_option,
+    connection_of,
     connector_option,
     job_options,
     running,
@@ -86,6 +87,11 @@ _TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "may_differ", "of
 )
 @click.option("--metrics-address", metavar="[HOST:]PORT", help="Serve /metrics here. Default host: 127.0.0.1.")
 @click.option(
+    "--lag-group",
+    metavar="NAME",
+    help="Report the lag to the broker at -b, as the consumer group exactlog-reader-NAME.",
+)
+@click.option(
     "--upsert", is_flag=True, help="Keep only the latest row of each key, and apply tombstones. Not for Parquet."
 )
 @click.option(
@@ -129,6 +135,7 @@ def export(
     follow: bool,
     interval: float | None,
     metrics_address: str | None,
+    lag_group: str | None,
     upsert: bool,
     order_by_timestamp: bool,
     accept_loss: tuple[str, ...],
@@ -158,7 +165,8 @@ def export(
     parse_location(target, what="target")  # Reject an unsupported address before Spark starts.
     arguments: ExportArguments = {
         "path": job.path,
-        "bootstrap": job.bootstrap,
+        "bootstrap": job.bootstrap if lag_group is None else connection_of(settings),
+        "lag_group": lag_group,
         "connector": connector,
         "schema": schema,
         "flatten": flatten,

@@ -21,7 +21,7 @@ async def check_groups(client: Client) -> AsyncIterator[Finding]:
     try:
         groups = await client.list_groups()
         if idle := _long_idle(groups):
-            why = "offsets that were committed in a transaction never expire, so they use memory and slow each startup"
+            why = "offsets from a transaction or a lag report never expire, so they use memory and slow each startup"
             hint = "If a group's program will never run again, run `exactlog group delete GROUP`."
             yield warn("idle groups", f"no member and no commit in {_listed(idle)}", why=why, hint=hint)
         if behind := await _with_loss(client, groups):

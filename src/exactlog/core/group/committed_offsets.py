@@ -9,7 +9,7 @@ from exactlog.core.group.classic_group import NO_TIMESTAMP, ClassicGroup, GroupS
 from exactlog.core.group.consumer_group import ConsumerGroup
 from exactlog.core.group.draft import Draft
 from exactlog.core.group.group_record import GroupMetadataRecord, OffsetCommitRecord
-from exactlog.core.group.limits import REDRIVE_SUFFIX, SINK_PREFIX, GroupLimits
+from exactlog.core.group.limits import GroupLimits, is_lag_report, is_write_record
 from exactlog.core.group.pending_offsets import pending_bytes
 from exactlog.core.group.rebalancing import restart_session
 from exactlog.core.group.requests import (
@@ -118,11 +118,12 @@ def check_fetcher(group: ConsumerGroup, member_id: str | None, member_epoch: int
 
 
 def is_kept(group_id: str, offsets: Offsets, limits: GroupLimits) -> bool:
-    """Return whether a group's offsets stay until their topic or the group is deleted, because they prevent duplicates.
+    """Return whether a group's offsets stay until their topic or the group is deleted.
 
+    Most such offsets prevent duplicates. Those of a dead stream would expire just as retention deletes its input.
     One transactional offset keeps them all. A quiet partition may still have the plain offset of a reset or a copy.
     """
-    if group_id.startswith(SINK_PREFIX) or group_id.endswith(REDRIVE_SUFFIX):
+    if is_write_record(group_id) or is_lag_report(group_id):
         return bool(offsets)
     return limits.keeps_transactional_offsets and any(committed.is_transactional for committed in offsets.values())
 

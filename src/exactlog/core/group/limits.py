@@ -8,15 +8,23 @@ SINK_PREFIX: Final = "exactlog-sink-"
 """The prefix of the groups whose offsets record what a Spark sink or a load has written. Those never expire."""
 REDRIVE_SUFFIX: Final = ".exactlog-redrive"
 """After a share group's id, it names the group whose offsets record the redriven dead letters. Those never expire."""
+READER_PREFIX: Final = "exactlog-reader-"
+"""The prefix of the groups to which streams and exports copy their progress. Those never expire."""
 
 SINK_RECORD_NOTE: Final = (
     "This group is not a consumer and has no lag. It records what a Spark sink or a load has written. If you delete or "
     "reset it, a repeated batch or load writes its rows again."
 )
+_READER_NOTE: Final = (
+    "This group shows the lag of a Spark stream or an export, and has no members even while that runs. Resetting or "
+    "deleting it does not move the reader, whose progress is in its checkpoint or table."
+)
 
 
 def purpose_note(group_id: str) -> str | None:
-    """Return a warning for a group that looks unused, but whose offsets prevent duplicates."""
+    """Explain a group that looks unused, because its offsets are not those of a consumer."""
+    if is_lag_report(group_id):
+        return _READER_NOTE
     if group_id.endswith(REDRIVE_SUFFIX):
         return "This group records which dead letters were redriven. Without it, the next redrive resends all of them."
     return SINK_RECORD_NOTE if is_sink_record(group_id) else None
@@ -25,6 +33,16 @@ def purpose_note(group_id: str) -> str | None:
 def is_sink_record(group_id: str) -> bool:
     """Return whether a group's offsets are the record of a sink or a load, and so are not positions in a topic."""
     return group_id.startswith(SINK_PREFIX)
+
+
+def is_lag_report(group_id: str) -> bool:
+    """Return whether a group's offsets are only a copy of the progress of a stream or an export."""
+    return group_id.startswith(READER_PREFIX)
+
+
+def is_write_record(group_id: str) -> bool:
+    """Return whether a group's offsets record what a sink, a load or a redrive has written."""
+    return is_sink_record(group_id) or group_id.endswith(REDRIVE_SUFFIX)
 
 
 class GroupLimits(Struct, frozen=True):

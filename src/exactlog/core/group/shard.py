@@ -53,7 +53,7 @@ from exactlog.core.group.group_record import (
 )
 from exactlog.core.group.group_table import GroupTable
 from exactlog.core.group.joining import join
-from exactlog.core.group.limits import GroupLimits, purpose_note
+from exactlog.core.group.limits import GroupLimits, is_write_record
 from exactlog.core.group.membership import heartbeat, leave, sync
 from exactlog.core.group.migration import reason_against_upgrade, record_consumer_group
 from exactlog.core.group.rebalancing import (
@@ -423,7 +423,7 @@ class GroupShard:
         for group in self._all_groups():
             group_id = group.group_id
             offsets = self._latest.offsets(group_id)
-            if is_empty(group) and is_kept(group_id, offsets, self._limits) and not purpose_note(group_id):
+            if is_empty(group) and is_kept(group_id, offsets, self._limits) and not is_write_record(group_id):
                 found[group_id] = idle_ms(group, offsets, now_ms=now_ms)
         return {group_id: idle for group_id, idle in found.items() if idle >= self._limits.offsets_retention_ms}
 

@@ -7,7 +7,7 @@ from typing import Final, Literal
 import msgspec
 from starlette.responses import Response
 
-from exactlog.core.group.limits import is_sink_record, purpose_note
+from exactlog.core.group.limits import is_lag_report, is_sink_record, purpose_note
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.http.caller import Caller
 from exactlog.http.console import charts
@@ -113,6 +113,7 @@ async def _group(exchange: Exchange) -> Response:
         page=paginate(group.offsets, query.page),
         lag=charts.trend(series) if has_chart and not is_sink_record(query.id) else None,
         purpose_note=purpose_note(query.id),
+        is_lag_report=is_lag_report(query.id),
         queue=await queue_view(exchange, group),
         may_reset=caller.allows(Operation.READ, ResourceType.GROUP, query.id),
         may_delete=caller.allows(Operation.DELETE, ResourceType.GROUP, query.id),

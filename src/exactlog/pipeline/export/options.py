@@ -16,9 +16,10 @@ from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 
 
 class TableArguments(ValueFormatArguments, total=False):
-    """The keyword arguments that every export passes on by name, to `TableOptions`, `ValueFormat` or its read."""
+    """The keyword arguments that every export passes on by name, to `TableOptions`, `ValueFormat` or its run."""
 
     compression: str | None
+    lag_group: str | None
     single_writer: bool
     remove_stale_rows: bool
     wait_for_transactions: TransactionWait

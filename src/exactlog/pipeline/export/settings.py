@@ -12,6 +12,7 @@ from exactlog.pipeline.export.options import TableOptions
 from exactlog.pipeline.export.plan import (
     BYTES_PER_WAVE_DEFAULT,
 )
+from exactlog.pipeline.lag.reporter import LagGroup
 from exactlog.pipeline.read.kafka_connector import Connector, require_broker
 from exactlog.pipeline.read.read_options import ReadOptions
 
@@ -46,6 +47,7 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
         interval_s: the pause between the passes of a following export.
         is_paced: whether a following export waits longer after many commits, or after a costly one.
         metrics_address: the host and the port at which to serve metrics.
+        lag_group: the consumer group to which the run reports its progress.
     """
 
     kind: str
@@ -62,6 +64,7 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
     interval_s: float = INTERVAL_S_DEFAULT
     is_paced: bool = False
     metrics_address: tuple[str, int] | None = None
+    lag_group: LagGroup | None = None
 
     def __post_init__(self) -> None:
         require_broker(self.options, self.connector)

@@ -87,6 +87,8 @@ def export_delta(
             `none`. `single_writer=True` states that nothing else writes to the table, which allows a store without
             conditional writes. `remove_stale_rows=True` deletes the rows of a mirror that its last snapshot lacked.
             `wait_for_transactions` is as for `read_arrow`, in an export that does not follow the log.
+            `lag_group=NAME` reports the progress as the consumer group `exactlog-reader-NAME`, so that the broker shows
+            the lag. An export of a `path` then also needs `bootstrap`, which only gets the reports.
             `date_format`, `timestamp_format`, `time_zone`, `decimal_comma`, `thousands_comma`, `nulls` and
             `unwrap` say how the values are written. With any of them, `schema` defaults to `infer`.
             `registry` is the URL of a schema registry, and `key_schema="registry"` also decodes the keys. With either,

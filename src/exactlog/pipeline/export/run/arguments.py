@@ -16,6 +16,7 @@ from exactlog.pipeline.export.options import TableArguments, TableOptions
 from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT
 from exactlog.pipeline.export.settings import ExportSettings, Transform
 from exactlog.pipeline.export.table.partitioning import column_list
+from exactlog.pipeline.lag.reporter import LagGroup
 from exactlog.pipeline.metrics_server import parse_metrics_address
 from exactlog.pipeline.read.kafka_connector import Connector
 from exactlog.pipeline.read.read_options import options_of_log, options_of_wait, parse_read_options
@@ -81,6 +82,7 @@ def export_settings(
     others: dict[str, Any] = {name: value for name, value in given.items() if name not in _RUN_ARGUMENTS}
     passed_on = {name: others.pop(name) for name in TableOptions.__struct_fields__ if name in others}
     log |= options_of_wait(others.pop("wait_for_transactions", None))
+    lag_group = _lag_group(others.pop("lag_group", None), given.get("bootstrap"))
     stated = ValueFormat(**others)  # This rejects an unknown argument.
     schema = given.get("schema")
     if schema is None and (flatten or not stated.is_default):
@@ -114,14 +116,27 @@ def export_settings(
         bytes_per_wave_max=given.get("bytes_per_commit", BYTES_PER_WAVE_DEFAULT),
         follow=follow,
         metrics_address=parse_metrics_address(given.get("metrics_address")),
+        lag_group=lag_group,
         interval_s=chosen.interval_s if interval_s is None else interval_s,
         is_paced=follow and interval_s is None,
     )
 
 
+def _lag_group(name: str | None, bootstrap: str | Connection | None) -> LagGroup | None:
+    if name is None:
+        return None
+    if bootstrap is None:
+        raise InvalidOptionError(
+            "lag_group needs a broker to report to", hint="Add bootstrap. With path too, the export reads the path."
+        )
+    return LagGroup.named(name, bootstrap)
+
+
 def _log_options(given: ExportArguments, topics: Sequence[str]) -> dict[str, str]:
     path = given.get("path")
-    log = options_of_log(None if path is None else str(path).removeprefix("file://"), given.get("bootstrap"), topics)
+    is_broker_only_for_lag = path is not None and given.get("lag_group") is not None
+    bootstrap = None if is_broker_only_for_lag else given.get("bootstrap")
+    log = options_of_log(None if path is None else str(path).removeprefix("file://"), bootstrap, topics)
     named = {
         "versionAsOf": given.get("version_as_of"),
         "timestampAsOf": given.get("timestamp_as_of"),

@@ -46,6 +46,7 @@ from exactlog.pipeline.export.table.events import rejection_of
 from exactlog.pipeline.export.table.files import FilesMissingError, WrittenFile, discard_files
 from exactlog.pipeline.export.table.target import ExportTarget, MergeOutcome, UpsertTarget, new_target
 from exactlog.pipeline.export.upsert.commit_order import CommitOrder
+from exactlog.pipeline.lag.reporter import SourceOffsets
 from exactlog.pipeline.locations import StorageError
 from exactlog.pipeline.read.hidden_records import complete_extents
 from exactlog.pipeline.read.kafka_connector import KAFKA, rows_between
@@ -264,6 +265,7 @@ class Export:
                 extents[name] = replace(extent, start_offset=min(oldest, extent.end_offset))
         parts = self._positions.plan(extents, histories, self._source.topic_ids)
         self._tally.planned(extents, parts)
+        self._tally.exported = SourceOffsets(self._positions.offsets(), dict(self._source.topic_ids))
         if self._mirrors is not None:
             self._mirrors.resume(self._partition_counts, self._positions.stored.mirrors, self._positions.gaps)
         return parts
@@ -292,6 +294,7 @@ class Export:
         if self._mirrors is not None:  # A merge that finds missing rows commits a newer mirror state.
             state |= ExportState(mirrors=self._mirrors.state_ids)
         self._positions.committed(state)
+        self._tally.exported = replace(self._tally.exported, offsets=self._positions.offsets())
         self._tally.commits += 1
         self._tally.version = self._target.version()
 

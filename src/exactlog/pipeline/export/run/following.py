@@ -24,6 +24,7 @@ from exactlog.pipeline.export.run.metrics import serving_metrics
 from exactlog.pipeline.export.run.pacing import CommitBudget, pause_after
 from exactlog.pipeline.export.run.report import ExportReport, Tally
 from exactlog.pipeline.export.settings import ExportSettings
+from exactlog.pipeline.lag.reporter import LagReporter, SourceOffsets
 from exactlog.secret_text import safe_cause
 
 if TYPE_CHECKING:
@@ -67,6 +68,9 @@ def run_passes(
     """Give each job a pass, and repeat that if the run follows the log. Return whether a stop request ended it."""
     tallies: dict[str, Tally] = {}
     with serving_metrics(settings.metrics_address, tallies), ExitStack() as cleanup:
+        if settings.lag_group is not None:
+            reporter = LagReporter(settings.lag_group, lambda: [each.exported for each in tallies.copy().values()])
+            cleanup.callback(reporter.close)
         started: set[TableJob] = set()
         while True:
             for index, job in enumerate(current_jobs()):
@@ -134,6 +138,7 @@ class TableJob:
     def retire(self) -> None:
         """Close the export of a deleted topic. It no longer waits for an outage, and its table may be deleted too."""
         self.close()
+        self.tally.exported = SourceOffsets()
         self.tally.version = None
         if self.tally.error is not None and self.tally.error.retryable:
             self.tally.error = None

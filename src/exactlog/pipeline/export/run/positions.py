@@ -149,6 +149,11 @@ class ExportPositions:
         self.stored |= state
         self.pending = ExportState()
 
+    def offsets(self) -> dict[TopicPartition, int]:
+        """Return the next offset that the table needs from each partition of the last plan, even an empty one."""
+        stored = self.stored.positions
+        return {name: stored.get(planned.key, planned.start).offset for name, planned in self._planned.items()}
+
     def check_read(
         self, reached: Mapping[TopicPartition, ExportedUpTo], histories: Mapping[TopicPartition, PartitionHistory]
     ) -> None:

@@ -16,6 +16,7 @@ from exactlog.pipeline.export.mirror.notices import MirrorNotice
 from exactlog.pipeline.export.plan import ExportedUpTo, LogPart
 from exactlog.pipeline.export.run.tasks import RecordCounts
 from exactlog.pipeline.export.table.files import WrittenFile
+from exactlog.pipeline.lag.reporter import SourceOffsets
 from exactlog.pipeline.read.lost_records import LostRange
 from exactlog.pipeline.read.source import Extent
 
@@ -83,6 +84,7 @@ class Tally:
         version: the table's version, or None if it is not known to exist.
         succeeded_at: the Unix time of the last wave or complete pass.
         error: the last failure since then.
+        exported: the offsets that the table has reached. It is replaced whole, because the lag's thread reads it.
     """
 
     def __init__(self, target: str) -> None:
@@ -96,6 +98,7 @@ class Tally:
         self.error: ExactlogError | None = None
         self.lost: dict[tuple[str, int, int, str], LostRange] = {}
         self.notices: tuple[MirrorNotice, ...] = ()
+        self.exported = SourceOffsets()
         self.target = target
         self._bytes = 0
         self._parts: dict[TopicPartition, LogPart] = {}

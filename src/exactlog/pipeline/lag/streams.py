@@ -1,0 +1,72 @@
+"""Reports the lag of a streaming query, from the progress that Spark publishes after each micro-batch.
+
+The source cannot report by itself: Spark calls its `commit` only when the next batch begins, so an idle stream would
+seem stuck one batch before the end. A listener gets no offsets from a restarted query that has nothing new to read, and
+a program can exit before its last event arrives. So the query's last progress is polled.
+"""
+
+import json
+from functools import partial
+from typing import TYPE_CHECKING, Final
+from weakref import WeakValueDictionary
+
+from exactlog.pipeline.connection import Connection
+from exactlog.pipeline.errors import InvalidOptionError
+from exactlog.pipeline.lag.reporter import LagGroup, LagReporter, SourceOffsets
+from exactlog.pipeline.read.stream_offsets import StreamOffsetError, parse_offset
+
+if TYPE_CHECKING:
+    from pyspark.sql.streaming.query import StreamingQuery
+
+_REPORTERS: Final[WeakValueDictionary[LagGroup, LagReporter]] = WeakValueDictionary()
+
+
+def report_lag(query: "StreamingQuery", *, bootstrap: str | Connection, lag_group: str) -> None:
+    """Report a stream's progress as the consumer group `exactlog-reader-<lag_group>`, so that the broker shows its lag.
+
+    The call reports the progress so far and returns. A thread then reports new progress, until the query ends or the
+    program exits. The stream never reads the group's offsets, and a failure to report only logs a warning.
+
+    Args:
+        query: the result of `writeStream.start()`. It may have ended.
+        bootstrap: the broker whose topics the query reads with `format("exactlog")`, also if it reads them from a
+            directory or a backup. The query's other sources are left out.
+        lag_group: a name that no other stream or export uses, of 1 to 200 ASCII letters, digits, `.`, `_` and `-`.
+            A later call with the same name and broker replaces this one.
+
+    Raises:
+        InvalidOptionError, ClientUrlError: an argument is invalid.
+    """
+    if not hasattr(type(query), "lastProgress"):  # Spark Connect's queries have a class of their own.
+        raise InvalidOptionError(
+            f"report_lag needs a streaming query, not {type(query).__name__}",
+            hint="Pass the result of writeStream.start().",
+        )
+    group = LagGroup.named(lag_group, bootstrap)
+    if (earlier := _REPORTERS.get(group)) is not None:
+        earlier.close()  # The last report of an earlier run must not overwrite the progress of this one.
+    _REPORTERS[group] = LagReporter(group, partial(_finished_offsets, query), lambda: query.isActive)
+
+
+def _finished_offsets(query: "StreamingQuery") -> list[SourceOffsets]:
+    """Return where the last finished micro-batch ended in each exactlog source."""
+    progress = query.lastProgress
+    if progress is None:
+        return []
+    ends = [source["endOffset"] for source in json.loads(progress.json)["sources"]]
+    found = [offsets for offsets in map(_decoded, ends) if offsets is not None]
+    if not found and None not in ends:
+        raise InvalidOptionError(
+            'the query has no streaming source of format("exactlog")', hint="Read its topics with that format."
+        )
+    return found
+
+
+def _decoded(end: object) -> SourceOffsets | None:
+    """Return None if the source has another format, or no offset yet."""
+    try:
+        offset = parse_offset(end)
+    except StreamOffsetError:
+        return None
+    offsets = {name: position.offset for name, position in offset.positions.items()}
+    return SourceOffsets(offsets, offset.topic_ids, offset.cluster_id)
