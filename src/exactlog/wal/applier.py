@@ -1,6 +1,11 @@
 """Calls the `apply` functions of a region's stored writes, one at a time and in log order.
 
-They run in a task of their own, so that a slow one delays no append, and a cancelled caller skips none.
+An engine flushes its memtable, and then marks up to the highest sequence in it. Suppose that each caller updated the
+memtable after its own `write` had returned. The caller of entry 9 could then run before the caller of entry 8. A flush
+in between would mark 8 without containing it, and a crash would lose that entry. So the invariant is that a write is
+applied only after all earlier ones, and never after one whose function has failed.
+
+The functions run in a task of their own, so that a slow one delays no append, and a cancelled caller skips none.
 """
 
 import asyncio

@@ -150,7 +150,14 @@ class ClientBackend:
 
 
 class ClientWriter:
-    """Implements `LogWriter` and `ChecksLog`. An append is a direct append if possible, and otherwise a transaction."""
+    """Implements `LogWriter` and `ChecksLog`. An append is a direct append if possible, and otherwise a transaction.
+
+    An error or a cancellation can interrupt a transaction at any `await`, so each step first records what is then due.
+
+    - Before the commit request, that is an abort. Without it, the next append would commit the failed write's records.
+    - From the commit request on, it is the same commit. The first request may have succeeded, so reporting a failure
+      would make the caller store the entries twice. If the coordinator no longer knows the outcome, the log shows it.
+    """
 
     def __init__(
         self, backend: ClientBackend, producer: TransactionalProducer, direct: DirectWriter | None = None

@@ -1,4 +1,16 @@
-"""Writes a region's records as direct appends, each of which expects the end offset of its topic."""
+"""Writes a region's records as direct appends, each of which expects the end offset of its topic.
+
+A direct append is atomic in one request, whereas a transaction needs several. But it cannot be aborted, so a delayed
+request could arrive after the writer has moved on. Three conditions make the broker reject an append that is outdated:
+
+- The producer's id and epoch fail once another owner has taken the region's transactional id.
+- The expected offset fails once anything else has been appended, including another attempt of the same append.
+- The *log token* fails once the log may have been replaced. A restored log can reach the same offset with other
+  records, so the offset alone would not show that.
+
+A rejection returns the current token and end, which is also how the first append learns them. A new token is stored
+only after `check_log` has passed. If it were stored first, a failed or cancelled check would never be repeated.
+"""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, Protocol, TypeAlias, runtime_checkable

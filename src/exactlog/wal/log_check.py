@@ -1,4 +1,12 @@
-"""Checks that a region's data topic still is the log that the open region has read or written."""
+"""Checks that a region's data topic still is the log that the open region has read or written.
+
+The metadata maps sequences to offsets, and the client reconnects to a restored broker without an error. Suppose that
+the region has written up to offset 100, and the log is restored to offset 60. A read would wait for offsets that do not
+exist, and a write would leave a gap in its table. Once the log has grown again, even its end looks right.
+
+So the region compares the topic's id, and the leader epoch of its own last record, with the log's history. A read does
+so before it starts, and again before it returns records that came from another leader epoch.
+"""
 
 from exactlog.core.log.positions import EpochSource, ReadPosition, check_continuity
 from exactlog.core.wal.errors import RegionTopicsError

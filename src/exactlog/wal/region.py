@@ -1,4 +1,17 @@
-"""A region: one log that many tables share, opened by its owner or read-only."""
+"""A region: one log that many tables share, opened by its owner or read-only.
+
+The engine *marks* the entries that it has flushed to its own files, and a clean-up deletes the log up to the oldest
+unmarked entry. A mark changes only the metadata in memory, and becomes durable with the next snapshot. Losing it in a
+crash is harmless, because its entries are then replayed again.
+
+The invariant is that a durable snapshot has the marks of all deleted entries. So `clean` plans, writes a snapshot, and
+deletes, in that order:
+
+- If it deleted before the snapshot and then crashed, the next owner would find unmarked entries missing.
+- If it planned after the snapshot, the plan could rely on a newer mark, with the same result.
+
+The broker does not fence a deletion. It does fence the snapshot, which stops a former owner before it deletes.
+"""
 
 import asyncio
 import inspect

@@ -1,4 +1,16 @@
-"""Opens a region: finds or creates its topics, takes its writer, and recovers its metadata."""
+"""Opens a region: finds or creates its topics, takes its writer, and recovers its metadata.
+
+The previous owner may still be running. It writes an entry, flushes it to its files, marks it, writes a snapshot, and
+deletes it, in that order. The invariant is that the new owner finds each acknowledged entry in the replay or in the
+files. So an opening has this order:
+
+1. It fences the previous owner, which could otherwise append after the replay has ended.
+2. It reads the data topic's range, and then the newest snapshot. In the other order, a deletion in between would remove
+   entries that the snapshot has not marked, which looks like a loss.
+3. It replays the entries after that snapshot.
+4. It calls `flushed`, which reads the files. Files that were read before the snapshot could lack entries that it marks,
+   and no scan would return those.
+"""
 
 import asyncio
 import inspect

@@ -1,4 +1,18 @@
-"""The writer of a region. It appends groups of entries and snapshots, one at a time."""
+"""The writer of a region. It appends groups of entries and snapshots, one at a time.
+
+The writer numbers each table's entries from the region's metadata. The invariant is that the metadata reflects every
+committed append before the next one is numbered. Otherwise two entries get one sequence, and a replay returns only one
+of them, although the other may have been acknowledged too. Two orders of events would break it.
+
+1. The broker commits entry 8, but its response is lost. The metadata still ends at 7, so the next write would be 8
+   again. The writer therefore keeps that append as *unsettled*, and sends no other until it knows the outcome.
+2. The writer is idle while another owner writes entry 8, and then the transactional id expires. The broker has
+   forgotten the takeover, so this writer can take the id again. After such a *renewal*, the writer therefore looks for
+   records past the ends that it knows, and counts as fenced if there are any.
+
+`_settle` handles both, under the lock and before each append. A snapshot needs it too, because one from outdated
+metadata would replace the newer owner's.
+"""
 
 import asyncio
 import logging
@@ -110,6 +124,7 @@ class RegionWriter:
             record = (encode_meta_key(self._topics.region), encode_snapshot(snapshot))
             (offset,) = await self._append(self._topics.meta, [record], ())
             self._meta_end = offset + 1
+            # A mark needs no lock. One that arrived during the append is not in this snapshot, and must stay counted.
             self.replayed_since -= replayed
             self.marks_since -= marks
             await self._delete_older_snapshots(offset)
