@@ -9,10 +9,11 @@ import pytest
 from exactlog.core.journal.errors import HeadLost, Repartitioned, Retriable, StoreMismatch
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.journal import Journals
 from exactlog.journal.replication.quarantine import SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.stores.errors import NewerSchemaError, StoreUrlError
-from exactlog.pipeline import ReplicationSettings, replicate_journals
+from exactlog.pipeline import ReplicationSettings, replicate_journals, verify_store
 from exactlog.pipeline.event_journal import driver
 from exactlog.pipeline.event_journal.checkpoint import OtherQueryError
 from exactlog.pipeline.event_journal.tasks import OtherReplicatorError, replicate_rows
@@ -23,6 +24,7 @@ from tests.support.journal_streams import (
     RandomWriters,
     StandingClock,
     create_topic,
+    log_ends,
     poison,
     replicate_embedded,
     write_actions,
@@ -221,6 +223,39 @@ def test_task_that_outlives_its_failed_source_loses_no_event(broker, writers, re
     assert replicate(progress=finish_late_task).lag == 0
 
     check()
+
+
+def test_upgrade_steps_find_and_repair_events_that_a_pointer_has_passed(spark, broker, replicate, tmp_path):
+    def findings(store):
+        report = verify_store(spark, store=store, bootstrap=address)
+        return {(each.id, each.kind, each.seq_nr) for partition in report.partitions for each in partition.findings}
+
+    address = broker.bootstrap_servers
+    old, new = f"sqlite:{tmp_path}/old.db", f"sqlite:{tmp_path}/new.db"
+    with Journals.open_sync(address, store=old) as journals:
+        for name in "abcdef":
+            journals[TOPIC, name].append(["placed"])
+            journals[TOPIC, name].snapshot("placed")
+        replicate_embedded(broker, tmp_path / "old.db", TOPIC)
+        journals[TOPIC, "a"].append(["paid"])
+        journals[TOPIC, "lost"].append(["placed"])
+    with closing(sqlite3.connect(tmp_path / "old.db")) as connection, connection:  # as a failed task of 1.0.0rc1 did
+        for partition, last in log_ends(broker, TOPIC).items():
+            connection.execute("UPDATE pointer2 SET offset = ? WHERE partition = ?", (last, partition))
+    with Journals.open_sync(address, store=old) as journals:  # This writer does not see the payment.
+        journals[TOPIC, "a"].append(["cancelled"])
+        journals[TOPIC, "a"].snapshot("cancelled")
+    replicate(store=old)
+
+    assert findings(old) == {("lost", "journal-missing", None), ("a", "head-differs", None), ("a", "event-differs", 2)}
+    replicate(store=new, checkpoint=tmp_path / "new")
+    with Journals.open_sync(address, store=new) as journals:
+        journals.copy_snapshots(TOPIC, old)
+        journals[TOPIC, "a"].delete_snapshots(2**63 - 1, first=2)
+
+        assert findings(new) == set()
+        assert [len(list(journals[TOPIC, name].read())) for name in ("a", "lost")] == [2, 1]
+        assert {journals[TOPIC, name].latest_snapshot().state for name in "abcdef"} == {"placed"}
 
 
 # --- malformed records ------------------------------------------------------------------------------------------------
