@@ -67,6 +67,7 @@ _STAGE_FAILED: Final = re.compile(
     r"Task \S+ in stage \S+ failed (?P<times>\d+) times.*?(?:executor [^)]*\): )(?P<why>.*)$"
 )
 _EXECUTOR_LOST: Final = re.compile(r"ExecutorLostFailure \([^)]*\)(?: Reason: (?P<why>.*))?")
+_CHANGED_SHUFFLE: Final = re.compile(r"(?:stage|Task) with indeterminate (?:output|results)|[Rr]ollback failed due to")
 _CHANGED_STATE: Final = re.compile(
     r"STATE_STORE_(?:KEY|VALUE)_SCHEMA_NOT_COMPATIBLE|STREAMING_STATEFUL_OPERATOR_NOT_MATCH_IN_STATE_METADATA"
 )
@@ -105,7 +106,7 @@ class WorkerFailedError(ExactlogError):
 
 
 class ExecutorLostError(ExactlogError):
-    """An executor or Python worker died more often than Spark tolerates."""
+    """An executor or Python worker died, and Spark could not repeat its work."""
 
     code = "executor-lost"
     retryable = True
@@ -146,6 +147,14 @@ class PackedError(Struct, frozen=True):
         raised.args = self.arguments
         raised.__dict__.update(self.attributes)
         return raised
+
+
+def changed_rows_error() -> ExecutorLostError:
+    """Return the error of a job that would have mixed two computations of its rows."""
+    return ExecutorLostError(
+        "Spark lost a part of the computed rows, and got different rows when it computed that part again",
+        hint="Run the job again. Spark's log shows which executor or file was lost.",
+    )
 
 
 @contextmanager
@@ -266,6 +275,8 @@ def _known(error: BaseException, text: str) -> ExactlogError | None:
         return ExecutorLostError(
             "the Python of a Spark worker ended unexpectedly", hint="It may have been killed because memory ran out."
         )
+    if _CHANGED_SHUFFLE.search(text):
+        return changed_rows_error()
     if lost := _EXECUTOR_LOST.search(text):
         return ExecutorLostError(f"a Spark executor was lost: {_shortened(lost['why'] or 'no reason given')}")
     return None

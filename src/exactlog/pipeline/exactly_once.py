@@ -103,8 +103,9 @@ def write_exactly_once(
 ) -> bool:
     """Write a DataFrame in one transaction, at most once for each version and target topic.
 
-    If an executor is lost, the transaction is aborted and the batch is repeated, up to three times. Overlapping
-    runs of one `txn_app_id` take turns, and a run that is fenced all the same is repeated, up to ten times.
+    If an executor is lost while it writes, or Spark computes lost rows again with another result, the transaction is
+    aborted and the batch is repeated, up to three times. Overlapping runs of one `txn_app_id` take turns, and a run
+    that is fenced all the same is repeated, up to ten times.
 
     Args:
         df: the rows, with columns from `write_options.COLUMN_TYPES`.
@@ -331,6 +332,13 @@ def _identify(df: "DataFrame", version: int, *, is_micro_batch: bool) -> tuple[B
     return found or (replace(batch, input=f"{OF_ROWS}{fingerprint(input_of_rows(df))}"), None)
 
 
+class _WriterReport(Struct, frozen=True):
+    """A writing task's result, and the digests of the computation that it has read."""
+
+    end: TaskOutcome | TaskFailure
+    digests: Mapping[int, bytes]
+
+
 class _Attempts:
     """Writes one batch, and repeats it if that can help.
 
@@ -356,23 +364,24 @@ class _Attempts:
         try:
             while True:
                 try:
+                    if fencings:
+                        self._compute()
+                        pause(fencings)
                     return self._attempt(checked, is_shuffled=is_shuffled)
                 except (FencedError, TransactionEndedError) as error:  # Halfway, a takeover looks like an abort.
                     fencings += 1
                     if self._batch.is_streamed or fencings > _FENCED_REPEATS_MAX:
                         raise
                     self._log_repeat(error)
-                    self._compute()
-                    pause(fencings)
                 except (*_LOST_TASK, TransactionTimedOutError) as error:
                     losses += 1
                     if losses > _REPEATS_MAX or (is_shuffled and isinstance(error, TransactionTimedOutError)):
                         raise
                     self._log_repeat(error)
                     is_shuffled = True  # Spark can retry the stage before a shuffle, and reports its real error.
+                    self._drop_cache()  # It may now hold parts of two computations.
         finally:
-            if self._is_computed:
-                self._shuffled.unpersist()
+            self._drop_cache()
 
     @cached_property
     def _shuffled(self) -> "DataFrame":
@@ -384,7 +393,15 @@ class _Attempts:
 
         if not self._is_computed:
             self._is_computed = True
-            self._shuffled.persist(StorageLevel.DISK_ONLY).count()
+            try:
+                self._shuffled.persist(StorageLevel.DISK_ONLY).count()
+            except Exception as error:
+                raise explain(error) from error
+
+    def _drop_cache(self) -> None:
+        if self._is_computed:
+            self._is_computed = False
+            self._shuffled.unpersist()
 
     def _attempt(self, checked: Mapping[str, Recorded], *, is_shuffled: bool) -> bool:
         options, batch = self._options, self._batch
@@ -399,13 +416,24 @@ class _Attempts:
                 return False
             task = partial(_write_task, options=options, transaction=transaction, batch=batch, routing=unshuffled)
             # Spark may run no task for an empty DataFrame, but the batch must be recorded.
-            ends = collect_results(rows, task) or [run_task(options, transaction, batch, [], spread_from=0)]
+            ends = self._run_writers(rows, task) or [run_task(options, transaction, batch, [], spread_from=0)]
             topics = commit(options, ends, batch.input, warn=_log.warning, thread=self._thread)
         except BaseException:
             abort(options, transaction)
             raise
         claim_topics(self._df, options, batch, topics)
         return True
+
+    def _run_writers(
+        self, rows: "DataFrame", task: "Callable[[Iterator[pa.RecordBatch]], _WriterReport]"
+    ) -> list[TaskOutcome | TaskFailure]:
+        """Return the writers' results. Raise `ExecutorLostError` if they have read different computations."""
+        from exactlog.pipeline.write.computations import require_one_computation  # noqa: PLC0415  needs Arrow
+
+        reports = collect_results(rows, task)
+        if all(isinstance(report.end, TaskOutcome) for report in reports):  # A failed writer lacks some stamps.
+            require_one_computation((report.digests for report in reports), owner_count=self._routing.owner_count)
+        return [report.end for report in reports]
 
     def _log_repeat(self, error: ExactlogError) -> None:
         _log.warning("writing batch %s of txnAppId %s again: %s", self._batch.version, self._options.txn_app_id, error)
@@ -418,13 +446,16 @@ def _write_task(
     transaction: SinkTransaction,
     batch: BatchId,
     routing: "Routing | None",
-) -> TaskOutcome | TaskFailure:
+) -> _WriterReport:
     """Write a task's rows. `routing` is None if they have crossed the shuffle."""
     from exactlog.pipeline.write.batch_writer import running_task  # noqa: PLC0415  these need Spark
+    from exactlog.pipeline.write.computations import Stamps  # noqa: PLC0415
     from exactlog.pipeline.write.routing import records_of  # noqa: PLC0415
 
-    records = records_of(rows) if routing is None else routing.unshuffled(rows)
-    return run_task(options, transaction, batch, records, spread_from=running_task(owns_partitions=True).number)
+    stamps = Stamps()
+    records = records_of(rows, stamps) if routing is None else routing.unshuffled(rows)
+    end = run_task(options, transaction, batch, records, spread_from=running_task(owns_partitions=True).number)
+    return _WriterReport(end, stamps.digests())
 
 
 def _check_arguments(txn_app_id: object, order_by: object, tasks_max: object) -> None:

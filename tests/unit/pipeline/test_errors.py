@@ -163,6 +163,9 @@ def test_missing_module_error_suggests_py_files():
             ExecutorLostError,
             ": Command exited with code 137",
         ),
+        ("A shuffle map stage with indeterminate output was failed", ExecutorLostError, "that part again"),
+        ("Task with indeterminate results from old attempt succeeded", ExecutorLostError, "that part again"),
+        ("Rollback failed due to: Not able to kill running tasks", ExecutorLostError, "that part again"),
         ("org.apache.spark.SparkException: Python worker failed to connect back.", SparkFailedError, "ten seconds"),
         (
             "java.io.IOException: No space left on device",

@@ -1,8 +1,8 @@
 """Shuffles the rows of a write so that one task owns each target partition.
 
-A row's partition depends only on its contents, so a stage that Spark reruns routes it the same way. The `partition`
-column decides first, then the hash of the key (as in Kafka's clients), then the hash of the value. All rows for a topic
-that does not exist yet go to one task, which has the broker create the topic and then chooses the partitions itself.
+The `partition` column decides first, then the hash of the key (as in Kafka's clients), then the hash of the value. All
+rows for a topic that does not exist yet go to one task, which has the broker create the topic and then chooses the
+partitions itself. A stage that Spark reruns may get other rows and route them elsewhere, which `computations` detects.
 
 Unless Spark must sort them, the rows cross the shuffle as serialized Arrow batches, which saves work on each row.
 
@@ -19,6 +19,7 @@ from zlib import crc32
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+from pyspark import TaskContext
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as sf
 from pyspark.sql.types import ArrayType, StructType
@@ -26,12 +27,12 @@ from pyspark.sql.types import ArrayType, StructType
 from exactlog.pipeline.capabilities import is_connect
 from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.tasks import freeze_modules
+from exactlog.pipeline.write.computations import OWNER, STAMP, Stamps, stamped
 from exactlog.pipeline.write.partitioner import partitions_of_keys
 from exactlog.pipeline.write.private_names import if_available
 from exactlog.pipeline.write.record_input import record_columns
 from exactlog.pipeline.write.write_options import WriteOptions
 
-_OWNER: Final = "__exactlog_owner"
 _ORDER: Final = "__exactlog_order_"
 _PACKED: Final = "__exactlog_rows"
 _RUNS_STAGES: Final = re.compile("AdaptiveSparkPlan|Exchange|Subquery")
@@ -48,7 +49,7 @@ class Routing:
     ) -> None:
         self._options = options
         self._counts = counts
-        self._tasks = max(1, min(tasks_max, sum(counts.values())))
+        self.owner_count = max(1, min(tasks_max, sum(counts.values())))
         self._sort_columns = {f"{_ORDER}{number}": column for number, column in enumerate(order_by)}
         # The partitions of all topics are numbered consecutively, and dealt out to the tasks.
         self._first_numbers = dict(zip(counts, accumulate(counts.values(), initial=0), strict=False))
@@ -56,8 +57,8 @@ class Routing:
     def shuffled(self, df: DataFrame) -> DataFrame:
         """Return the input of the writing tasks, which read it with `records_of`."""
         if not self._sort_columns:
-            schema = StructType().add(_OWNER, "integer").add(_PACKED, "binary")
-            return self._by_owner(df.mapInArrow(self._packed, schema))
+            schema = StructType().add(OWNER, "integer").add(_PACKED, "binary")
+            return self._by_owner(df, schema)
         rows = df.select("*", *(sf.col(column).alias(name) for name, column in self._sort_columns.items()))
         if self._options.is_typed:
             schema = StructType().add("key", "binary").add("value", "binary")
@@ -67,11 +68,11 @@ class Routing:
                 schema.add("headers", ArrayType(StructType().add("name", "string").add("value", "binary")))
         else:
             schema = StructType([field for field in df.schema if field.name != "partition"])
-        schema.add("partition", "integer").add(_OWNER, "integer")
+        schema.add("partition", "integer").add(OWNER, "integer")
         for name in self._sort_columns:
             schema.add(rows.schema[name])
-        owned = self._by_owner(rows.mapInArrow(self._routed, schema.toNullable()))
-        return owned.sortWithinPartitions(*self._sort_columns).drop(_OWNER, *self._sort_columns)
+        owned = self._by_owner(rows, schema.toNullable())
+        return owned.sortWithinPartitions(*self._sort_columns).drop(*self._sort_columns)
 
     def needs_shuffle(self, df: DataFrame) -> bool:
         """Return False if the rows need no sorting and are known to be in one task, which can use `unshuffled`."""
@@ -81,20 +82,28 @@ class Routing:
 
     def unshuffled(self, rows: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """Yield the records of the only task, with the partitions that the shuffle would choose."""
-        return (batch.drop_columns([_OWNER]) for batch in self._routed(rows))
+        return (batch.drop_columns([OWNER]) for batch in self._routed(rows))
 
-    def _by_owner(self, rows: DataFrame) -> DataFrame:
+    def _by_owner(self, df: DataFrame, schema: StructType) -> DataFrame:
+        rows = df.mapInArrow(self._stamped, schema.add(STAMP, "long"))
         if hasattr(type(rows), "repartitionById"):
-            return rows.repartitionById(self._tasks, _OWNER)
-        return rows.repartition(self._tasks, _OWNER)  # Spark 4.0 hashes the owner, which balances less evenly.
+            return rows.repartitionById(self.owner_count, OWNER)
+        return rows.repartition(self.owner_count, OWNER)  # Spark 4.0 hashes the owner, which balances less evenly.
+
+    def _stamped(self, rows: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        """Yield the output of one task before the shuffle."""
+        context = TaskContext.get()
+        assert context is not None, "only Spark's tasks call this"
+        output = self._routed(rows) if self._sort_columns else self._packed(rows)
+        yield from stamped(output, task=context.partitionId(), owner_count=self.owner_count)
+        freeze_modules()
 
     def _packed(self, rows: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         for batch in self._routed(rows):
-            owners = pc.unique(batch[_OWNER])
-            records = batch.drop_columns([_OWNER])
-            packed = [_serialized(records.filter(pc.equal(batch[_OWNER], owner))) for owner in owners]
-            yield pa.record_batch({_OWNER: owners, _PACKED: pa.array(packed, pa.binary())})
-        freeze_modules()
+            owners = pc.unique(batch[OWNER])
+            records = batch.drop_columns([OWNER])
+            packed = [_serialized(records.filter(pc.equal(batch[OWNER], owner))) for owner in owners]
+            yield pa.record_batch({OWNER: owners, _PACKED: pa.array(packed, pa.binary())})
 
     def _routed(self, rows: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """Yield the columns of the records, their partitions, their owners and the sort columns."""
@@ -102,7 +111,7 @@ class Routing:
             for batch in rows:
                 (records,) = record_columns([batch.drop_columns(list(self._sort_columns))], self._options)
                 columns = {name: records[name] for name in records.schema.names if name != "partition"}
-                columns["partition"], columns[_OWNER] = self._targets(records)
+                columns["partition"], columns[OWNER] = self._targets(records)
                 yield pa.record_batch(columns | {name: batch[name] for name in self._sort_columns})
 
     def _targets(self, records: pa.RecordBatch) -> tuple[pa.Array, pa.Array]:
@@ -123,17 +132,17 @@ class Routing:
             hashed = pa.array(_hashes(records) % counts.clip(1), pa.int32(), mask=counts == 0)
             partitions = pc.coalesce(partitions, hashed)
         numbers = firsts + np.where(counts == 0, 0, partitions.fill_null(0).to_numpy())
-        return partitions, pa.array(numbers % self._tasks, pa.int32())
+        return partitions, pa.array(numbers % self.owner_count, pa.int32())
 
 
-def records_of(shuffled: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-    """Yield the records in a task's part of `Routing.shuffled`."""
-    for batch in shuffled:
-        if _PACKED not in batch.schema.names:
+def records_of(shuffled: Iterable[pa.RecordBatch], stamps: Stamps) -> Iterator[pa.RecordBatch]:
+    """Yield the records in a task's part of `Routing.shuffled`, and collect its stamps."""
+    for batch in map(stamps.take_from, shuffled):
+        if _PACKED in batch.schema.names:
+            for packed in batch[_PACKED]:
+                yield from pa.ipc.open_stream(packed.as_buffer())
+        elif len(batch):
             yield batch
-            continue
-        for packed in batch[_PACKED]:
-            yield from pa.ipc.open_stream(packed.as_buffer())
 
 
 def _is_one_task(df: DataFrame) -> bool:

@@ -141,11 +141,16 @@ def run_task(
     spread_from: int,
     shares_as: int | None = None,
 ) -> TaskOutcome | TaskFailure:
-    """Call `write_rows` and return its outcome or failure. A failure aborts the transaction, to stop other tasks."""
+    """Call `write_rows` and return its outcome or failure. A failure aborts the transaction, to stop other tasks.
+
+    An owner that meets another writer leaves the abort to the driver. The other writer is a copy of the same task, and
+    Spark keeps the result of only one. If it dropped this one, the driver would find an abort without a cause.
+    """
     try:
         return write_rows(options, transaction, batch, rows, spread_from=spread_from, shares_as=shares_as)
     except ExactlogError as error:
-        if not isinstance(error, UnavailableError):
+        has_met_copy = shares_as is None and isinstance(error, SharedPartitionError)
+        if not has_met_copy and not isinstance(error, UnavailableError):
             abort(options, transaction)
         return TaskFailure.of(error, transaction)
 

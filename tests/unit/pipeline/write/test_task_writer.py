@@ -277,6 +277,17 @@ def test_task_rejects_a_partition_that_another_task_wrote(options):
     assert values_of(options) == []
 
 
+def test_second_copy_of_an_owner_does_not_abort_the_batch_if_spark_drops_its_result(options):
+    transaction = begin(options, options.group_id)
+    first = write(options, transaction, rows([b"x"]))
+    dropped = run_task(options, transaction, BatchId(0, None), [rows([b"x"])], spread_from=0)
+
+    commit(options, [first])
+
+    assert isinstance(dropped.error(), SharedPartitionError)
+    assert values_of(options) == [b"x"]
+
+
 def test_retry_rejects_the_records_of_an_earlier_attempt(options):
     """When Spark reruns a stage, the new attempt is again number 0 and writes the same number of rows."""
     transaction = begin(options, options.group_id)
