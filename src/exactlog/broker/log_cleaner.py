@@ -25,7 +25,7 @@ from exactlog.storage.fault_points import COMPACTION_AFTER_PUBLISH, COMPACTION_B
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.guarded_clock import is_in_doubt
 from exactlog.storage.maintenance.compaction import Compaction, CompactionRules, CompactionSource, compactable_segments
-from exactlog.storage.maintenance.future_segments import date_future_segments
+from exactlog.storage.maintenance.misdated_segments import date_segments
 from exactlog.storage.maintenance.pacing import AbandonedError, Pacer
 from exactlog.storage.maintenance.rewrite_pass import RewritePass
 from exactlog.storage.member_advice import correcting_advice
@@ -161,7 +161,7 @@ class LogCleaner:
         if progress.is_corrupt or partition.storage_error is not None or self._is_disk_short():
             return
         rules = CompactionRules.of(config, now_ms=now_ms, keys_max=self._keys_max)
-        rules = replace(rules, written_ms=date_future_segments(partition, config, self._clock))
+        rules = replace(rules, written_ms=date_segments(partition, config, self._clock).in_future)
         name = partition.topic_partition
         try:
             await self._roll_if_overdue(partition, config, now_ms=now_ms)

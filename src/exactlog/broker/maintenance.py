@@ -5,6 +5,7 @@ import logging
 import sys
 from asyncio.tasks import sleep
 from collections.abc import Callable, Sequence
+from uuid import UUID
 from weakref import WeakKeyDictionary
 
 from exactlog.broker.log_cleaner import LogCleaner
@@ -20,7 +21,7 @@ from exactlog.core.model.cluster_formats import ClusterFormat
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
 from exactlog.storage.guarded_clock import deletion_time_ms
-from exactlog.storage.maintenance.future_segments import date_future_segments
+from exactlog.storage.maintenance.misdated_segments import date_segments
 from exactlog.storage.maintenance.vacuum import VacuumReport, expire_obsolete
 from exactlog.storage.member_advice import correct_advice
 from exactlog.storage.partition.lifetime import Lifetime
@@ -39,6 +40,8 @@ class TopicMaintenance:
     def __init__(self, services: BrokerServices, *, on_sync_failed: Callable[[str], None]) -> None:
         self._topics = services.topics
         self._topics.when_deleted(lambda _: services.scheduler.forget_deleted())
+        self._topics_in_seconds: set[UUID] = set()
+        self._topics.when_deleted(lambda topic: self._topics_in_seconds.discard(topic.topic_id))
         self._clock = services.clock
         self._group_losses = services.groups.losses
         self._cluster = services.cluster
@@ -120,11 +123,23 @@ class TopicMaintenance:
             return False
         now_ms = deletion_time_ms(self._clock)
         before = partition.pending_metadata
-        written_ms = None if retention.ms is None else date_future_segments(partition, topic.config, self._clock)
+        written_ms = None if retention.ms is None else self._date_segments(topic, partition)
         has_removed = partition.apply_retention(retention, now_ms=now_ms, written_ms=written_ms)
         if has_removed:
             self._group_losses.watch(partition)
         return has_removed or partition.pending_metadata is not before
+
+    def _date_segments(self, topic: Topic, partition: PartitionLog) -> dict[str, int]:
+        """Return the times that replace wrong timestamps, and warn once for each topic that has them in seconds."""
+        dates = date_segments(partition, topic.config, self._clock)
+        if dates.in_seconds and topic.topic_id not in self._topics_in_seconds:
+            self._topics_in_seconds.add(topic.topic_id)
+            _logger.warning(
+                "topic %s has timestamps that look like seconds since 1970, so retention uses the broker's clock for "
+                "those records. Reads by timestamp take them for 1970; change the producer to send milliseconds",
+                topic.name,
+            )
+        return {**dates.in_future, **dates.in_seconds}
 
     def _is_ahead(self, partition: PartitionLog) -> bool:
         return is_ahead(parse_timestamp(partition.table.timestamp), now_ms=self._clock.now_ms())

@@ -81,7 +81,7 @@ class TableMetadata(JsonObject, frozen=True, kw_only=True, gc=False):
         config: the topic's overrides under Kafka's key names. Defaults are omitted.
         test_clock: whether a test broker created the table, so that times in the future are no mistake.
         wrong_times: the ranges of stored times that a wrong clock has produced. See `wrong_times`.
-        written_by: end offsets, each with a time by which it was reached, for segments with a future timestamp.
+        written_by: end offsets, each with a time by which it was reached, for segments with a wrong timestamp.
         doubted_times: a range that counts as wrong until the broker clears its doubt. See `wrong_times.Doubt`.
         resumed_at: the first time after the last pause of the machine that was soon followed by a write.
         retention_holds: offsets, each with the earliest time at which retention dates the records from there on.

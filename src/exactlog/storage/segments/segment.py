@@ -326,12 +326,15 @@ class Segment:
 
     def retention_timestamp(self) -> int:
         """Return `max_timestamp`, corrected by the records of the last batch if its header lacks their timestamp."""
+        return max(self.max_timestamp, self.last_timestamp())
+
+    def last_timestamp(self) -> int:
+        """Read the largest timestamp of the last batch. Return `max_timestamp` if there is no readable one."""
         try:
             if self.size:
                 position, last = self.locate(self.next_offset - 1)
-                if last.lacks_max_timestamp:
-                    records = decode_records(self.read_batch(position, last))
-                    return max([self.max_timestamp, *(record.timestamp_ms for record in records)])
+                records = decode_records(self.read_batch(position, last)) if last.lacks_max_timestamp else []
+                return max([last.max_timestamp, *(record.timestamp_ms for record in records)])
         except (DamageError, DecodeError, OSError) as error:
             _logger.warning("%s: retention uses the indexed timestamps only: %s", self.path, error)
         return self.max_timestamp
