@@ -26,12 +26,15 @@ from exactlog.broker.timers import Timers
 from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.listeners import Listener
+from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.authorization import AllowAll, Authorizer
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.cluster_formats import ClusterFormat
+from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.metrics import Counter, Registry
 from exactlog.core.model.topic_name import INTERNAL_TOPICS, SCHEMAS_TOPIC
 from exactlog.core.protocol.messages.api_versions import ApiVersion
+from exactlog.core.record.record_validation import InvalidRecords
 from exactlog.storage.fs.disk_reserve import DiskReserve
 from exactlog.storage.group_commit.scheduler import CommitScheduler
 from exactlog.storage.runtime import SYSTEM, Runtime
@@ -231,6 +234,18 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     def has_share_groups(self) -> bool:
         """Whether share groups and group settings may be used, because every possible leader knows them."""
         return allows_format(self.cluster, ClusterFormat.RELEASE_0_3)
+
+    def admit(self, config: TopicConfig, size_bytes: int, *, needs_replicas: bool = True) -> InvalidRecords | None:
+        """Count a producer's batch, and return the error if replicas or disk space are lacking for it."""
+        if config.min_insync_replicas > 1 and needs_replicas:
+            view = self.view()
+            if len(view.in_sync) < (required := min(config.min_insync_replicas, len(view.replicas))):
+                reason = f"min.insync.replicas requires {required} replicas in sync, and there are {len(view.in_sync)}."
+                return InvalidRecords(ErrorCode.NOT_ENOUGH_REPLICAS, reason)
+        shortage = self.disk_reserve.admit(size_bytes)
+        if self.cluster is not None:
+            shortage = self.cluster.disk_shortage or shortage
+        return None if shortage is None else InvalidRecords(ErrorCode.KAFKA_STORAGE_ERROR, shortage)
 
     def is_internal(self, topic: str) -> bool:
         """Return whether only the broker may write to a topic: a coordinator's, or that of its schema registry."""

@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from exactlog.broker.state.direct_appends import DirectBatch, DirectResult
+from exactlog.broker.topics.topic_registry import Topic
 from exactlog.client.direct_appends import DirectAppendResult, DirectlyAppended, Outdated
 from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.core.log.record_rules import record_rules
@@ -14,7 +15,8 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.protocol.messages.produce import NO_OFFSET, DirectConditions
 from exactlog.core.record.batch_builder import NewRecord, build_batch
-from exactlog.core.record.batch_format import decode_header
+from exactlog.core.record.batch_format import BatchHeader, decode_header
+from exactlog.core.record.record_validation import RequestBudget, ValidRecords, validate_quickly
 from exactlog.storage.partition.pending_log import AppendRejected
 
 if TYPE_CHECKING:
@@ -70,8 +72,8 @@ class DirectLog:
         if topic is None or partition is None or partition.failure is not None or self._watching.done():
             return None
         batch = build_batch(records, now_ms=now_ms)
-        rules = record_rules(topic.config, now_ms_min=now_ms, now_ms_max=now_ms)
-        if len(batch) > rules.batch_bytes_max or rules.compression is not None:
+        header = decode_header(batch)
+        if not self._is_acceptable(topic, batch, header, now_ms=now_ms):
             return None
         pending = _Pending()
 
@@ -80,9 +82,24 @@ class DirectLog:
             pending.finish(result)
 
         self._pending.add(pending)
-        direct = DirectBatch(transactional_id, conditions, decode_header(batch), memoryview(batch), batch)
+        direct = DirectBatch(transactional_id, conditions, header, memoryview(batch), batch)
         services.direct_appends.append(topic, partition, direct, finish, now_ms=now_ms)
         return pending
+
+    def _is_acceptable(self, topic: Topic, batch: bytearray, header: BatchHeader, *, now_ms: int) -> bool:
+        """Return whether a Produce request would certainly store this batch as it is.
+
+        This path reports no rejection of its own. In any doubt, the writer falls back to a transaction over the socket,
+        and so gets the same result and the same error as from a served broker.
+        """
+        config = topic.config
+        needs_schemas = config.confluent_key_schema_validation or config.confluent_value_schema_validation
+        if needs_schemas or self._services.is_internal(topic.name) or len(batch) > config.max_message_bytes:
+            return False
+        if self._services.admit(config, len(batch)) is not None:
+            return False
+        rules = record_rules(config, now_ms_min=now_ms, now_ms_max=now_ms)
+        return isinstance(validate_quickly(batch, header, rules, RequestBudget(quick_bytes=len(batch))), ValidRecords)
 
 
 class EmbeddedDirectWriter:

@@ -179,17 +179,9 @@ def _check_request(produce: PendingProduce, topic: Topic, part: PartitionProduce
         topic.name == SCHEMAS_TOPIC and context.broker.schemas is not None
     ):
         return InvalidRecords(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Cannot write to internal topic '{topic.name}'.")
-    if topic.config.min_insync_replicas > 1 and acks == -1:
-        view = context.broker.view()
-        if len(view.in_sync) < (required := min(topic.config.min_insync_replicas, len(view.replicas))):
-            reason = f"min.insync.replicas requires {required} replicas in sync, and there are {len(view.in_sync)}."
-            return InvalidRecords(ErrorCode.NOT_ENOUGH_REPLICAS, reason)
-    cluster = context.broker.cluster
-    shortage = context.broker.disk_reserve.admit(len(part.records or b""))
-    if cluster is not None:
-        shortage = cluster.disk_shortage or shortage
+    shortage = context.broker.admit(topic.config, len(part.records or b""), needs_replicas=acks == -1)
     if shortage is not None:
-        return InvalidRecords(ErrorCode.KAFKA_STORAGE_ERROR, shortage)
+        return shortage
     if part.conditions is not None or part.direct is not None:
         return check_conditional_request(produce.request, part, context)
     return None

@@ -98,9 +98,5 @@ def check_can_append(broker: BrokerServices, topic: Topic, size_bytes: int) -> N
     if size_bytes > topic.config.max_message_bytes:
         reason = f"a dead letter has {size_bytes} bytes; raise max.message.bytes of topic {topic.name}"
         raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, reason)
-    view = broker.view()
-    if len(view.in_sync) < min(topic.config.min_insync_replicas, len(view.replicas)):
-        raise KafkaError(ErrorCode.NOT_ENOUGH_REPLICAS, f"topic {topic.name} is below its min.insync.replicas")
-    shortage = None if broker.cluster is None else broker.cluster.disk_shortage
-    if shortage := shortage or broker.disk_reserve.admit(size_bytes):
-        raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, shortage)
+    if (shortage := broker.admit(topic.config, size_bytes)) is not None:
+        raise KafkaError(shortage.error_code, f"topic {topic.name}: {shortage.message}")
