@@ -3,6 +3,7 @@
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from itertools import islice
 from pathlib import Path
 from typing import Final
 from uuid import UUID
@@ -19,9 +20,9 @@ from exactlog.client import NewRecord
 from exactlog.client.ports import Client
 from exactlog.core.backup.backup_format import Manifest, StoredTopic
 from exactlog.core.config.definition import nearest_name_hint
-from exactlog.core.journal.event_journal_format import ACTION_HEADER
 from exactlog.core.model.errors import DamageError, NotFoundError, UnsupportedError
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
+from exactlog.core.topic_kinds import SAMPLED_RECORDS, TopicKind, kind_among
 from exactlog.storage.deltalog.table_reader import TableReader, open_table
 
 _BYTES_PER_WRITE: Final = 4 * 1024 * 1024
@@ -135,8 +136,8 @@ async def write_records(client: Client, topic: DownloadedTopic, name: str, progr
 
 
 def _is_event_journal(table: TableReader) -> bool:
-    first = next(table.read(table.snapshot().log_start_offset), None)
-    return first is not None and ACTION_HEADER in dict(first.headers)
+    first = islice(table.read(table.snapshot().log_start_offset), SAMPLED_RECORDS)
+    return kind_among(table.metadata.topic, first) is TopicKind.JOURNAL
 
 
 def _record_lists(table: TableReader) -> Iterator[list[NewRecord]]:

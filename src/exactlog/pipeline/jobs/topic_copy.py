@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
 
+from exactlog.core.group.share.dead_letter_format import GROUP_HEADER
 from exactlog.core.journal.errors import COPY_HINT
 from exactlog.core.journal.event_journal_format import ACTION_HEADER
 from exactlog.core.model.errors import ExactlogError, UnsupportedError
@@ -49,7 +50,11 @@ _COPIED: Final = ("key", "value", "headers", "timestamp", CODEC.name)
 _READ: Final = [column for column in (*COLUMNS, CODEC) if column.name in {*_COPIED, "topic", "partition"}]
 _SAMPLED_OFFSETS: Final = 100
 _HAS_JOURNALS: Final = "a topic holds event journals, which would lose events at other offsets"
-_IS_PLAIN: Final = f"headers IS NULL OR NOT array_contains(headers.name, '{ACTION_HEADER}')"
+_IS_PLAIN: Final = (
+    f"headers IS NULL OR NOT array_contains(headers.name, '{ACTION_HEADER}') "
+    f"OR array_contains(headers.name, '{GROUP_HEADER}')"
+)
+"""The rule of `topic_kinds.kind_of` in SQL, because the rows of Spark's Kafka source never reach Python's reader."""
 _REJECT_JOURNALS: Final = f"assert_true({_IS_PLAIN}, '{_HAS_JOURNALS}') IS NULL"
 _POLL_INTERVAL_S: Final = 0.2
 
