@@ -11,11 +11,18 @@ from exactlog.cli.progress import Progress
 from exactlog.client.ports import Client
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError, NotFoundError
+from exactlog.core.topic_kinds import TopicKind, TopicSampler
 from exactlog.inputs.options import argument_bytes
 from exactlog.inputs.reader import InputOptions, InputReader, Item
 from exactlog.inputs.records import ProducibleRecord, RecordOptions
 
 _FORMAT_BY_SUFFIX: Final = {".json": "json", ".csv": "csv", ".tsv": "csv"}
+_LIBRARY_WARNINGS: Final = {
+    TopicKind.JOURNAL: "the input holds actions of event journals, which can have other outcomes at new offsets, so "
+    "events may be lost, repeated or purged; move journals with `exactlog journal copy`",
+    TopicKind.WAL: "the input holds records of a WAL region, whose snapshots name the old topic and its offsets, so "
+    "the region may fail to open; write entries with exactlog.wal",
+}
 
 
 class ArgumentReader(InputReader):
@@ -76,12 +83,15 @@ class RecordSource:
             NotFoundError: a record names a partition that the topic lacks.
         """
         count = item_bytes = marker_count = 0
+        sampler = TopicSampler()
         async for items in self._reader.chunks():
             item_bytes += sum(len(item) for _, item in items)
             if bytes_max is not None and item_bytes > bytes_max:
                 raise InvalidUsageError(f"the input exceeds {bytes_max} bytes, the limit for one atomic append")
             records = [found for number, item in items if (found := self.options.record_of(item, number=number))]
             marker_count += len(items) - len(records)
+            if (kind := sampler.sample(self.options.topic, (each.record for each in records))) is not None:
+                self._say(_LIBRARY_WARNINGS[kind])
             may_create = bytes_max is None  # an atomic append must not create the topic
             if may_create and records and not count:
                 await self._create_missing_topic(client)

@@ -28,6 +28,7 @@ from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_format import Record
+from exactlog.core.topic_kinds import TopicKind, kind_among
 
 JOBS_PER_TRANSACTION_MAX = 100
 """It also bounds the jobs that a read_uncommitted group gets twice after an interrupted run."""
@@ -61,6 +62,8 @@ class Redrive:
         self.topics: set[str] = set()
         self._start = start
         self._compacted: set[str] = set()
+        self._library_topics: dict[str, TopicKind] = {}
+        self._sources = set(plan.sources)  # a partition leaves when its jobs show that a library owns it
         self._progress: dict[TopicPartition, RedriveProgress] = {}
         self._client = client
         self._plan = plan
@@ -81,8 +84,16 @@ class Redrive:
                 await producer.init()  # before the progress is read, because this ends an earlier run's transaction
                 await self._run(producer)
 
-    def check_no_compacted_source(self) -> None:
-        """Raise `ConfigError` if the run has skipped a processor's letters because their topic is compacted."""
+    def check_no_rejected_source(self) -> None:
+        """Raise `ConfigError` if the run has skipped letters because an old record would harm their topic."""
+        if self._library_topics:
+            topic = min(self._library_topics)
+            raise ConfigError(
+                f"cannot redrive to topic {topic}, because it holds {self._library_topics[topic].value}, where an old "
+                "record would take effect again",
+                hint="Read event journals with a projection, and a WAL with exactlog.wal. Handle these letters "
+                "yourself, and then give them up with --from end.",
+            )
         if self._compacted:
             raise ConfigError(
                 f"cannot redrive to the compacted topic {', '.join(sorted(self._compacted))}, because an old record "
@@ -130,14 +141,14 @@ class Redrive:
         starts = {partition: Offset(each.first_pending) for partition, each in self._progress.items()}
         async for partition, records in self._client.consume_lists(starts, ends=plan.ends, isolation=_COMMITTED):
             async for letters, next_offset in self._transactions(records, self._progress[partition]):
-                self._progress[partition].advance(next_offset, plan.sources)
+                self._progress[partition].advance(next_offset, self._sources)
                 await self._resend(letters, partition, producer)
         # This passes the markers and other groups' letters at the end, whose expiry would be reported as a loss.
         for partition in sorted(unfinished):
             progress = self._progress[partition]
-            progress.advance(plan.ends[partition], plan.sources)
+            progress.advance(plan.ends[partition], self._sources)
             if self._start is not None or not progress.skipped:
-                await self._resend([], partition, producer)
+                await self._resend({}, partition, producer)
 
     async def _load_progress(self, *, is_stable: bool) -> None:
         committed = await self._client.list_committed_offsets(self._progress_id, is_stable=is_stable)
@@ -170,39 +181,46 @@ class Redrive:
 
     async def _transactions(
         self, records: Sequence[Record], progress: RedriveProgress
-    ) -> AsyncIterator[tuple[list[DeadLetter], int]]:
+    ) -> AsyncIterator[tuple[dict[int, DeadLetter], int]]:
         """Divide the pending letters into transactions, each with the offset at which the next begins.
 
         A transaction has one topic. If a topic rejects the user, no other topic then gets aborted jobs in each attempt.
         """
-        letters: list[DeadLetter] = []
+        letters: dict[int, DeadLetter] = {}  # by their own offsets
+        topic = ""
         for record in records:
             letter = decode_dead_letter(record)
             if letter is None or letter.group_id != self._plan.group_id:
                 continue
             if not progress.is_pending(letter.source, record.offset):
                 continue
-            if letter.source not in self._plan.sources:
+            if letter.source not in self._sources:
                 await self._skip(letter, record.offset, progress)
                 continue
             is_full = len(letters) >= JOBS_PER_TRANSACTION_MAX
-            if is_full or (letters and letter.source.topic != letters[0].source.topic):
+            if is_full or (letters and letter.source.topic != topic):
                 yield letters, record.offset
-                letters = []
-            letters.append(letter)
+                letters = {}
+            letters[record.offset] = letter
+            topic = letter.source.topic
         if letters:
             yield letters, records[-1].offset + 1
 
     async def _resend(
-        self, letters: Sequence[DeadLetter], partition: TopicPartition, producer: TransactionalProducer | None
+        self, letters: Mapping[int, DeadLetter], partition: TopicPartition, producer: TransactionalProducer | None
     ) -> None:
         """Commit the letters' jobs together with the progress in their partition of the dead-letter topic."""
         by_source: defaultdict[TopicPartition, list[DeadLetter]] = defaultdict(list)
-        for letter in letters:
+        for letter in letters.values():
             by_source[letter.source].append(letter)
         jobs = {source: await self._jobs_of(source, own) for source, own in by_source.items()}
+        progress = self._progress[partition]
+        self._exclude_library_topics(jobs, progress)
+        jobs = {source: records for source, records in jobs.items() if source in self._sources}
+        for offset, letter in letters.items():
+            if letter.source not in jobs:
+                await self._skip(letter, offset, progress)
         if producer is not None:
-            progress = self._progress[partition]
             offsets = {partition: Offset(progress.offset)}
             async with producer.transaction():
                 # The progress is first, so that a denial sends no job.
@@ -213,7 +231,21 @@ class Redrive:
         resent = sum(map(len, jobs.values()))
         self.topics.update(source.topic for source in jobs)
         self.counts.resent += resent
-        self.counts.expired += len(letters) - resent
+        self.counts.expired += sum(len(by_source[source]) for source in jobs) - resent
+
+    def _exclude_library_topics(
+        self, jobs: Mapping[TopicPartition, Sequence[NewRecord]], progress: RedriveProgress
+    ) -> None:
+        """Stop resending to the partitions of event journals and WAL regions.
+
+        The jobs decide this, because a letter need not have a copy. The progress has already passed their letters, so
+        its entry is dropped, and `_skip` then stores the offset of the first one.
+        """
+        for source in jobs.keys() & self._sources:
+            if (kind := kind_among(source.topic, jobs[source])) is not None:
+                self._library_topics[source.topic] = kind
+                self._sources.remove(source)
+                progress.skipped.pop(source, None)
 
     async def _skip(self, letter: DeadLetter, offset: int, progress: RedriveProgress) -> None:
         topic = letter.source.topic
@@ -221,6 +253,8 @@ class Redrive:
         if topic in self._plan.compacted:
             reason = "the topic is compacted"
             self._compacted.add(topic)
+        elif topic in self._library_topics:
+            reason = f"the topic holds {self._library_topics[topic].value}"
         if reason_name_is_invalid(topic) is None:
             with suppress(NotFoundError):  # this fails if the topic is only hidden from the user
                 await self._client.describe_topic(topic, configs="none")

@@ -57,6 +57,15 @@ def test_redrive_resends_each_letter_once_with_its_key_and_own_headers(
     assert counts(redrive()) == [4, 0, 0]
 
 
+@pytest.mark.parametrize("has_copies", ["true", "false"])
+def test_redrive_does_not_resend_a_journal_action(queue, redrive, has_copies):
+    queue.configure({COPY: has_copies})
+    queue.fail(b"purge", headers=(("journal.action", b'{"purge":{}}'),))
+
+    assert all("invalid-config" in redrive().err for _ in range(2))
+    assert queue.jobs() == [b"purge"]
+
+
 def test_interrupted_redrive_continues_after_its_last_transaction(queue, redrive, monkeypatch):
     produce = WireTransactionalProducer.produce
 

@@ -120,6 +120,27 @@ def test_compacted_source_is_rejected_and_holds_up_no_other(exactlog_broker, run
 
 
 @pytest.mark.parametrize("jobs_max", [1, 100])
+def test_journal_actions_are_kept_and_hold_up_no_other_source(
+    exactlog_broker, add_letter, redrive, values, *, monkeypatch, jobs_max
+):
+    monkeypatch.setattr("exactlog.client.redrive.JOBS_PER_TRANSACTION_MAX", jobs_max)
+    purge = [("journal.action", b'{"purge":{}}')]
+    headers = processor_letter_headers(purge, group_id="billing", topic="refunds", partition=0, offset=0, message="")
+    commit_offset(exactlog_broker, "billing", "refunds", 0)
+    for value in "ab":
+        for _ in range(2):
+            exactlog_broker.produce("failed", "purge", key="ann", headers=headers)
+        add_letter(value)
+
+    for code in ("partly-done", "invalid-config", "invalid-config"):
+        errors = redrive().err
+        assert code in errors
+        assert errors.count("is skipped: the topic holds event journals") == 4
+    assert counts(redrive("--from", "end")) == counts(redrive()) == [0, 0, 0]
+    assert (values("refunds"), values("orders")) == (b"", b"ab")
+
+
+@pytest.mark.parametrize("jobs_max", [1, 100])
 def test_skipped_letters_are_resent_once_the_group_reads_their_topic(
     exactlog_broker, add_letter, redrive, values, *, monkeypatch, jobs_max
 ):

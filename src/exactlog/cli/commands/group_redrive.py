@@ -35,6 +35,8 @@ def redrive(
     The workers can keep running. A resent job is a new record, so the command first names the other groups that would
     read it. If there are any, a Processor's redrive needs --yes, and a share group's asks on a terminal. A dead letter
     without a copy is resent from its source topic, unless it has expired there.
+
+    A reader without a group, such as a Spark query or an export, gets both the failed record and the resent one.
     """
     now_ms = TimestampMs(time.time_ns() // 1_000_000)
     start = None if position is None else reset_target(parse_position(position, now_ms=now_ms))
@@ -54,7 +56,7 @@ def redrive(
         try:
             await (run.preview() if dry_run else run.apply())
             outcome = "resent the {} jobs of other topics"
-            run.check_no_compacted_source()
+            run.check_no_rejected_source()
         except ExactlogError as error:
             if dry_run or not run.counts.resent:
                 raise

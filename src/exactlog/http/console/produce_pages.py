@@ -10,6 +10,8 @@ from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.errors import EncodeError
 from exactlog.core.record.batch_builder import NewRecord
+from exactlog.core.record.record_format import Record
+from exactlog.core.topic_kinds import kind_of
 from exactlog.http.caller import Caller
 from exactlog.http.console.key_partitions import PartitionNeededError, partition_for
 from exactlog.http.console.rendering import redirect, render, topic_name
@@ -59,10 +61,20 @@ async def write_and_show(
     exchange: Exchange, name: str, record: NewRecord, partition: int | None, *, shown_partition: int | None = None
 ) -> Response:
     """Append a record to a topic, and send the browser to its records."""
+    require_plain(name, record)
     (written,) = (await appends.append_records(exchange.caller, name, [record], partition=partition)).records
     return redirect(
         exchange, f"/topics/{name}", partition=shown_partition, written=written.offset, written_to=written.partition
     )
+
+
+def require_plain(topic: str, record: Record | NewRecord) -> None:
+    """Raise a 400 problem for a record that the event journal or the WAL would interpret in this topic."""
+    if (kind := kind_of(topic, record)) is not None:
+        raise invalid(
+            f"the record belongs to {kind.value}, so the console cannot write, resend or delete it",
+            "Make the change with exactlog.journal or exactlog.wal, which check it against the current state.",
+        )
 
 
 async def subjects_of(caller: Caller, topic: str) -> dict[str, str]:

@@ -15,6 +15,7 @@ from exactlog.core.group.share.dead_letter_format import DeadLetter, decode_dead
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.topic_name import reason_name_is_invalid
+from exactlog.core.topic_kinds import TopicKind, kind_among, kind_of
 from exactlog.http.caller import Caller
 from exactlog.http.console import formats
 from exactlog.http.console.produce_pages import ProduceForm, may_write, subjects_of
@@ -116,6 +117,7 @@ async def _records(exchange: Exchange) -> Response:
         previous_cursor=previous and print_cursor(previous),
         next_cursor=following and print_cursor(following),
         log=log,
+        kind=kind_among(name, (each.record for _, each in page.found)),
         decoded=decoded,
         owners=await _owners(caller, (each for _, each in page.found)),
         may_write=may_write(caller, topic),
@@ -156,6 +158,7 @@ async def _records_as_of(exchange: Exchange, name: str, query: _BrowserQuery, ve
         partition=partition,
         found=[(partition, each) for each in found],
         decoded=await _decoded(RecordDecoder(caller), [(partition, each) for each in found]),
+        kind=kind_among(name, (each.record for each in found)),
         older=found[-1].record.offset - 1 if has_older else None,
     )
 
@@ -194,8 +197,14 @@ def dead_letter_in(topic: Topic, found: Found) -> DeadLetter | None:
     return letter if letter.is_from_processor and letter.source.topic != topic.name else None
 
 
+def _source_kind(letter: DeadLetter | None) -> TopicKind | None:
+    return None if letter is None or letter.copy is None else kind_of(letter.source.topic, letter.copy)
+
+
 def _may_resend(caller: Caller, topic: Topic, found: Found) -> bool:
     letter = dead_letter_in(topic, found)
+    if kind_of(topic.name, found.record) or _source_kind(letter):
+        return False
     target = topic if letter is None else caller.services.topics.by_name(letter.source.topic)
     return target is not None and may_write(caller, target) and not found.batch.is_control
 
@@ -218,6 +227,8 @@ async def _record(exchange: Exchange) -> Response:
         exchange,
         "record",
         letter=letter,
+        kind=kind_of(name, record),
+        source_kind=_source_kind(letter),
         is_source_linked=letter is not None and reason_name_is_invalid(letter.source.topic) is None,
         redrive_command=None if letter is None else redrive_command(letter.group_id, name),
         topic=topic,

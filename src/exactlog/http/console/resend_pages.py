@@ -23,7 +23,7 @@ from exactlog.core.schemas.framing import KEY_ID_HEADER
 from exactlog.http.caller import Caller
 from exactlog.http.console import formats
 from exactlog.http.console.key_partitions import PartitionNeededError, partition_for
-from exactlog.http.console.produce_pages import headers_of, subjects_of, write_and_show
+from exactlog.http.console.produce_pages import headers_of, require_plain, subjects_of, write_and_show
 from exactlog.http.console.record_pages import RecordQuery, dead_letter_in, find_record
 from exactlog.http.console.rendering import render, topic_name
 from exactlog.http.exchange import Exchange, Handler
@@ -77,6 +77,7 @@ async def _load(exchange: Exchange, *, follows_letter: bool = True) -> _Original
         found = await _job_of(caller, letter, found)
         name, partition = letter.source
     target = writable_topic(caller, name)
+    require_plain(name, found.record)
     decoder = RecordDecoder(caller)
     (decoded,) = await decoder.decode_page([found])
     texts = {
