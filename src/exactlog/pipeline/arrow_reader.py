@@ -13,9 +13,9 @@ from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.read.lost_records import ACCEPT_LOSS
 from exactlog.pipeline.read.option_names import naming_options
 from exactlog.pipeline.read.read_options import TransactionWait, options_of_log, options_of_wait, parse_read_options
-from exactlog.pipeline.schema import COLUMN_NAMES
+from exactlog.pipeline.schema import COLUMN_NAMES, EVENT_COLUMN_NAMES
 from exactlog.pipeline.spark.spark_requirements import require_arrow
-from exactlog.pipeline.typed.value_conventions import ValueFormat, ValueFormatArguments
+from exactlog.pipeline.typed.value_conventions import JOURNAL, ValueFormat, ValueFormatArguments
 from exactlog.pipeline.typed.value_schema import CORRUPT, CORRUPT_KEY, DELETED, ValueSchemaError
 
 if TYPE_CHECKING:
@@ -68,7 +68,8 @@ def read_arrow(
         fail_on_data_loss: whether to fail if records are deleted before the stream reaches them.
         wait_for_transactions: how long to wait, such as `15m`, if an open transaction hides committed records. The
             read then fails. By default it waits five seconds, and then logs a warning. False does neither.
-        value_format: how the values are written, as for `export_delta`.
+        value_format: how the values are written, as for `export_delta`. `unwrap="journal"` returns a row for each event
+            of a topic of event journals.
 
     Raises:
         InvalidOptionError, ValueSchemaError: the arguments are invalid.
@@ -85,6 +86,8 @@ def read_arrow(
 
     stated = ValueFormat(**value_format)
     fields = _fields_among(columns)
+    if stated.unwrap == JOURNAL:
+        fields = [name for name in fields if name not in EVENT_COLUMN_NAMES]
     is_untyped = schema is None and not flatten
     flatten = flatten or bool(fields)
     if schema is None and (flatten or not stated.is_default):

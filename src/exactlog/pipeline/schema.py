@@ -79,6 +79,21 @@ KAFKA_COLUMNS: Final = (
 )
 """The columns of Spark's Kafka source. `headers` is NULL for a record without any."""
 
+EVENT_COLUMNS: Final = (
+    Column("journal_id", "string", is_nullable=True),
+    Column("seq_nr", "bigint", is_nullable=True),
+    Column("tags", "array<string>", is_nullable=True),
+    Column("event_id", "string", is_nullable=True),
+    Column("revision", "bigint", is_nullable=True),
+    Column("metadata", "string", is_nullable=True),
+)
+"""The columns that `unwrap=journal` adds. They are NULL in the rows of a plain topic."""
+
+EVENT_COLUMN_NAMES: Final = frozenset(column.name for column in EVENT_COLUMNS)
+
+APPEND_COLUMN_NAMES: Final = frozenset({"key", "value", "headers", "topic", "partition", "offset", "timestamp"})
+"""The columns of a record that `unwrap=journal` keeps."""
+
 
 class InvalidSchemaError(ExactlogError):
     """The user's schema does not match the columns of a topic."""

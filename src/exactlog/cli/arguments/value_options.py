@@ -29,7 +29,9 @@ _NOTATION_OPTIONS: Final = (
 )
 _READ_OPTIONS: Final = (
     click.option(
-        "--unwrap", type=click.Choice(["debezium"]), help="Read each value as a change event, and decode its row."
+        "--unwrap",
+        type=click.Choice(["debezium", "journal"]),
+        help="Decode the rows of change events (debezium), or query the events of event journals (journal).",
     ),
     registry_option("Schema registry of Avro, Protobuf or JSON Schema values. It implies --schema registry."),
     click.option("--key-schema", type=click.Choice(["registry"]), help="Also decode keys that have a schema id."),

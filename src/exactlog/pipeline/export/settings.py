@@ -14,6 +14,7 @@ from exactlog.pipeline.export.plan import (
 )
 from exactlog.pipeline.lag.reporter import LagGroup
 from exactlog.pipeline.read.kafka_connector import Connector, require_broker
+from exactlog.pipeline.read.library_topics import STORE_HINT
 from exactlog.pipeline.read.read_options import ReadOptions
 
 if TYPE_CHECKING:
@@ -68,6 +69,10 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         require_broker(self.options, self.connector)
+        if self.options.unwraps_journals:
+            raise InvalidOptionError(
+                "an export cannot unwrap journals, because each run would need all earlier records", hint=STORE_HINT
+            )
         if self.bytes_per_wave_max < 1:
             raise InvalidOptionError(
                 f"the bytes per commit must be a positive integer, not {self.bytes_per_wave_max!r}"

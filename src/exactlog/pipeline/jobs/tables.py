@@ -18,6 +18,7 @@ from exactlog.pipeline.errors import InvalidOptionError, explain
 from exactlog.pipeline.jobs.partition_profile import COUNTS, COUNTS_DDL, CountedSlice, count_slices
 from exactlog.pipeline.read.backup_source import choose_cut
 from exactlog.pipeline.read.hidden_records import batch_extents
+from exactlog.pipeline.read.library_topics import find_journals
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.planning import plan_tasks
@@ -26,7 +27,13 @@ from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.schema import arrow_schema
 from exactlog.pipeline.session_zone import SESSION_ZONE, zone_warning
-from exactlog.pipeline.typed.value_conventions import LOGIN_OPTIONS, OPTION_NAMES, ValueFormat, ValueFormatArguments
+from exactlog.pipeline.typed.value_conventions import (
+    JOURNAL,
+    LOGIN_OPTIONS,
+    OPTION_NAMES,
+    ValueFormat,
+    ValueFormatArguments,
+)
 from exactlog.pipeline.typed.value_schema import (
     CORRUPT,
     INFER,
@@ -113,6 +120,7 @@ def register_tables(
         value_format: `date_format`, `timestamp_format`, `time_zone`, `decimal_comma`, `thousands_comma`, `nulls` and
             `unwrap`, which say how the values are written. With any of them, `value_schema` defaults to `infer`.
             With `registry`, the URL of a schema registry, or `key_schema="registry"`, it defaults to `registry`.
+            `unwrap="journal"` gives a topic of event journals a row for each event, and leaves other topics unchanged.
 
     Raises:
         InvalidOptionError: the arguments are invalid.
@@ -159,6 +167,7 @@ def create_views(
     with closing(open_source(parsed)) as source:
         extents = batch_extents(source, parsed, _log.warning)
         moment_ms = source.moment_ms if isinstance(source, PathSource) else None
+        journals = find_journals(source, extents, _log.warning) if parsed.unwraps_journals else {}
     shared = {name: value for name, value in options.items() if name.lower() not in _SET_FOR_EACH_VIEW}
     shared["waitForTransactions"] = "false"  # A view ends at these extents, so no later transaction hides its rows.
     try:
@@ -168,9 +177,15 @@ def create_views(
             own = {"subscribe" if parsed.has_kafka_columns else "topics": topic}
             if moment_ms is not None and any(map(_passes_open_transaction, of_topic.values())):
                 own["timestampAsOf"] = str(moment_ms)  # End offsets alone would show it once it commits.
-            schema, stated = _registered(replace(parsed, topics=(topic,), value_schema=schema or parsed.value_schema))
+            read = replace(parsed, topics=(topic,), value_schema=schema or parsed.value_schema)
+            # A topic without any record yet gets the columns of events, unless the registry may know its fields.
+            is_unwrapped = journals.get(topic, read.unwraps_journals and not read.registry_parts)
+            read = replace(read, unwraps_journals=is_unwrapped)
+            if is_unwrapped:
+                own["unwrap"] = JOURNAL
+            schema, stated = _registered(read)
             if is_inferred(schema):
-                schema = _infer(spark, parsed, of_topic)
+                schema = _infer(spark, read, of_topic)
             if schema:
                 own |= {"valueSchema": schema, **stated.options()}
                 typed[topic] = parse_read_options(shared | own)
@@ -217,6 +232,8 @@ def _registered(options: ReadOptions) -> tuple[str | None, ValueFormat]:
     from exactlog.pipeline.read.row_layout import registry_plan  # noqa: PLC0415  needs Arrow
 
     schema, stated = options.value_schema, options.value_format
+    if options.unwraps_journals:
+        return INFER if is_from_registry(schema) else schema, replace(stated, registry=None, key_schema=None)
     if (plan := registry_plan(options)) is not None:
         schema = INFER if is_from_registry(schema) and plan.value is None else schema
         stated = replace(stated, key_schema=None if plan.key is None else REGISTRY)
@@ -233,6 +250,7 @@ def _infer(spark: "SparkSession", options: ReadOptions, extents: Mapping[TopicPa
             Slice(*name, each.start_offset, each.end_offset, each.version, None, each.size_bytes, each.cutoff)
             for name, each in extents_since(source, extents, options, offsets_min=INFERRED_OFFSETS_MIN).items()
         ]
+        pieces = [replace(piece, is_unwrapped=options.unwraps_journals) for piece in pieces]
         guarded = GuardedSource(source, fail_on_data_loss=options.fail_on_data_loss)
         tasks = plan_tasks(guarded, pieces, bytes_max=options.bytes_per_partition_max)
     fields = scan_fields(spark, options, tasks)

@@ -4,7 +4,7 @@ Values from a batch header are repeated for its records. Records are decoded onl
 Small log batches are combined, because each transfer to Spark has a fixed cost, and large ones are split.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from exactlog.core.model.errors import InvariantError
@@ -24,12 +24,19 @@ GATHERED_BYTES_MAX: Final = 8 * 1024 * 1024
 _IN_RECORDS: Final = frozenset(column.name for column in COLUMNS if column.is_in_records)
 
 
-def read_rows(source: Source, pieces: Sequence[Slice], schema: "pa.Schema") -> "Iterator[pa.RecordBatch]":
+def read_rows(
+    source: Source,
+    pieces: Sequence[Slice],
+    schema: "pa.Schema",
+    *,
+    on_batch: Callable[[Slice, VisibleBatch], None] | None = None,
+) -> "Iterator[pa.RecordBatch]":
     """Yield the rows of the slices in order, as non-empty Arrow record batches.
 
     Args:
         pieces: the slices to read. They need `first_row` if the schema has `row_seq`.
         schema: the output schema, from `schema.arrow_schema`.
+        on_batch: called with each log batch before its rows are yielded.
 
     Raises:
         ExactlogError: the source fails or a batch is malformed. The message names the partition and offset.
@@ -37,6 +44,8 @@ def read_rows(source: Source, pieces: Sequence[Slice], schema: "pa.Schema") -> "
     rows = ArrowRows(schema)
     for piece in pieces:
         for batch in source.batches(piece):
+            if on_batch is not None:
+                on_batch(piece, batch)
             rows.add(piece, batch)
             if rows.is_full:
                 yield from rows.take()

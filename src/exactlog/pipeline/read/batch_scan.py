@@ -15,6 +15,7 @@ from exactlog.pipeline.read.backup_source import choose_cut
 from exactlog.pipeline.read.bounds import bounded_extents, check_start, with_new_partitions
 from exactlog.pipeline.read.broker_source import BrokerSource
 from exactlog.pipeline.read.hidden_records import batch_extents
+from exactlog.pipeline.read.library_topics import find_journals
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.pinned_extents import pinned, pinned_extents
@@ -68,17 +69,20 @@ class BatchScan:
         """Return the slices of one or more tasks for each partition that has rows."""
         with closing(open_source(self.options, self._columns)) as source:
             load = partial(self._extents, source, self.options)
-            pieces = list(self._pieces(load() if self._frame_id is None else pinned_extents(self._frame_id, load)))
+            extents = load() if self._frame_id is None else pinned_extents(self._frame_id, load)
+            pieces = list(self._pieces(source, extents))
             if self._counts_rows and self.options.has_time_range:  # Only the records show how many rows match.
                 return [(piece,) for piece in pieces]
             can_split = not self._counts_rows or source.counts_from_headers(pieces)
-            return plan_tasks(
+            unwrapped = [(piece,) for piece in pieces if piece.is_unwrapped]  # Each needs its whole partition.
+            tasks = plan_tasks(
                 self._guarded(source),
-                pieces,
+                [piece for piece in pieces if not piece.is_unwrapped],
                 bytes_max=self.options.bytes_per_partition_max if can_split else None,
                 tasks_min=self.options.tasks_min,
                 offsets_max=self.options.offsets_per_task_max,
             )
+            return sorted([*tasks, *unwrapped], key=lambda task: (task[0].topic, task[0].partition))
 
     def read(self, tasks: Sequence[Sequence[Slice]]) -> "Iterator[pa.RecordBatch]":
         with closing(open_source(self.options, self._columns)) as source:
@@ -105,18 +109,18 @@ class BatchScan:
         fails = self.options.fail_on_data_loss and not skips_trimmed
         with closing(open_source(self.options, self._columns)) as opened:
             source = GuardedSource(opened, fail_on_data_loss=fails, report=lambda _: None)
-            for whole in self._pieces(extents):
+            for whole in self._pieces(opened, extents):
                 offsets = offsets_in(TopicPartition(whole.topic, whole.partition))
                 piece = narrow(whole, start_offset=offsets.start, end_offset=offsets.stop)
                 if piece.start_offset == piece.end_offset:
                     continue
                 if self._counts_rows:
                     piece = replace(piece, first_row=source.count_rows(replace(whole, end_offset=piece.start_offset)))
-                yield from self._rows(source if skips_trimmed else opened, [piece])
+                yield from self._rows(source if skips_trimmed and not piece.is_unwrapped else opened, [piece])
 
     def _rows(self, source: Source, pieces: Sequence[Slice]) -> "Iterator[pa.RecordBatch]":
         select = partial(rows_in_range, options=self.options) if self.options.has_time_range else None
-        return self._layout.read(source, pieces, select=select)
+        return self._layout.read(source, pieces, options=self.options, select=select)
 
     @property
     def _counts_rows(self) -> bool:
@@ -135,10 +139,12 @@ class BatchScan:
                 check_start(options, topic_partition, extent, start, extent.end_offset)
         return extents_since(source, extents, options)
 
-    def _pieces(self, extents: Mapping[TopicPartition, Extent]) -> Iterator[Slice]:
+    def _pieces(self, source: Source, extents: Mapping[TopicPartition, Extent]) -> Iterator[Slice]:
         """Yield the slice to read from each partition."""
+        journals = find_journals(source, extents, self._warn) if self.options.unwraps_journals else {}
         for topic_partition, extent in extents.items():
             start, end = extent.start_offset, extent.end_offset
             if start < end:
                 first_row = 0 if self._counts_rows else None
-                yield Slice(*topic_partition, start, end, extent.version, first_row, extent.size_bytes, extent.cutoff)
+                piece = Slice(*topic_partition, start, end, extent.version, first_row, extent.size_bytes, extent.cutoff)
+                yield replace(piece, is_unwrapped=journals.get(piece.topic, False))

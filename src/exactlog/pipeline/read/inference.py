@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.arrow_rows import read_rows
+from exactlog.pipeline.read.library_topics import find_journals
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Extent, Slice, Source
@@ -39,7 +40,11 @@ def sample_fields(options: ReadOptions) -> Fields:
     """Infer the fields from the oldest and the newest records of each partition."""
     with closing(open_source(options, _VALUES.names)) as source:
         extents = extents_since(source, source.extents(), options, offsets_min=INFERRED_OFFSETS_MIN)
-        return _fields_of(source, end_slices(extents, SAMPLED_OFFSETS), options)
+        pieces = end_slices(extents, SAMPLED_OFFSETS)
+        if options.unwraps_journals:
+            journals = find_journals(source, extents, warn=lambda _: None)  # The read that follows warns.
+            pieces = [replace(piece, is_unwrapped=journals.get(piece.topic, False)) for piece in pieces]
+        return _fields_of(source, pieces, options)
 
 
 def is_empty(options: ReadOptions) -> bool:
@@ -113,4 +118,11 @@ def _fields_of(
 
 def tolerant_rows(source: Source, pieces: Sequence[Slice], schema: pa.Schema = _VALUES) -> Iterator[pa.RecordBatch]:
     """Read the slices. Deleted records are skipped, because the read that follows deals with them."""
-    return read_rows(GuardedSource(source, fail_on_data_loss=False, report=lambda _: None), pieces, schema)
+    tolerant = GuardedSource(source, fail_on_data_loss=False, report=lambda _: None)
+    yield from read_rows(tolerant, [piece for piece in pieces if not piece.is_unwrapped], schema)
+    for piece in pieces:
+        if piece.is_unwrapped:
+            from exactlog.pipeline.read.journal_events import appended_events  # noqa: PLC0415  only these need it
+            from exactlog.pipeline.read.journal_rows import event_batches  # noqa: PLC0415
+
+            yield from event_batches(piece, appended_events(tolerant, piece), schema)

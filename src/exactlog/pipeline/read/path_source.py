@@ -69,6 +69,7 @@ class PathSource:
     Args:
         options: what to read. A stream must clear `starting_version`, which would otherwise apply to every call.
         columns: the requested columns. If none needs the records, batches omit them unless their offsets have gaps.
+            The first batch of a slice always has them, because they show the topic's kind.
     """
 
     def __init__(self, options: ReadOptions, columns: Collection[str] = COLUMN_NAMES) -> None:
@@ -178,11 +179,11 @@ class PathSource:
                 isolation=self._options.isolation,
                 include_control=self._options.include_control,
             )
-            for batch in found:
+            for index, batch in enumerate(found):
                 header = batch.header
                 reached.offset = max(piece.start_offset, header.base_offset)
                 version, origin_id = adds.of(header.base_offset) if adds else (None, None)
-                records = self._records(header, batch.content)
+                records = self._records(header, batch.content, is_first=not index)
                 yield VisibleBatch(header, records, batch.start_offset, batch.end_offset, version, origin_id)
                 reached.offset = header.next_offset
 
@@ -363,10 +364,10 @@ class PathSource:
     def _created(self, topic_partition: TopicPartition) -> str:
         return self._open(topic_partition).bounds(0).timestamp
 
-    def _records(self, header: BatchHeader, content: bytes) -> bytes:
+    def _records(self, header: BatchHeader, content: bytes, *, is_first: bool) -> bytes:
         """Decompress a batch's records, or return empty bytes if they are not needed."""
         has_gaps = header.record_count != header.last_offset_delta + 1
-        if not (self._needs_records or has_gaps):
+        if not (self._needs_records or has_gaps or is_first):
             return b""
         stored = memoryview(content)[BATCH_OVERHEAD:]
         return decompress(header.compression, stored) if stored else b""

@@ -37,6 +37,7 @@ from exactlog.pipeline.read.kafka_options import (
     parse_times,
 )
 from exactlog.pipeline.typed.value_conventions import (
+    JOURNAL,
     LOGIN_OPTIONS,
     OPTION_NAMES,
     PLAIN,
@@ -114,6 +115,7 @@ READ_OPTION_NAMES: Final = (
     *OPTION_NAMES,
     *LOGIN_OPTIONS,
     "warnOnCorrupt",
+    "warnOnRawRecords",
 )
 _TRIGGER_DELAY_MS_DEFAULT: Final = 15 * 60_000
 
@@ -133,6 +135,8 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         value_schema: the type of the values, as DDL, `infer` or `registry`. None keeps them as bytes.
         value_format: how the JSON values are written.
         warns_on_corrupt: whether a task logs how many of its values did not fit.
+        unwraps_journals: whether a topic of event journals gives a row for each event; see `journal_events`.
+        warns_on_raw_records: whether a read of the records of event journals or a WAL logs a warning.
         fail_on_data_loss: see `lost_records`.
         waits_for_transactions: whether a batch read waits for committed records that an open transaction hides.
         transaction_wait_ms: how long it waits before it fails. None waits briefly, and then only warns.
@@ -174,6 +178,8 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
     value_schema: str | None = None
     value_format: ValueFormat = PLAIN
     warns_on_corrupt: bool = True
+    unwraps_journals: bool = False
+    warns_on_raw_records: bool = True
     fail_on_data_loss: bool = True
     waits_for_transactions: bool = True
     transaction_wait_ms: int | None = None
@@ -285,12 +291,12 @@ def join_topics(topics: Iterable[str]) -> str | None:
 
 
 def options_of_ordered_batches(bytes_per_batch: int) -> dict[str, str]:
-    """Build stream options under which one task reads each partition, which keeps its order.
+    """Build the stream options of a job that copies or replicates records as they are.
 
-    Before Spark 4.2, a micro-batch has no size limit.
+    One task reads each partition, which keeps its order. Before Spark 4.2, a micro-batch has no size limit.
     """
     limit = {"maxBytesPerTrigger": str(bytes_per_batch)} if has_admission_control() else {}
-    return {**limit, "maxBytesPerPartition": _WHOLE_PARTITION}
+    return {**limit, "maxBytesPerPartition": _WHOLE_PARTITION, "warnOnRawRecords": "false"}
 
 
 def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = False) -> ReadOptions:
@@ -305,6 +311,9 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = F
     given = _by_documented_name(others)
     if is_stream is not None:
         _reject_misplaced(given, is_stream=is_stream)
+    unwraps_journals = _parse(given, "unwrap", _parse_text) == JOURNAL
+    if unwraps_journals:
+        del given["unwrap"]
     has_kafka_columns = any(name in given for name in _SELECTORS)
     assignment = _parse(given, "assign", parse_assignment)
     assigned = tuple(sorted({topic for topic, _ in assignment or ()}))
@@ -323,6 +332,8 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = F
         value_schema=_parse(given, "valueSchema", _parse_text),
         value_format=_parse_value_format(given),
         warns_on_corrupt=_parse_or(given, "warnOnCorrupt", _parse_boolean, default=True),
+        unwraps_journals=unwraps_journals,
+        warns_on_raw_records=_parse_or(given, "warnOnRawRecords", _parse_boolean, default=True),
         fail_on_data_loss=_parse_or(given, "failOnDataLoss", _parse_boolean, default=True),
         waits_for_transactions=waits,
         transaction_wait_ms=_parse(given, "waitForTransactions", _parse_wait) if waits else None,
@@ -358,7 +369,22 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = F
     if parsed.since_ms is not None and parsed.until_ms is not None and parsed.until_ms < parsed.since_ms:
         raise InvalidOptionError(f"until {given['until']} is before since {given['since']}", hint="Swap them.")
     _check_offsets(parsed, is_batch=is_stream is False)
+    if unwraps_journals:
+        _check_journal_read(parsed, is_stream=bool(is_stream))
+        return replace(parsed, value_schema=parsed.value_schema or parsed.value_format.implied_schema)
     return parsed
+
+
+def _check_journal_read(options: ReadOptions, *, is_stream: bool) -> None:
+    if is_stream:
+        raise InvalidOptionError(
+            "a stream cannot unwrap journals, because each micro-batch would need all earlier records",
+            hint="Use spark.read. Or let a projection send the events to a plain topic (an outbox), and stream that.",
+        )
+    if options.include_control or options.isolation is not IsolationLevel.READ_COMMITTED:
+        raise InvalidOptionError(
+            "unwrap=journal reads only committed events", hint="Remove the options isolation and includeControl."
+        )
 
 
 def _by_documented_name(options: Mapping[str, str]) -> dict[str, str]:

@@ -301,14 +301,15 @@ def _decode_one_by_one(gathered: Sequence[GatheredBatch], schema: "pa.Schema") -
                 values = [value for record in records for _, value in record.headers]
                 columns[name] = _list_array(offsets, names, values, schema.field(index).type)
             case "timestamp":
-                microseconds = [_microseconds(record.timestamp_ms) for record in records]
+                microseconds = [microseconds_of(record.timestamp_ms) for record in records]
                 columns[name] = pa.array(microseconds, type=pa.int64()).view(pa.timestamp("us", tz="UTC"))
             case _:
                 assert_never(name)
     return DecodedRecords(np.array(counts, dtype=np.int64), np.array(deltas, dtype=np.int64), columns)
 
 
-def _microseconds(timestamp_ms: int) -> int | None:
+def microseconds_of(timestamp_ms: int) -> int | None:
+    """Convert a record's time for Spark. Return None if it has none, or if Spark's type cannot hold it."""
     if timestamp_ms == NO_TIMESTAMP or abs(timestamp_ms) > _TIMESTAMP_MS_MAX:
         return None
     return timestamp_ms * _MICROSECONDS

@@ -2,7 +2,7 @@
 
 With `valueSchema`, the columns are the fields of the value, then `_corrupt_record`, then `_is_deleted` if change
 events are unwrapped, then the log's columns without `value`. With `keySchema`, `key` is decoded, and
-`_corrupt_key` follows it.
+`_corrupt_key` follows it. With `unwrap=journal`, the log's columns are those of an event and its append.
 
 Only a schema that the user gave drops fields. Otherwise a record with a field that has no column is marked as corrupt,
 which keeps its bytes. A stream stops instead if the record's schema declares the field, because a restart adds it.
@@ -18,12 +18,22 @@ from msgspec.structs import replace
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.read.arrow_rows import read_rows
 from exactlog.pipeline.read.hidden_records import batch_extents
+from exactlog.pipeline.read.library_topics import RawReadCheck
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.schema_check import check_schema, require_nullable
 from exactlog.pipeline.read.source import Slice, Source
 from exactlog.pipeline.read.source_factory import open_source
-from exactlog.pipeline.schema import CODEC, COLUMNS, KAFKA_COLUMNS, Column, ddl_of
+from exactlog.pipeline.schema import (
+    APPEND_COLUMN_NAMES,
+    CODEC,
+    COLUMNS,
+    EVENT_COLUMN_NAMES,
+    EVENT_COLUMNS,
+    KAFKA_COLUMNS,
+    Column,
+    ddl_of,
+)
 from exactlog.pipeline.typed.ddl import ddl_type, parse_type, type_name
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
 from exactlog.pipeline.typed.spellings import OtherSpellings, spellings_warning
@@ -59,6 +69,11 @@ def registry_plan(options: ReadOptions) -> RegistryPlan | None:
     """Look up the schemas of a read. Return None if it uses no registry."""
     if not options.registry_parts:
         return None
+    if options.unwraps_journals:
+        raise InvalidOptionError(
+            "unwrap=journal cannot be combined with a schema registry in one read",
+            hint="Read the topics with schemas separately, or use register_tables, which does that.",
+        )
     from exactlog.pipeline.read.registry_schemas import plan_registry  # noqa: PLC0415  only these reads need it
 
     return plan_registry(options)
@@ -113,7 +128,8 @@ class RowLayout:
         self._warn_once = warn_once
         self._flat_schema = schema
         self._options = options
-        has_no_sample = plan is not None and is_inferred(options.value_schema) and CORRUPT not in schema.names
+        may_be_untyped = plan is not None or options.unwraps_journals
+        has_no_sample = may_be_untyped and is_inferred(options.value_schema) and CORRUPT not in schema.names
         if has_no_sample and is_stream:  # A batch read of an empty topic needs no fields, but a stream will.
             raise _cannot_infer()
         field_names = () if has_no_sample else _field_names(schema, options)
@@ -171,7 +187,7 @@ class RowLayout:
         }
         has_fields = bool(self._value_type.names)
         needed = {
-            "key": self._key_name is not None or not (read or has_fields),
+            "key": self._key_name is not None or self._options.unwraps_journals or not (read or has_fields),
             "value": has_fields,
             "headers": bool(self._options.registry_parts) and "headers" not in read,
             "timestamp": self._options.has_time_range and "timestamp" not in read,
@@ -186,20 +202,21 @@ class RowLayout:
         source: Source,
         pieces: Sequence[Slice],
         *,
+        options: ReadOptions | None = None,
         select: Callable[[Iterator[pa.RecordBatch]], Iterator[pa.RecordBatch]] | None = None,
     ) -> Iterator[pa.RecordBatch]:
         """Yield the rows of the slices. In a stream, it raises `ValueSchemaError` before a record with a new field.
 
         Args:
+            options: those with which `source` was opened, if the caller has resolved their path or backup cut.
             select: filters the log's rows before their values are decoded.
         """
-        guarded = GuardedSource(source, fail_on_data_loss=self._options.fail_on_data_loss)
         spellings: OtherSpellings = {}
         decoder = self._decoder(spellings) if self._value_type.names else None
         keys = self._key_decoder()
         corrupt_count, example = 0, ""
         where = _named(pieces)
-        batches = read_rows(guarded, pieces, self._read_type)
+        batches = self._log_rows(source, pieces, options or self._options)
         for batch in batches if select is None else select(batches):
             read = dict(zip(batch.schema.names, batch.columns, strict=True))
             columns = {}
@@ -222,6 +239,21 @@ class RowLayout:
             warn_from_worker(corrupt_message(corrupt_count, example, where=where))
         if keys is not None and (warning := keys.warning()):
             warn_from_worker(f"in {where}, {warning}")
+
+    def _log_rows(self, source: Source, pieces: Sequence[Slice], options: ReadOptions) -> Iterator[pa.RecordBatch]:
+        """Yield the rows with their values as bytes. Those of a plain topic lack the columns of an event."""
+        guarded = GuardedSource(source, fail_on_data_loss=options.fail_on_data_loss)
+        plain = [piece for piece in pieces if not piece.is_unwrapped]
+        record_type = pa.schema([field for field in self._read_type if field.name not in EVENT_COLUMN_NAMES])
+        check = RawReadCheck(self._warn_once).see if options.warns_on_raw_records else None
+        yield from read_rows(guarded, plain, record_type, on_batch=check)
+        for piece in pieces:
+            if piece.is_unwrapped:
+                from exactlog.pipeline.read.journal_events import effective_events  # noqa: PLC0415  only these need it
+                from exactlog.pipeline.read.journal_rows import event_batches  # noqa: PLC0415
+
+                events = effective_events(source, piece, options, self._warn_once)
+                yield from event_batches(piece, events, self._read_type)
 
     def _assembled(self, fields: dict[str, pa.Array], read: dict[str, pa.Array], row_count: int) -> pa.RecordBatch:
         if self._is_nested and not fields:
@@ -297,6 +329,8 @@ def _planned_ddl(plan: RegistryPlan | None, part: str) -> str:
 
 def _log_columns(options: ReadOptions, key_type: str | None) -> Sequence[Column]:
     key, *others = KAFKA_COLUMNS if options.has_kafka_columns else COLUMNS
+    if options.unwraps_journals:
+        return [*EVENT_COLUMNS, key, *(column for column in others if column.name in APPEND_COLUMN_NAMES)]
     if key_type is None:
         return [key, *others]
     return [replace(key, spark_type=key_type), Column(CORRUPT_KEY, "binary", is_nullable=True), *others]
@@ -335,7 +369,7 @@ def _field_names(schema: pa.Schema, options: ReadOptions) -> Collection[str]:
 
 
 def _sampled_ddl(options: ReadOptions) -> str:
-    """Return the inferred fields, or an empty text if the topics are empty."""
+    """Return the inferred fields, or an empty text if the topics are empty or their events are not objects."""
     from exactlog.pipeline.read.inference import is_empty, sample_fields  # noqa: PLC0415  only inference needs these
     from exactlog.pipeline.typed.shapes import fields_ddl  # noqa: PLC0415
 
@@ -344,7 +378,7 @@ def _sampled_ddl(options: ReadOptions) -> str:
             batch_extents(source, options, warn_from_worker)
     options = replace(options, starting_version=None)
     ddl = fields_ddl(sample_fields(options), unknown="string")
-    if not ddl and not is_empty(options):
+    if not ddl and not options.unwraps_journals and not is_empty(options):
         raise _cannot_infer()
     return ddl
 

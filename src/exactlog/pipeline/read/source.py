@@ -46,6 +46,7 @@ class Slice(Struct, frozen=True):
         first_row: the `row_seq` of its first row, or None if that column is not requested.
         size_bytes: its size, for planning.
         cutoff: that of its extent. If it is None, a read as of a time searches for it again.
+        is_unwrapped: whether its rows are the events of journals, instead of its records.
     """
 
     topic: str
@@ -56,6 +57,7 @@ class Slice(Struct, frozen=True):
     first_row: int | None = None
     size_bytes: int = 0
     cutoff: Cutoff | None = None
+    is_unwrapped: bool = False
 
 
 class VisibleBatch(Struct, frozen=True):

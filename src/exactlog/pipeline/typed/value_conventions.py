@@ -17,6 +17,7 @@ from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.typed.value_schema import INFER, REGISTRY, is_from_registry
 
 DEBEZIUM: Final = "debezium"
+JOURNAL: Final = "journal"
 
 EPOCH_UNITS: Final = {"epoch-seconds": 10**9, "epoch-millis": 10**6, "epoch-micros": 10**3, "epoch-nanos": 1}
 """The timestamp formats that count from 1970, and the nanoseconds in a unit of each."""
@@ -87,7 +88,8 @@ class ValueFormat(Struct, frozen=True, kw_only=True, omit_defaults=True):
         decimal_comma: whether a quoted number has a comma before its fraction, as in `1.234,56`.
         thousands_comma: whether a quoted number has commas between thousands, as in `1,234.56`.
         nulls: the strings that mean NULL.
-        unwrap: `debezium` if each value is a change event, whose row is to be decoded.
+        unwrap: `debezium` if each value is a change event, whose row is to be decoded. `journal` selects rows
+            instead of decoding values, so a read turns it into `ReadOptions.unwraps_journals`, and no decoder sees it.
         registry: the URL of the schema registry, with its login.
         key_schema: `registry` if the keys have schema ids and are to be decoded.
     """
@@ -107,8 +109,8 @@ class ValueFormat(Struct, frozen=True, kw_only=True, omit_defaults=True):
             raise InvalidOptionError(f"nulls must be a list, not the string {self.nulls!r}")
         if self.decimal_comma and self.thousands_comma:
             raise InvalidOptionError("a comma cannot mark both fractions and thousands", hint="Remove one option.")
-        if self.unwrap not in {None, DEBEZIUM}:
-            raise InvalidOptionError(f"unwrap must be {DEBEZIUM}, not {self.unwrap!r}")
+        if self.unwrap not in {None, DEBEZIUM, JOURNAL}:
+            raise InvalidOptionError(f"unwrap must be {DEBEZIUM} or {JOURNAL}, not {self.unwrap!r}")
         if self.key_schema is not None and not is_from_registry(self.key_schema):
             raise InvalidOptionError(f"the key schema must be {REGISTRY}, not {self.key_schema!r}")
         if self.registry is not None:

@@ -50,6 +50,7 @@ from exactlog.pipeline.lag.reporter import SourceOffsets
 from exactlog.pipeline.locations import StorageError
 from exactlog.pipeline.read.hidden_records import complete_extents
 from exactlog.pipeline.read.kafka_connector import KAFKA, rows_between
+from exactlog.pipeline.read.library_topics import RawReadCheck
 from exactlog.pipeline.read.lost_records import LostRange
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.source import Slice
@@ -142,6 +143,7 @@ class Export:
         self._tally = tally
         self._partition_counts: Counter[str] = Counter()
         self._is_maintenance_failing = False
+        self._raw_reads = RawReadCheck(self._warn_once)
         self._mirrors = _mirrors_of(source, target, schema, settings)
 
     def run_pass(self, is_stopping: Callable[[], bool]) -> bool:
@@ -299,6 +301,7 @@ class Export:
         self._tally.version = self._target.version()
 
     def _run_wave(self, work: Wave, *, is_last: bool) -> None:
+        self._raw_reads.probe(self._source, work.slices)
         files, counts = self._write(work.slices)
         self._check_read(work, files)
         self._warn_of_spellings(counts)  # Before the commit, because no later run reads these records again.
@@ -321,6 +324,10 @@ class Export:
         except ExactlogError:
             discard_files(self._target.layout().root, files)
             raise
+
+    def _warn_once(self, message: str) -> None:
+        if self._tally.is_new_warning(message):
+            _log.warning("%s", message)
 
     def _warn_of_spellings(self, counts: Sequence[RecordCounts | WrittenFile]) -> None:
         found = {path: other for each in counts for path, other in each.other_spellings.items()}
