@@ -179,3 +179,10 @@ def test_invalid_bootstrap_address_gets_a_hint_about_the_option(run):
     assert (ran.code, ran.error["code"]) == (2, "invalid-url")
     assert "--bootstrap" in ran.error["hint"]
     assert "kafka://" not in ran.err
+
+
+@pytest.mark.parametrize(
+    ("setting", "advice"), [("retention.ms=1y", "such as 365d"), ("retention=30d", "retention.ms or retention.bytes")]
+)
+def test_setting_with_an_unknown_or_missing_unit_gets_advice(run, exactlog_topic, setting, advice):
+    assert advice in run("topic", "alter", exactlog_topic, "-c", setting).err

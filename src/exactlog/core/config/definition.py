@@ -20,6 +20,10 @@ INT_MAX: Final = 2**31 - 1
 LONG_MAX: Final = 2**63 - 1
 
 _TIME_UNITS: Final = {"ms": "milliseconds", "seconds": "seconds", "minutes": "minutes", "hours": "hours"}
+_DURATION_HINT: Final = (
+    "Use whole milliseconds, such as 86400000 for a day. "
+    "The exactlog command also accepts the units s, m, h and d, such as 365d."
+)
 _TYPO_SIMILARITY: Final = 0.8
 _WORD_SIMILARITY: Final = 0.5  # "sm" and "ms" just qualify
 
@@ -170,7 +174,9 @@ def parse_config_value(key: ConfigKey, text: str) -> Parsed | InvalidConfig:
     fault = value.fault if isinstance(value, _NotOfType) else _find_fault(key.valid, value)
     if fault is None and not isinstance(value, _NotOfType):
         return Parsed(value)
-    return InvalidConfig(f"Invalid value {text} for configuration {key.name}: {fault}", (key.name,))
+    is_duration = isinstance(value, _NotOfType) and key.name.endswith(".ms") and text.strip()[:1].isdigit()
+    hint = _DURATION_HINT if is_duration else ""
+    return InvalidConfig(f"Invalid value {text} for configuration {key.name}: {fault}", (key.name,), hint)
 
 
 def format_config_value(value: ConfigValue) -> str:
@@ -202,8 +208,10 @@ def unknown_key_hint(name: str, known: Collection[str], *, spell: Callable[[str]
 
     Many of Kafka's keys resemble one of ours but mean something else, and following such a suggestion can lose data:
     `log.retention.hours=168` must not become 168 ms. So a key in another time unit names the unit, and otherwise only
-    a likely typo gets a suggestion. `spell` formats the suggested key, for example as an environment variable.
+    a missing unit or a likely typo gets a suggestion. `spell` formats it, for example as an environment variable.
     """
+    if with_unit := [spell(key) for unit in (*_TIME_UNITS, "bytes") if (key := f"{name}.{unit}") in known]:
+        return f"Did you mean {' or '.join(with_unit)}?"
     stem, _, unit = name.rpartition(".")
     if unit in _TIME_UNITS:
         for known_unit, unit_name in _TIME_UNITS.items():
