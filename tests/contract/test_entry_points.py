@@ -179,3 +179,10 @@ def test_one_handler_sends_the_same_record_in_a_processor_and_a_projection(broke
 def test_projection_cannot_send_the_header_of_a_journal_action():
     with pytest.raises(JournalInputError, match="reserved"):
         ProjectionTransaction().send("t", headers=[(ACTION_HEADER, b"{}")])
+
+
+@pytest.mark.parametrize("database", ["shop.db", "/data/shop.db", "dbname=shop password=hunter2"])
+def test_database_without_a_scheme_gets_advice_and_is_not_quoted(broker, database):
+    with pytest.raises(ExactlogError, match="put sqlite:/// before") as rejected:
+        Processor(broker.bootstrap_servers, group="g", topics="orders", handle=lambda _r, _t: None, database=database)
+    assert database not in f"{rejected.value} {rejected.value.hint}"

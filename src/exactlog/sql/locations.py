@@ -39,7 +39,9 @@ def database_at(location: object) -> Database:
 
         return engine_database(location)
     url = check_text("database, which is a URL,", location)
-    scheme, _, rest = url.partition(":")
+    scheme, colon, rest = url.partition(":")
+    if not colon:  # The text is not quoted, because it may be a connection string with a password.
+        raise StoreUrlError("the database must be a URL, so put sqlite:/// before a file's path", hint=URL_HINT)
     scheme = scheme.partition("+")[0]  # an engine's URL also names a driver
     url = f"{scheme}:{rest}"
     if scheme == "sqlite" and ":memory:" not in rest:
