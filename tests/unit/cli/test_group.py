@@ -3,10 +3,13 @@ import json
 import shlex
 import threading
 import uuid
+from contextlib import closing
 
 import pytest
+from confluent_kafka import Consumer, TopicPartition
 
 from exactlog.client.adapters import connect
+from exactlog.eos import Processor
 from tests.support.raw_client import RawClient
 from tests.support.raw_consumers import beat, join
 from tests.support.raw_shares import ACCEPT, ShareMember
@@ -96,6 +99,22 @@ def test_describe_shows_the_lag(run, left_group, topic):
             "metadata": "",
         }
     ]
+
+
+def test_describe_shows_a_processors_metadata_only_as_json(run, exactlog_broker, exactlog_group, topic):
+    address = exactlog_broker.bootstrap_servers
+    Processor(address, group=exactlog_group, topics=topic, handle=lambda _record, _txn: None).run(follow=False)
+
+    assert run("group", "describe", exactlog_group, "-o", "table").out.split()[-1] == "(processor)"
+    assert run("group", "describe", exactlog_group).value["offsets"][0]["metadata"].startswith("exactlog.processor/1 ")
+
+
+def test_describe_shows_other_metadata_as_its_program_wrote_it(run, exactlog_broker, exactlog_group, topic):
+    settings = {"bootstrap.servers": exactlog_broker.bootstrap_servers, "group.id": exactlog_group}
+    with closing(Consumer(settings)) as consumer:
+        consumer.commit(offsets=[TopicPartition(topic, 0, 1, "batch-7")], asynchronous=False)
+
+    assert run("group", "describe", exactlog_group, "-o", "table").out.split()[-1] == "batch-7"
 
 
 def lags(run, group):

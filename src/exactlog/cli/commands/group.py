@@ -96,7 +96,7 @@ def describe(settings: Settings, /, *, group_id: str) -> None:
         if rows:
             write_line("")
             present = [name for name in columns if name in rows[0]]
-            write_rows(map(_format_assignments, rows), columns=present, output=output)
+            write_rows((_format_metadata(_format_assignments(row)) for row in rows), columns=present, output=output)
 
 
 @group.command("reset-offsets")
@@ -370,6 +370,16 @@ def _offset_row(
 
 def _partition_row(topic_partition: TopicPartition) -> Row:
     return {"topic": topic_partition.topic, "partition": topic_partition.partition}
+
+
+def _format_metadata(row: Row) -> Row:
+    """Format an offset's metadata for table output. A processor's is a cursor that only the processor can use."""
+    metadata = row.get("metadata")
+    if not isinstance(metadata, str):
+        return row
+    if metadata.startswith("exactlog.processor/"):
+        return {**row, "metadata": "(processor)"}
+    return {**row, "metadata": metadata.removesuffix("\0")}  # confluent-kafka commits the end of its C string too
 
 
 def _format_assignments(row: Row) -> Row:
