@@ -34,6 +34,7 @@ from exactlog.core.journal.validation import (
     check_row_sizes,
     check_tags,
     check_text,
+    check_time_ms,
 )
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -734,4 +735,5 @@ def _check_revision(revision: object) -> int | None:
 
 def _check_timestamp(timestamp: object) -> int | None:
     what = "to_timestamp, in epoch milliseconds,"
+    check_time_ms(what, timestamp)
     return None if timestamp is None else check_integer(what, timestamp, lowest=-(2**63))

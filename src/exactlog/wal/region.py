@@ -19,7 +19,7 @@ import logging
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Generic, TypeVar, cast
 
-from exactlog.client.arguments import check_integer
+from exactlog.client.arguments import check_collection, check_integer, check_ordered_items
 from exactlog.client.tasks import stop_task
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.flags import check_flags
@@ -173,7 +173,7 @@ class Region(Generic[Payload]):
 
     def _encode_all(self, entries: Iterable[Payload]) -> tuple[bytes, ...]:
         if type(entries) is not list:
-            _check_is_ordered_collection(entries)
+            check_ordered_items("entries", entries)
         # Each result is copied before the next call, because a codec or an iterator may reuse its buffer.
         encoded = entries if self._is_raw else map(self._codec.encode, entries)
         return tuple([each if type(each) is bytes else _copy_bytes(each) for each in encoded])
@@ -428,27 +428,13 @@ def _copy_bytes(encoded: object) -> bytes:
         ) from None
 
 
-def _check_is_ordered_collection(entries: object) -> None:
-    # Iterating over a single payload would store its bytes, characters, keys or fields as separate entries.
-    has_fields = hasattr(entries, "_fields") or hasattr(entries, "model_dump")  # a named tuple or a pydantic model
-    if (
-        isinstance(entries, bytes | bytearray | memoryview | str | Mapping)
-        or has_fields
-        or not isinstance(entries, Iterable)
-    ):
-        raise TypeError(f"entries must be a list, not {type(entries).__name__}; pass [entry] for a single entry")
-    if isinstance(entries, set | frozenset) and len(entries) > 1:
-        raise TypeError("entries must be a list, not a set, which has no order")
-
-
-def _check_scan(tables: object, on_progress: object) -> list[int] | None:
+def _check_scan(tables: Iterable[int] | None, on_progress: object) -> list[int] | None:
     """Return the table ids of a scan. An id of another type would match no table, and the replay would be empty."""
     if on_progress is not None and (not callable(on_progress) or inspect.iscoroutinefunction(on_progress)):
         raise TypeError("on_progress must be a function that is not async")
     if tables is None:
         return None
-    if isinstance(tables, str | bytes) or not isinstance(tables, Iterable):
-        raise TypeError(f"tables must be a list of table ids, not {type(tables).__name__}; pass [table] for one table")
+    check_collection("tables", tables)
     return list(map(_check_table, tables))
 
 

@@ -24,6 +24,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from exactlog.client.doubtful_arguments import check_limits
 from exactlog.client.groups import MemberSettings
 from exactlog.client.ports import AuthenticationError, Client, ConsumedRecord
 from exactlog.client.tasks import all_of
@@ -83,6 +84,9 @@ class ReplicatorSettings(Struct, frozen=True, kw_only=True):
     backoff_ms_max: int = 60_000
     no_progress_ms: int = 10_000
     member: MemberSettings = MemberSettings()
+
+    def __post_init__(self) -> None:
+        check_limits(self)
 
 
 class _Shared(Struct, frozen=True, kw_only=True):

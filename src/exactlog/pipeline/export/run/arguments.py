@@ -6,6 +6,7 @@ from typing import Any, Final, Unpack
 
 from msgspec.structs import replace
 
+from exactlog.client.doubtful_arguments import warn_of_missing_zones
 from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.errors import InvalidOptionError
@@ -133,6 +134,7 @@ def _lag_group(name: str | None, bootstrap: str | Connection | None) -> LagGroup
 
 
 def _log_options(given: ExportArguments, topics: Sequence[str]) -> dict[str, str]:
+    warn_of_missing_zones(timestamp_as_of=given.get("timestamp_as_of"))
     path = given.get("path")
     is_broker_only_for_lag = path is not None and given.get("lag_group") is not None
     bootstrap = None if is_broker_only_for_lag else given.get("bootstrap")
