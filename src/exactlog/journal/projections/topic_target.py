@@ -289,7 +289,7 @@ class _TopicClaim:
             transaction.records = await by_request(self._parts.client, transaction.sent)
             await self.execute(transaction, entries)
         except ExactlogError as error:
-            if _is_caused_by_handler(error, transaction):
+            if _is_caused_by_handler(error):
                 raise RejectedError(error) from error
             raise
         return entries
@@ -303,10 +303,8 @@ class _TopicClaim:
         await self._transactor.close()
 
 
-def _is_caused_by_handler(error: ExactlogError, transaction: ProjectionTransaction) -> bool:
+def _is_caused_by_handler(error: ExactlogError) -> bool:
     """Return whether a commit may succeed without one of its events, and has certainly not been committed."""
-    if not transaction.sent and not transaction.appends:  # the broker has rejected the position itself
-        return False
     return isinstance(error, Conflict | ForkedJournalError | JournalInputError) or error.kafka_error in _BAD_RECORD
 
 
