@@ -94,13 +94,16 @@ async def test_every_load_counts_although_a_purge_restores_the_first_state(journ
         await run(journals, journal, check_by_block, rival, check_by_block, purge, append)
 
 
-async def test_direct_append_is_not_renumbered_past_a_change(journals, journal, rival):
+async def test_direct_append_is_not_renumbered_past_a_change(journals, journal, others):
+    def rival(*_):  # the broker renumbers only past other direct appends
+        return run(others, others[journal.key], append)
+
     await run(journals, journal, append)  # the writer now has the broker's log token, and trusts its cached state
 
     with pytest.raises(Conflict):
         await run(journals, journal, check_by_block, rival, append)
 
-    assert await events(journal) == [10, 2]
+    assert await events(journal) == [10, 10]
 
 
 async def test_change_during_the_commit_is_a_conflict(journals, journal, topic, rival):
