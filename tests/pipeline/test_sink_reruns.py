@@ -6,18 +6,23 @@ import uuid
 from pathlib import Path
 
 import pytest
+from deltalake import DeltaTable
+from pyspark import TaskContext
 from pyspark.sql import functions as sf
 
-from exactlog.pipeline import exactly_once, write_exactly_once
+from exactlog.log import open_partition
+from exactlog.pipeline import exactly_once, exactly_once_sink, export_delta, session, write_exactly_once
+from exactlog.pipeline.errors import ExecutorLostError
+from exactlog.pipeline.spark.rerun_comparison import COMPARISON
 from exactlog.testing import Broker
 from tests.support.written_topics import committed_values
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(600)]
 
+NEW_UUID = "reflect('java.util.UUID', 'randomUUID')"
 ROWS = 200
 WRITERS = 3
 """One more than the session has cores, so the last writer starts when another has finished."""
-COMPARISON = "spark.sql.shuffle.orderIndependentChecksum.enableFullRetryOnMismatch"
 
 
 @pytest.fixture
@@ -37,11 +42,17 @@ def write(caplog):
 
 
 @pytest.fixture
-def without_comparison(spark):
-    """Make Spark behave as 4.0 does, because its own check would hide a fault of the sink's."""
+def comparison_off(spark):
+    """Give the session the default of Spark 4.1."""
     spark.conf.set(COMPARISON, "false")
     yield
     spark.conf.set(COMPARISON, "true")
+
+
+@pytest.fixture
+def without_comparison(comparison_off, monkeypatch):
+    """Make Spark behave as 4.0 does, because its own check would hide a fault of the sink's."""
+    monkeypatch.setattr(exactly_once, "compare_reruns", lambda _: None)
 
 
 @pytest.fixture
@@ -69,7 +80,7 @@ def block_folder(spark):
 
 def random_events(spark):
     """Return rows whose keys differ in each computation. Spark's own `uuid()` has a seed, and would repeat them."""
-    return spark.range(0, ROWS, 1, 1).withColumn("event", sf.expr("reflect('java.util.UUID', 'randomUUID')"))
+    return spark.range(0, ROWS, 1, 1).withColumn("event", sf.expr(NEW_UUID))
 
 
 @pytest.mark.usefixtures("without_comparison", "lost_shuffle")
@@ -113,3 +124,73 @@ def test_rerun_with_the_same_bytes_costs_no_repeat(spark, write, lost_blocks, or
 
     assert write(two_tasks.selectExpr("id", "string(nullif(id % 7, 0)) AS event"), order_by=order_by) == 0
     assert len(lost_blocks) == 1
+
+
+# --- a user's own shuffle ---------------------------------------------------------------------------------------------
+
+
+def with_lost_shuffle(events, marks):
+    """Shuffle rows into three tasks, and lose that shuffle's files once, when the first two have read their part."""
+    folder = block_folder(events.sparkSession)
+    earlier = set(folder.glob("*/shuffle_*"))
+
+    def read_and_lose(batches):
+        own = set(folder.glob("*/shuffle_*.index")) - earlier
+        rows = list(batches)
+        if not (marks / "lost").exists():
+            (marks / f"read-{TaskContext.get().partitionId()}").touch()
+            while len(list(marks.glob("read-*"))) < 2:
+                time.sleep(0.01)
+            for file in own:
+                file.unlink(missing_ok=True)
+            (marks / "lost").touch()
+        yield from rows
+
+    return events.repartition(3, "event").mapInArrow(read_and_lose, events.schema)
+
+
+@pytest.mark.usefixtures("comparison_off")
+def test_export_commits_nothing_if_the_shuffle_of_its_transform_changes(spark, tmp_path):
+    def transform(records):
+        return with_lost_shuffle(records.selectExpr("id", f"{NEW_UUID} AS event"), tmp_path)
+
+    with open_partition(tmp_path / "topic=orders-part=0") as table:
+        table.append([b'{"id":%d}' % number for number in range(ROWS)])
+    source = {"path": tmp_path / "topic=orders-part=0", "schema": "id BIGINT", "flatten": True}
+
+    with pytest.raises(ExecutorLostError):
+        export_delta(spark, **source, target=tmp_path / "lake", transform=transform)
+    export_delta(spark, **source, target=tmp_path / "lake", transform=transform)
+
+    assert sorted(DeltaTable(tmp_path / "lake").to_pyarrow_table()["id"].to_pylist()) == list(range(ROWS))
+
+
+@pytest.mark.usefixtures("comparison_off")
+def test_write_is_exact_if_the_shuffle_of_its_input_changes(spark, write, tmp_path):
+    write(with_lost_shuffle(random_events(spark), tmp_path))
+
+    assert (tmp_path / "lost").exists()
+    assert spark.conf.get(COMPARISON) == "true"
+
+
+@pytest.mark.usefixtures("comparison_off")
+def test_new_sink_and_session_turn_the_comparison_on_before_a_stream_starts(spark):
+    exactly_once_sink(bootstrap="127.0.0.1:9", topic="events", txn_app_id="job")
+    assert spark.conf.get(COMPARISON) == "true"
+    assert session(config={COMPARISON: "false"}).conf.get(COMPARISON) == "true"
+
+
+@pytest.mark.usefixtures("comparison_off")
+def test_stream_that_started_without_the_comparison_on_a_cluster_gets_a_warning(spark, tmp_path, caplog):
+    def publish(rows, number):
+        rows.sparkSession._jsparkSession.sessionState().conf().setConfString("spark.master", "local-cluster[2,1,1024]")
+        for name in ("sales", "refunds"):
+            exactly_once_sink(bootstrap=broker.bootstrap_servers, topic=name, txn_app_id=name)(rows, number)
+
+    (tmp_path / "in").mkdir()
+    (tmp_path / "in" / "monday").write_text("tea")
+    writer = spark.readStream.text(str(tmp_path / "in")).writeStream.foreachBatch(publish)
+    with Broker() as broker:
+        writer.trigger(availableNow=True).start(checkpointLocation=str(tmp_path / "checkpoint")).awaitTermination()
+
+    assert caplog.text.count(COMPARISON) == 1

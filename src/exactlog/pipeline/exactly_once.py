@@ -24,6 +24,7 @@ from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.capabilities import is_connect, parallelism
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import ExecutorLostError, InvalidOptionError, explain
+from exactlog.pipeline.spark.rerun_comparison import compare_reruns, compare_reruns_before_stream, warn_if_uncompared
 from exactlog.pipeline.spark.spark_requirements import require_version
 from exactlog.pipeline.tasks import BATCH_PROPERTY, QUERY_PROPERTY, collect_results
 from exactlog.pipeline.typed.value_conventions import REGISTRY_OPTION
@@ -196,6 +197,7 @@ def exactly_once_sink(
         avro_schema,
     )
     parse_write_options(writer.options(0))
+    compare_reruns_before_stream()
     return partial(_write_micro_batch, writer=writer, order_by=tuple(order_by), tasks_max=tasks_max)
 
 
@@ -262,9 +264,12 @@ class _Writer(Struct, frozen=True):
         speculation = str(spark.conf.get("spark.speculation", "false"))
         check_attempt(attempt_number=0, is_speculative=speculation.lower() == "true")
         try:
+            batch, checkpoint = _identify(df, options.txn_version, is_micro_batch=is_micro_batch)
+            if batch.is_streamed:
+                warn_if_uncompared(spark, batch.run)
+            compare_reruns(spark)
             with driver_client(options, CONTACT_SETTINGS) as thread:
                 counts, progress = thread.run(partial(_look_up, options=options))
-                batch, checkpoint = _identify(df, options.txn_version, is_micro_batch=is_micro_batch)
                 if checkpoint is None and gets_every_batch:  # Only a gap can then reveal a restored target.
                     options = replace(options, is_consecutive=True)
                 target = None if checkpoint is None else TargetPositions(checkpoint, options)

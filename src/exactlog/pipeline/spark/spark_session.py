@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.pipeline.capabilities import checkpoint_package, is_connect
 from exactlog.pipeline.errors import explain, java_message
+from exactlog.pipeline.spark.rerun_comparison import COMPARISON, compare_reruns
 from exactlog.pipeline.spark.spark_requirements import (
     require_cluster,
     require_jars,
@@ -88,7 +89,7 @@ def session(
 
     Workers use this Python unless `PYSPARK_PYTHON` is set. A local driver listens on loopback unless `SPARK_LOCAL_IP`
     is set. Times are in UTC. Spark logs nothing unless `config` has `spark.log.level`. `SETTINGS` lists the other
-    defaults.
+    defaults. Spark's comparison of rerun shuffles is turned on, even if `config` turns it off.
 
     Args:
         master: `local[N]` or a cluster URL. The default is the master of `spark-submit` or
@@ -215,6 +216,7 @@ def _start(master: str | None, app_name: str, wanted: dict[str, str], jars: Sequ
         raise SparkStartError(f"Spark failed to start: {explained}", hint=explained.hint) from error
     if is_submitted() and context.getConf().get(LOG_LEVEL) is None:
         context.setLogLevel("OFF")
+    compare_reruns(spark)
     register(spark)
     return spark
 
@@ -323,11 +325,12 @@ def _reuse(
     for name, value in wanted.items():
         if spark.conf.isModifiable(name):
             spark.conf.set(name, value)
-        elif spark.conf.get(name, None) != value:
+        elif name != COMPARISON and spark.conf.get(name, None) != value:
             raise SessionRunningError(
                 f"a Spark session is already running, and {name} cannot be changed in it",
                 hint="Call stop() on it, then start a new session with this setting.",
             )
+    compare_reruns(spark)
     register(spark)
     return spark
 

@@ -29,6 +29,7 @@ from exactlog.pipeline.export.table.files import FileLayout, LogNames, WrittenFi
 from exactlog.pipeline.export.table.partitioning import require_fit_values
 from exactlog.pipeline.export.table.target import ExportTarget, SchemaDiffersError
 from exactlog.pipeline.schema import arrow_schema
+from exactlog.pipeline.spark.rerun_comparison import compare_reruns
 from exactlog.pipeline.tasks import collect_results
 from exactlog.pipeline.worker_warnings import warn_from_worker
 
@@ -47,6 +48,7 @@ class Transformation:
             raise InvalidOptionError(
                 "an export cannot check its transform through Spark Connect", hint="Run it with spark-submit."
             )
+        compare_reruns(spark)
         self._spark = spark
         self._transform = transform
         self._table_type = StructType()
