@@ -6,6 +6,7 @@ Usage: `portable_program.py BOOTSTRAP FOLDER [CONNECT_PORT]`. With a port, the s
 import json
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from pyspark.sql import SparkSession
@@ -36,6 +37,7 @@ def run_steps(spark, bootstrap, folder):
     sink = exactly_once_sink(**where, topic="streamed", txn_app_id="b", key_column="id")
     results["sink"] = [finish(stream().foreachBatch(sink), name) for name in ("first", "first", "lost checkpoint")]
     results["unidentified"] = run_beside_another_query(spark, bootstrap, folder, finish)
+    results["threads"] = run_in_threads(spark, bootstrap, folder, finish)
     plain = stream().format("exactlog").options(**where, topic="plain", txnAppId="c", valueFormat="json")
     results["plain"] = finish(plain, "plain")
     results["limit"] = finish(stream(maxOffsetsPerTrigger=9).format("noop"), "limit")
@@ -63,6 +65,18 @@ def run_beside_another_query(spark, bootstrap, folder, finish):
     codes.append(finish(lines.writeStream.foreachBatch(write), "lost lines"))
     other.stop()
     return codes
+
+
+def run_in_threads(spark, bootstrap, folder, finish):
+    """Write two topics concurrently under one name, and then lose the checkpoint."""
+
+    def write(batch, number):
+        arguments = {"bootstrap": bootstrap, "txn_app_id": "e", "txn_version": number, "order_by": ["value"]}
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda topic: write_exactly_once(batch, topic=topic, **arguments), ["left", "right"]))
+
+    lines = spark.readStream.text(str(folder / "files"))
+    return [finish(lines.writeStream.foreachBatch(write), name) for name in ("threads", "lost threads")]
 
 
 def main(bootstrap, folder, port=None):

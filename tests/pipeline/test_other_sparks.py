@@ -43,6 +43,7 @@ def check_steps(python, folder, *arguments, **environment):
             "written": [True, False],
             "sink": [None, None, "two-queries"],
             "unidentified": [None, None, "input-changed" if arguments else "two-queries"],
+            "threads": [None, "two-queries"],
             "plain": None,
             "limit": "invalid-option" if results["version"].startswith(("4.0.", "4.1.")) else None,
             "exported": 3,
@@ -50,6 +51,8 @@ def check_steps(python, folder, *arguments, **environment):
         for topic in ("written", "streamed", "plain"):
             assert committed_values(broker.bootstrap_servers, topic) == VALUES
         assert committed_values(broker.bootstrap_servers, "lines") == [b"a"]
+        for topic in ("left", "right"):
+            assert committed_values(broker.bootstrap_servers, topic) == [b"a", b"b"]
         _, metadata = recorded_offsets(broker.bootstrap_servers, "b")["streamed", 0]
         assert json.loads(metadata).get("consecutive", False) == bool(arguments), "only Spark Connect relies on gaps"
 

@@ -21,16 +21,14 @@ from msgspec.structs import replace
 from exactlog.client.ports import Client
 from exactlog.core.model.errors import ExactlogError, FencedError
 from exactlog.core.model.flags import check_flags
-from exactlog.pipeline.capabilities import is_connect, parallelism
+from exactlog.pipeline.capabilities import parallelism
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import ExecutorLostError, InvalidOptionError, explain
 from exactlog.pipeline.spark.rerun_comparison import compare_reruns, compare_reruns_before_stream, warn_if_uncompared
 from exactlog.pipeline.spark.spark_requirements import require_version
-from exactlog.pipeline.tasks import BATCH_PROPERTY, QUERY_PROPERTY, collect_results
+from exactlog.pipeline.tasks import collect_results
 from exactlog.pipeline.typed.value_conventions import REGISTRY_OPTION
-from exactlog.pipeline.write.batch_input import fingerprint, input_in_checkpoint, input_of_rows
 from exactlog.pipeline.write.batch_record import (
-    OF_ROWS,
     BatchId,
     Recorded,
     check_input,
@@ -39,11 +37,10 @@ from exactlog.pipeline.write.batch_record import (
     is_recorded,
     parse_records,
 )
-from exactlog.pipeline.write.checkpoint_files import CheckpointFiles, checkpoint_of_query, run_of_query
+from exactlog.pipeline.write.calling_stream import identify_batch, turn_in_stream
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.job_turns import pause, wait_for_turn
 from exactlog.pipeline.write.micro_batch_frames import claim_topics
-from exactlog.pipeline.write.private_names import if_available
 from exactlog.pipeline.write.record_input import check_input_schema, with_registered_schema
 from exactlog.pipeline.write.sink_transaction import (
     CONTACT_SETTINGS,
@@ -264,11 +261,11 @@ class _Writer(Struct, frozen=True):
         speculation = str(spark.conf.get("spark.speculation", "false"))
         check_attempt(attempt_number=0, is_speculative=speculation.lower() == "true")
         try:
-            batch, checkpoint = _identify(df, options.txn_version, is_micro_batch=is_micro_batch)
+            batch, checkpoint = identify_batch(df, options.txn_version, is_micro_batch=is_micro_batch)
             if batch.is_streamed:
                 warn_if_uncompared(spark, batch.run)
             compare_reruns(spark)
-            with driver_client(options, CONTACT_SETTINGS) as thread:
+            with turn_in_stream(self.txn_app_id, batch), driver_client(options, CONTACT_SETTINGS) as thread:
                 counts, progress = thread.run(partial(_look_up, options=options))
                 if checkpoint is None and gets_every_batch:  # Only a gap can then reveal a restored target.
                     options = replace(options, is_consecutive=True)
@@ -308,33 +305,6 @@ def _module_name(module: Mapping[str, object]) -> str:
 def _is_connect_worker(module: Mapping[str, object]) -> bool:
     """Return whether these are the globals of the program in which Spark Connect runs a `foreachBatch` function."""
     return _module_name(module).endswith(".foreach_batch_worker")
-
-
-def _identify(df: "DataFrame", version: int, *, is_micro_batch: bool) -> tuple[BatchId, CheckpointFiles | None]:
-    """Return the batch's identity, and the checkpoint of the query that writes it if there is one within reach."""
-    spark = df.sparkSession
-    if is_connect(spark):
-        if not is_micro_batch:
-            return BatchId(version, None), None
-        # Spark Connect does not say which query is calling, nor where its checkpoint is.
-        active, rows = spark.streams.active, input_of_rows(df)
-        query = str(active[0].id) if len(active) == 1 else None
-        return BatchId(version, query, is_micro_batch, fingerprint(rows)), None
-    query = spark.sparkContext.getLocalProperty(QUERY_PROPERTY)
-    is_micro_batch = spark.sparkContext.getLocalProperty(BATCH_PROPERTY) == str(version)
-    batch = BatchId(version, query, is_micro_batch)
-    if not query:
-        return batch, None
-
-    def by_checkpoint() -> tuple[BatchId, CheckpointFiles | None]:
-        checkpoint = checkpoint_of_query(spark, query)
-        description = None
-        if checkpoint is not None and is_micro_batch:
-            description = input_in_checkpoint(checkpoint.read, version)
-        return replace(batch, input=fingerprint(description), run=run_of_query(spark, query)), checkpoint
-
-    found = if_available(by_checkpoint, otherwise="computes each micro-batch twice to identify it by its rows")
-    return found or (replace(batch, input=f"{OF_ROWS}{fingerprint(input_of_rows(df))}"), None)
 
 
 class _WriterReport(Struct, frozen=True):

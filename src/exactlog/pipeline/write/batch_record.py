@@ -76,6 +76,9 @@ class BatchId(msgspec.Struct, frozen=True):
         is_micro_batch: whether `version` is Spark's own micro-batch number.
         input: the fingerprint of its input, if known.
         run: the id of the query's current run, if known.
+        running_batch: the number of the micro-batch that the query is running, if known.
+        is_in_other_thread: whether the `foreachBatch` function writes from a thread without the query's properties.
+        follows_commit: whether the checkpoint has committed the batch before. It is read only in such a thread.
     """
 
     version: int | None
@@ -83,6 +86,9 @@ class BatchId(msgspec.Struct, frozen=True):
     is_micro_batch: bool = False
     input: str | None = None
     run: str | None = None
+    running_batch: str | None = None
+    is_in_other_thread: bool = False
+    follows_commit: bool = False
 
     @property
     def is_streamed(self) -> bool:
@@ -236,7 +242,7 @@ def check_input(options: WriteOptions, batch: BatchId, progress: Mapping[str, Re
 
     A micro-batch is skipped only if its fingerprint matches. Its number proves nothing, because a deleted or restored
     checkpoint uses the same numbers for new rows. `trusts_replay` exempts the newest one, which Spark replays after a
-    crash.
+    crash. So does `_is_replay_across_upgrade`.
 
     Args:
         options: the options of the write.
@@ -263,13 +269,10 @@ def check_input(options: WriteOptions, batch: BatchId, progress: Mapping[str, Re
                 continue
             problem = "its input was different"
         elif topic in skipped and batch.is_micro_batch:
-            problem = "the sink cannot verify that its input was the same"
-            if batch.version == recorded.version:
-                if options.trusts_replay:
-                    continue
-                hint = _UNVERIFIED_HINT
-            if recorded.query is None and recorded.runs != ONLY_NEWEST:
-                problem, hint = "that record is a batch job's", _BATCH_JOB_HINT
+            is_trusted = options.trusts_replay and batch.version == recorded.version
+            if is_trusted or _is_replay_across_upgrade(batch, recorded):
+                continue
+            problem, hint = _why_unverified(batch, recorded)
         else:
             continue
         raise InputChangedError(
@@ -279,9 +282,33 @@ def check_input(options: WriteOptions, batch: BatchId, progress: Mapping[str, Re
         )
 
 
+def _why_unverified(batch: BatchId, recorded: Recorded) -> tuple[str, str]:
+    """Return the problem and the hint for a written micro-batch whose input cannot be compared."""
+    hint = _UNVERIFIED_HINT if batch.version == recorded.version else _OLDER_CHECKPOINT_HINT
+    if recorded.query is None and batch.is_in_other_thread:
+        return "that record is from a batch job, or from a stream's thread under 1.0.0rc1 or earlier", hint
+    if recorded.query is None and recorded.runs != ONLY_NEWEST:
+        return "that record is a batch job's", _BATCH_JOB_HINT
+    return "the sink cannot verify that its input was the same", hint
+
+
+def _is_replay_across_upgrade(batch: BatchId, recorded: Recorded) -> bool:
+    """Return whether a stream's thread replays the last micro-batch that it wrote under 1.0.0rc1 or earlier.
+
+    Those releases took the thread for a batch job, and stored neither the query nor the input. A checkpoint that has
+    committed the batch before is the best evidence left. A new checkpoint has none, and is rejected at its first batch.
+    """
+    return recorded.query is None and not recorded.inputs and batch.version == recorded.version and batch.follows_commit
+
+
 def describe_skip(options: WriteOptions, batch: BatchId, progress: Mapping[str, Recorded], topics: set[str]) -> str:
     """Return the log message for a batch that is skipped in these topics."""
     skipped = f"skipped batch {batch.version} of txnAppId {options.txn_app_id} for topic {', '.join(sorted(topics))}"
+    if any(_is_replay_across_upgrade(batch, progress[topic]) for topic in topics):
+        return (
+            f"{skipped}: it is taken for a replay, because the checkpoint has committed the batch before. Its input "
+            "cannot be compared, because 1.0.0rc1 and earlier stored none for a write from another thread."
+        )
     if batch.is_micro_batch or all(progress[topic].has_written(batch.version or 0) for topic in topics):
         return f"{skipped}: it was already written"
     oldest = max(progress[topic].version + 1 - sum(progress[topic].runs) for topic in topics)

@@ -5,12 +5,12 @@ and input. Only the process that runs the function can tell them apart. The sink
 because a replay that makes them in another order would lose one DataFrame and write the other twice.
 """
 
+import threading
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from exactlog.pipeline.tasks import BATCH_PROPERTY
 from exactlog.pipeline.write.batch_input import input_of_rows
 from exactlog.pipeline.write.batch_record import BatchId, InputChangedError
 from exactlog.pipeline.write.write_options import WriteOptions
@@ -27,6 +27,7 @@ class _Execution(Struct):
 
 
 _LATEST: Final[dict[str, _Execution]] = {}  # by query id
+_LATEST_LOCK: Final = threading.Lock()
 
 
 def claim_topics(df: "DataFrame", options: WriteOptions, batch: BatchId, topics: Iterable[str]) -> None:
@@ -39,10 +40,11 @@ def claim_topics(df: "DataFrame", options: WriteOptions, batch: BatchId, topics:
     # `check_input` already rejects a second DataFrame.
     if batch.query is None or batch.run is None:
         return
-    run_and_batch = (batch.run, df.sparkSession.sparkContext.getLocalProperty(BATCH_PROPERTY))
-    execution = _LATEST.get(batch.query)
-    if execution is None or execution.run_and_batch != run_and_batch:
-        execution = _LATEST[batch.query] = _Execution(run_and_batch)
+    run_and_batch = (batch.run, batch.running_batch)
+    with _LATEST_LOCK:
+        execution = _LATEST.get(batch.query)
+        if execution is None or execution.run_and_batch != run_and_batch:
+            execution = _LATEST[batch.query] = _Execution(run_and_batch)
     for topic in sorted(topics):
         first = execution.frames.setdefault((options.bootstrap, options.txn_app_id, batch.version, topic), df)
         if not _adds_nothing(df, first):

@@ -1,6 +1,6 @@
 """Lets the exactly-once functions continue on a PySpark that lacks one of the private names which they use.
 
-Spark Connect has none of those names, so each use has a slower alternative.
+Spark Connect has none of those names, so each use has an alternative.
 """
 
 import logging
@@ -35,4 +35,4 @@ def if_available(use: Callable[[], T], *, otherwise: str) -> T | None:
 
 @lru_cache(maxsize=16)
 def _warn_once(reason: str, effect: str) -> None:
-    _log.warning("this PySpark lacks a private name (%s), so the sink %s, as on Spark Connect", reason, effect)
+    _log.warning("this PySpark lacks a private name (%s), so the sink %s", reason, effect)

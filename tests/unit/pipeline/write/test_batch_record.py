@@ -144,3 +144,31 @@ def test_full_record_forgets_the_oldest_numbers_and_still_skips_them():
 
 def test_earlier_micro_batch_is_never_written_into_a_gap():
     assert is_recorded(OPTIONS, BatchId(3, "q", is_micro_batch=True), after(None, 5))
+
+
+THREAD_PROGRESS = parsed(3, '{"query":null,"v":4,"runs":[3]}')
+"""What 1.0.0rc1 stored for three micro-batches that a thread pool wrote."""
+THREAD_REPLAY = BatchId(2, "first", is_micro_batch=True, input="a", is_in_other_thread=True, follows_commit=True)
+
+
+def test_thread_skips_the_newest_batch_of_an_earlier_release_and_says_that_it_cannot_compare():
+    check_input(OPTIONS, THREAD_REPLAY, THREAD_PROGRESS, {"t"})
+
+    assert "cannot be compared" in describe_skip(OPTIONS, THREAD_REPLAY, THREAD_PROGRESS, {"t"})
+
+
+@pytest.mark.parametrize(
+    ("batch", "progress", "way_on"),
+    [
+        (replace(THREAD_REPLAY, version=1), THREAD_PROGRESS, "Restore the newest checkpoint"),
+        (replace(THREAD_REPLAY, follows_commit=False), THREAD_PROGRESS, "trust_replay"),
+        (THREAD_REPLAY, {"t": Recorded(2, "first")}, "trust_replay"),
+        (THREAD_REPLAY, {"t": Recorded(2, None, {1: "b"})}, "trust_replay"),
+    ],
+    ids=["older number", "no commit before", "names a query", "has inputs"],
+)
+def test_thread_rejects_any_other_replay_without_a_stored_input(batch, progress, way_on):
+    with pytest.raises(InputChangedError) as caught:
+        check_input(OPTIONS, batch, progress, {"t"})
+
+    assert way_on in caught.value.hint
