@@ -125,6 +125,7 @@ class CompactionRun:
         is_dry_run: bool = False,
         filesystem: Filesystem | None = None,
     ) -> None:
+        CHECKS.collection("topics", topics)
         self._filesystem = OsFilesystem() if filesystem is None else filesystem
         self._lock = DirectoryLock(root) if filesystem is None else None
         try:

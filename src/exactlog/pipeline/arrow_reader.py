@@ -7,9 +7,10 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Unpack
 
+from exactlog.client.doubtful_arguments import warn_of_missing_zones
 from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.connection import Connection
-from exactlog.pipeline.errors import InvalidOptionError
+from exactlog.pipeline.errors import CHECKS, InvalidOptionError
 from exactlog.pipeline.read.lost_records import ACCEPT_LOSS
 from exactlog.pipeline.read.option_names import naming_options
 from exactlog.pipeline.read.read_options import TransactionWait, options_of_log, options_of_wait, parse_read_options
@@ -92,6 +93,7 @@ def read_arrow(
     flatten = flatten or bool(fields)
     if schema is None and (flatten or not stated.is_default):
         schema = stated.implied_schema
+    warn_of_missing_zones(since=since, until=until, timestamp_as_of=timestamp_as_of)
     named = {
         "valueSchema": schema,
         "since": since,
@@ -129,6 +131,7 @@ def _fields_among(columns: Sequence[str] | None) -> list[str]:
     """Check `columns`, and return those that can only be fields of the values."""
     if columns is None:
         return []
-    if isinstance(columns, str) or not columns or len(set(columns)) < len(columns):
+    CHECKS.collection("columns", columns)
+    if not columns or len(set(columns)) < len(columns):
         raise InvalidOptionError(f"columns must be a list of one or more different names, not {columns!r}")
     return [name for name in columns if name not in {*COLUMN_NAMES, CORRUPT, CORRUPT_KEY, DELETED}]

@@ -7,7 +7,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from exactlog.client.arguments import check_new_topic, check_offsets, either
+from exactlog.client.arguments import check_new_topic, check_number, check_offsets, either
 from exactlog.client.doubtful_arguments import warn_of_other_unit
 from exactlog.client.ports import (
     BrokerAddress,
@@ -254,6 +254,7 @@ class WireAdmin:
 
     async def create_partitions(self, name: str, partition_count: int) -> TopicListing:
         """See `Admin`."""
+        check_number("partition_count", partition_count)
         what = f"grow topic {name} to {partition_count} partitions"
         topic = CreatePartitionsTopic(name=name, count=partition_count, assignments=None)
 

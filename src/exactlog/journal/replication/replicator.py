@@ -24,6 +24,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from exactlog.client.arguments import check_collection
 from exactlog.client.doubtful_arguments import check_limits
 from exactlog.client.groups import MemberSettings
 from exactlog.client.ports import AuthenticationError, Client, ConsumedRecord
@@ -127,6 +128,7 @@ class Replicator:
             registry, count_quarantined=lambda: len(self.quarantined), count_failures=lambda: len(self.failures)
         )
         self._topic_prefixes = check_topic_prefixes(topic_prefixes, what="topic_prefixes")
+        check_collection("skipped", skipped)
         self._skipped = tuple(skipped)
         settings = settings or ReplicatorSettings()
         self._shared = _Shared(

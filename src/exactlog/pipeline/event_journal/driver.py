@@ -28,7 +28,7 @@ from exactlog.journal.replication.quarantine import QuarantinedRecord, SkippedRe
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.settings import JournalSettings
 from exactlog.node.clock import SystemClock
-from exactlog.pipeline.errors import explain, preserve_hints
+from exactlog.pipeline.errors import CHECKS, explain, preserve_hints
 from exactlog.pipeline.event_journal.checkpoint import JournalCheckpoint
 from exactlog.pipeline.event_journal.store_cache import OpenedStore
 from exactlog.pipeline.event_journal.tasks import (
@@ -122,6 +122,7 @@ class JournalDriver:
         self._opened = store
         self._address = replace(store.address, run_id=str(uuid.uuid4()))
         self._skipped: dict[TopicPartition, tuple[int, ...]] = {}
+        CHECKS.collection("skipped", skipped)
         for record in skipped:
             self._skipped[record.place] = (*self._skipped.get(record.place, ()), record.offset)
         self._clock = settings.clock

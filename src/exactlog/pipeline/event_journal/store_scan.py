@@ -55,6 +55,7 @@ def key_ranges_of(count: int) -> tuple[KeyRange, ...]:
 
 def key_ranges_for(spark: "SparkSession", count: int | None) -> tuple[KeyRange, ...]:
     """Divide a store into `count` key ranges, or into a number that suits the session's cores."""
+    CHECKS.number("share_count", count or 0)
     return key_ranges_of(count or spark.sparkContext.defaultParallelism * _KEY_RANGES_PER_CORE)
 
 

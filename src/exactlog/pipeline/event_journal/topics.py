@@ -13,6 +13,7 @@ from exactlog.core.journal.read_plan import OffsetRange, head_lost
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.record_format import Record
+from exactlog.pipeline.errors import CHECKS
 from exactlog.pipeline.event_journal.checkpoint import START_AGAIN, OtherQueryError, TopicIdentity
 from exactlog.pipeline.event_journal.tasks import COLUMNS, records_of
 from exactlog.pipeline.read.arrow_rows import read_rows
@@ -51,7 +52,7 @@ class JournalTopics:
 
     def __init__(self, options: ReadOptions, prefixes: Collection[str] = ()) -> None:
         self._options = options
-        self._prefixes = tuple(prefixes) or ("",)
+        self._prefixes = CHECKS.names("topic_prefixes", prefixes) or ("",)
         self._source: BrokerSource | PathSource | None = None
 
     def found(self) -> list[str]:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec import Struct
 
-from exactlog.pipeline.errors import InvalidOptionError
+from exactlog.pipeline.errors import CHECKS, InvalidOptionError
 from exactlog.pipeline.export.formats import INTERVAL_S_DEFAULT
 from exactlog.pipeline.export.options import TableOptions
 from exactlog.pipeline.export.plan import (
@@ -73,7 +73,7 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
             raise InvalidOptionError(
                 "an export cannot unwrap journals, because each run would need all earlier records", hint=STORE_HINT
             )
-        if self.bytes_per_wave_max < 1:
+        if CHECKS.number("the bytes per commit", self.bytes_per_wave_max) < 1:
             raise InvalidOptionError(
                 f"the bytes per commit must be a positive integer, not {self.bytes_per_wave_max!r}"
             )
@@ -88,7 +88,7 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
             raise InvalidOptionError("only a mirror has stale rows to remove", hint="Add --upsert --unwrap debezium.")
         if self.follow and not self.is_newest:
             raise InvalidOptionError("an export up to a past version or time cannot follow the log", hint="Remove one.")
-        if not 0 <= self.interval_s < math.inf:
+        if not 0 <= CHECKS.number("interval_s", self.interval_s) < math.inf:
             raise InvalidOptionError(f"the interval must be a number of seconds, not {self.interval_s!r}")
 
     @property

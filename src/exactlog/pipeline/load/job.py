@@ -100,6 +100,7 @@ def load_files(
     if isinstance(sources, str | Path):
         sources = [sources]
     CHECKS.collection("sources", sources)
+    CHECKS.number("skip_lines", skip_lines or 0)
     addresses = [str(source) for source in sources]
     if not addresses:
         raise InvalidOptionError("sources is empty", hint="Name a file, a directory or a pattern.")

@@ -6,7 +6,7 @@ Spark passes option names in lower case. Errors use the documented spelling.
 import re
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
-from datetime import datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 from typing import Final, Literal, TypeVar
 from urllib.parse import unquote, urlsplit
@@ -21,9 +21,10 @@ from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.model.topic_name import SCHEMAS_TOPIC, is_internal
-from exactlog.core.text.quantities import TIME_HINT, duration_in_ms, time_in_ms, whole_number
+from exactlog.core.text.quantities import TIME_HINT, duration_in_ms, time_in_ms, whole_number, zoneless_time
 from exactlog.pipeline.capabilities import has_admission_control
 from exactlog.pipeline.connection import Connection, connection_to, split_client_options
+from exactlog.pipeline.errors import CHECKS
 from exactlog.pipeline.errors import InvalidOptionError as InvalidOptionError  # noqa: PLC0414  its released import path
 from exactlog.pipeline.read.kafka_options import (
     EARLIEST,
@@ -283,10 +284,7 @@ def absolute_path(path: str | Path) -> str:
 
 def join_topics(topics: Iterable[str]) -> str | None:
     """Build the value of the option `topics`, or return None for all topics."""
-    if isinstance(topics, str):
-        raise InvalidOptionError(
-            f"topics must be a list of names, not the string {topics!r}", hint=f"Pass [{topics!r}]."
-        )
+    CHECKS.collection("topics", topics)
     return ",".join(topics) or None
 
 
@@ -339,7 +337,7 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = F
         transaction_wait_ms=_parse(given, "waitForTransactions", _parse_wait) if waits else None,
         since_ms=_parse(given, "since", _parse_time),
         until_ms=_parse(given, "until", _parse_time),
-        zoneless_times=tuple(name for name in _TIME_OPTIONS if _lacks_zone(given.get(name, ""))),
+        zoneless_times=tuple(name for name in _TIME_OPTIONS if zoneless_time(given.get(name, ""))),
         version_as_of=_parse(given, "versionAsOf", _parse_number),
         timestamp_as_of_ms=_parse(given, "timestampAsOf", _parse_time),
         starting_version=_parse(given, "startingVersion", _parse_number if is_stream is False else _parse_start),
@@ -627,14 +625,6 @@ def _parse_start(name: str, text: str) -> int | Start:
     if text.lower() in {"earliest", "latest"}:
         return "earliest" if text.lower() == "earliest" else "latest"
     raise InvalidOptionError(f"{name} must be earliest, latest, or the number of a delta version, not {text!r}")
-
-
-def _lacks_zone(text: str) -> bool:
-    text = text.strip().removeprefix("@")
-    try:
-        return not text.isdigit() and datetime.fromisoformat(text).tzinfo is None
-    except ValueError:  # It is a relative time.
-        return False
 
 
 def _parse_time(name: str, text: str) -> int:
