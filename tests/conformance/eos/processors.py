@@ -6,10 +6,11 @@ from threading import Event
 import pytest
 
 from exactlog.client import TopicPartition
+from exactlog.core.group.ownership import Ownership
 from exactlog.eos import Processor
 from exactlog.testing import Broker
 from tests.http.support import with_client
-from tests.support.waiting import TIMEOUT_S
+from tests.support.waiting import TIMEOUT_S, wait_until
 
 ORDERS = [b"0", b"1", b"2", b"3", b"4"]
 
@@ -32,6 +33,12 @@ def broker():
         for order in ORDERS:
             broker.produce("orders", order, key="k", headers={"by": "ada"})
         yield broker
+
+
+@pytest.fixture
+def unchecked_ownership(monkeypatch):
+    """Make the coordinator accept commits of lost partitions, as Apache Kafka does, so it hides no client's fault."""
+    monkeypatch.setattr(Ownership, "partition_to_reject", lambda *_: None)
 
 
 def processor(broker, handle=copy, config=(), **options):
@@ -78,6 +85,16 @@ def reset_group(broker, offset):
 def group_offsets(broker, topic="orders"):
     offsets = with_client(broker.bootstrap_servers, lambda client: client.list_committed_offsets("billing"))
     return {each.partition: found.offset for each, found in offsets.items() if each.topic == topic}
+
+
+def wait_for_group(broker, state, members):
+    async def has_state(client):
+        if not await client.list_groups():
+            return False
+        group = await client.describe_group("billing")
+        return (group.state, len(group.members)) == (state, members)
+
+    wait_until(lambda: with_client(broker.bootstrap_servers, has_state))
 
 
 def configure(broker, topic, configs):

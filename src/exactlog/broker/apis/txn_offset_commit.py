@@ -8,6 +8,7 @@ Errors:
 - TRANSACTIONAL_ID_AUTHORIZATION_FAILED, GROUP_AUTHORIZATION_FAILED and TOPIC_AUTHORIZATION_FAILED.
 - INVALID_GROUP_ID, UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID and OFFSET_METADATA_TOO_LARGE.
 - UNKNOWN_MEMBER_ID, ILLEGAL_GENERATION, STALE_MEMBER_EPOCH, FENCED_INSTANCE_ID and GROUP_ID_NOT_FOUND.
+  Unlike in Kafka, a partition that the member has lost also gets ILLEGAL_GENERATION (`core/group/ownership.py`).
 - INVALID_PRODUCER_ID_MAPPING, INVALID_PRODUCER_EPOCH and CONCURRENT_TRANSACTIONS.
 - TRANSACTION_ABORTABLE, or INVALID_TXN_STATE before version 4: the group is not in an open transaction.
 - NOT_COORDINATOR and COORDINATOR_NOT_AVAILABLE. The latter is also returned while a coordinator is loading, and when
@@ -188,6 +189,12 @@ class _OffsetsInTransaction:
                 f"{PENDING_OFFSETS_BYTES_MAX} bytes; retry when some transactions have ended"
             )
             log_rejection("TxnOffsetCommit", ErrorCode.COORDINATOR_NOT_AVAILABLE, reason)
+        if (lost := outcome.lost_partition) is not None:
+            reason = (
+                f"group {self._commit.group_id!r}: {lost.topic}-{lost.partition} has moved from member "
+                f"{self._commit.member_id!r} to another one; the client must abort, rewind and poll again"
+            )
+            log_rejection("TxnOffsetCommit", ErrorCode.ILLEGAL_GENERATION, reason)
         self._end_wait(ErrorCode.NONE)
 
     def fail(self, error_code: ErrorCode) -> None:

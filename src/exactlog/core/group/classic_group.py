@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from exactlog.core.group.group_metadata_format import GroupMetadata
 from exactlog.core.group.group_record import GroupMetadataRecord
 from exactlog.core.group.member import Member, restored_member
+from exactlog.core.group.ownership import Ownership
 from exactlog.core.group.requests import GroupDescription, GroupOverview, JoinOutcome
 from exactlog.core.model.decisions import Waiter
 from exactlog.core.model.error_code import ErrorCode
@@ -60,6 +61,7 @@ class ClassicGroup:
         initial_wait_left_ms: how much longer the first rebalance of an empty group may be delayed, otherwise None.
         has_more_members: whether a member has joined since the last such delay.
         size_bytes: the total size of the members' metadata.
+        ownership: the recent assignments, which show the partitions that a member has lost.
     """
 
     def __init__(self, group_id: str) -> None:
@@ -82,6 +84,7 @@ class ClassicGroup:
         self.initial_wait_left_ms: int | None = None
         self.has_more_members = False
         self.size_bytes = 0
+        self.ownership = Ownership()
         self._support: Counter[str] = Counter()
 
     # --- members ------------------------------------------------------------------------------------------------
@@ -265,6 +268,7 @@ class ClassicGroup:
             protocol_name = metadata.protocol or ""
             self.add(restored_member(persisted, protocol_name, known=known.get(persisted.member_id)))
         self.unsynced &= self.members.keys()
+        self.ownership.replay(metadata)
         self.generation_id = metadata.generation
         self.protocol_type = metadata.protocol_type or None
         self.protocol_name = metadata.protocol

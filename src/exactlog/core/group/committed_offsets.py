@@ -14,6 +14,7 @@ from exactlog.core.group.pending_offsets import pending_bytes
 from exactlog.core.group.rebalancing import restart_session
 from exactlog.core.group.requests import (
     NO_EXPIRY,
+    CommitOutcome,
     CommitRequest,
     CommittedOffset,
     DeleteOffsetsOutcome,
@@ -46,18 +47,32 @@ def commit_offsets(group: Group | None, request: CommitRequest, draft: Draft) ->
 
 def commit_transactional_offsets(
     group: Group | None, request: TransactionalCommitRequest, draft: Draft, *, pending_bytes_now: int
-) -> tuple[ErrorCode, ...]:
+) -> CommitOutcome:
     """Write offsets that take effect when the producer's transaction commits (KIP-98, KIP-447).
 
     If pending offsets would exceed their memory limit, the client gets a retriable error.
     """
     error = _check_transactional_committer(group, request)
+    if error is ErrorCode.NONE and isinstance(group, ClassicGroup):
+        rejection = _reject_lost_partition(group, request)
+        if rejection is not None:
+            return rejection
     size_bytes = pending_bytes_now + sum(pending_bytes(new.metadata) for new in request.offsets)
     if error is ErrorCode.NONE and size_bytes > PENDING_OFFSETS_BYTES_MAX:
         error = ErrorCode.COORDINATOR_NOT_AVAILABLE
     if error is not ErrorCode.NONE:
-        return (error,) * len(request.offsets)
-    return tuple(_commit_one(request.group_id, new, draft) for new in request.offsets)
+        return CommitOutcome((error,) * len(request.offsets))
+    return CommitOutcome(tuple(_commit_one(request.group_id, new, draft) for new in request.offsets))
+
+
+def _reject_lost_partition(group: ClassicGroup, request: TransactionalCommitRequest) -> CommitOutcome | None:
+    """Reject the transaction of a member that has lost one of its partitions, or return None. See `ownership.py`."""
+    member = group.members.get(request.member_id)
+    lost = None if member is None else group.ownership.partition_to_reject(request, member, group.protocol_name)
+    if lost is None:
+        return None
+    is_new = group.ownership.note_rejection(request)
+    return CommitOutcome((ErrorCode.ILLEGAL_GENERATION,) * len(request.offsets), lost if is_new else None)
 
 
 def delete_offsets(

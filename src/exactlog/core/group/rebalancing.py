@@ -116,6 +116,7 @@ def remove_member(group: ClassicGroup, member_id: str, draft: Draft) -> None:
 def _enter_next_generation(group: ClassicGroup, draft: Draft) -> None:
     group.generation_id = group.next_generation_id
     group.protocol_name = group.select_protocol()
+    group.ownership.begin_generation()
     _enter(group, GroupState.COMPLETING_REBALANCE, draft)
     for member_id, waiter in group.joins.items():
         draft.respond(waiter, group.join_outcome(member_id))

@@ -161,6 +161,8 @@ class CommitOutcome(Struct, frozen=True):
     """One error for each offset, in order."""
 
     errors: tuple[ErrorCode, ...]
+    lost_partition: TopicPartition | None = None
+    """The partition for which `ownership.py` rejects the transaction. A repeated request does not report it again."""
 
 
 class DeleteOffsetsRequest(Struct, frozen=True):

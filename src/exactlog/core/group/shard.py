@@ -126,6 +126,8 @@ class GroupShard:
         self._groups: dict[str, ClassicGroup] = {}
         self._consumer_groups: dict[str, ConsumerGroup] = {}
         """No id is in both this and `_groups`."""
+        self._rejecting_groups: dict[ProducerId, set[str]] = {}
+        """The groups that have rejected each open transaction for a lost partition. Its marker removes the entry."""
         self.shares: ShareMachine | None = None
         """The share groups and group settings, once any are used. Their ids differ from those of other groups."""
 
@@ -283,8 +285,10 @@ class GroupShard:
         draft = Draft(self._limits, now_ms=now_ms, producer=request.producer)
         pending_bytes = self._latest.pending.size_bytes
         group = self._find(request.group_id)
-        errors = commit_transactional_offsets(group, request, draft, pending_bytes_now=pending_bytes)
-        draft.respond(waiter, CommitOutcome(errors))
+        outcome = commit_transactional_offsets(group, request, draft, pending_bytes_now=pending_bytes)
+        if outcome.lost_partition is not None:
+            self._rejecting_groups.setdefault(request.producer.producer_id, set()).add(request.group_id)
+        draft.respond(waiter, outcome)
         return draft.decision()
 
     # --- admin requests ---
@@ -501,6 +505,9 @@ class GroupShard:
         """Apply a transaction marker to the latest state, which applies or discards its offsets."""
         for group_id in self._latest.end_transaction(producer_id, is_commit=is_commit):
             self._ensure_group(group_id)
+        for group_id in self._rejecting_groups.pop(producer_id, ()):
+            if (group := self._groups.get(group_id)) is not None:
+                group.ownership.end_transaction(producer_id)
 
     def replay_marker_committed(self, producer_id: ProducerId, *, is_commit: bool) -> None:
         """Apply a transaction marker to the committed state."""

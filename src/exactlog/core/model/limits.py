@@ -74,6 +74,9 @@ PENDING_MEMBERS_PER_GROUP_MAX: Final = (
 GROUP_METADATA_BYTES_MAX: Final = (
     16 * 1024 * 1024
 )  # all members' metadata. It must fit in the leader's response and in one record (1 MiB in Kafka)
+# Per classic group, to find the partitions that a member has lost. A busy librdkafka consumer joins one generation for
+# each change of its topics.
+REMEMBERED_GENERATIONS_MAX: Final = 8
 JOIN_AGAIN_WAIT_LEAST_MS: Final = 1_000  # prevents a busy loop when static members have a zero rebalance timeout
 NEW_MEMBER_JOIN_TIMEOUT_MS: Final = (
     300_000  # as in Kafka; by then the client has probably abandoned its first JoinGroup
