@@ -5,13 +5,17 @@ strategy, it then calls `on_assign` again without a revocation. A delayed ListOf
 """
 
 import pytest
+from confluent_kafka import Consumer, TopicPartition
 
 from exactlog.eos import FatalError
-from exactlog.eos.processing import admin
+from exactlog.eos.processing import admin, clients
 from tests.conformance.eos import processors, test_processor_database
-from tests.conformance.eos.processors import ORDERS, HeldHandler, add_partition, final_invoices, hold
+from tests.conformance.eos.processors import ORDERS, HeldHandler, add_partition, final_invoices, hold, wait_for_group
 from tests.support.waiting import TIMEOUT_S, wait_until
 
+pytestmark = pytest.mark.usefixtures("unchecked_ownership")
+
+unchecked_ownership = processors.unchecked_ownership
 broker = processors.broker
 start = processors.start
 books = test_processor_database.books
@@ -36,21 +40,50 @@ def test_second_assignment_does_not_load_the_stored_output_twice(broker, start, 
 
 
 def test_output_of_a_partition_that_moved_without_a_revocation_is_not_committed(broker, start):
+    """The held worker can complete only the join that it has begun, so nothing may start another.
+
+    librdkafka starts one if it notices the partition late, so "a" starts after the growth. It also starts one if a
+    metadata refresh arrives while it leads a rebalance, so the leader is an idle member that rarely refreshes.
+    """
+    start(config={"topic.metadata.refresh.interval.ms": 300_000, "heartbeat.interval.ms": 100}, topics="failed")
+    wait_for_group(broker, "Stable", members=1)
     with HeldHandler() as held:
-        with hold(broker, "ListOffsets") as assigning:
-            start(held, WATCHFUL, name="b")
+        with hold(broker, "ListOffsets", client_id="b") as assigning:
+            start(held, WATCHFUL | {"client.id": "b"}, name="b")
             assigning.wait_for_hits(timeout_s=TIMEOUT_S)
-            joins = hold(broker, "JoinGroup")
-            start(config=WATCHFUL, name="a")  # the first name gets the first partition
-            joins.wait_for_hits(1, timeout_s=TIMEOUT_S)
+            joins = hold(broker, "JoinGroup", client_id="b")
             add_partition(broker)
-            joins.wait_for_hits(2, timeout_s=TIMEOUT_S)
+            joins.wait_for_hits(timeout_s=TIMEOUT_S)
+        wait_for_group(broker, "Stable", members=2)
+        start(name="a")  # the first name gets the first partition
+        wait_for_group(broker, "PreparingRebalance", members=3)
         wait_until(lambda: held.calls)
         joins.remove()
         assert final_invoices(broker) == ORDERS
     broker.produce("orders", "5", partition=1)
 
     assert final_invoices(broker) == [*ORDERS, b"5"]
+
+
+@pytest.mark.parametrize("concurrency", [1, 2])
+def test_record_that_the_consumer_delivers_again_is_billed_once(broker, start, monkeypatch, concurrency):
+    """A rebalance causes this only within microseconds of a poll, so the consumer seeks back instead."""
+    delivered = []
+
+    class RepeatingConsumer(Consumer):
+        def poll(self, timeout):
+            record = super().poll(timeout)
+            if record is not None and record.error() is None:
+                delivered.append(record.offset())
+                if delivered == [0, 1, 2]:
+                    self.seek(TopicPartition("orders", 0, 2))
+            return record
+
+    monkeypatch.setattr(clients, "Consumer", RepeatingConsumer)
+    start(concurrency=concurrency)
+
+    assert final_invoices(broker) == ORDERS
+    assert delivered == [0, 1, 2, 2, 3, 4]
 
 
 @pytest.mark.parametrize("strategy", ["range", "cooperative-sticky"])

@@ -60,6 +60,10 @@ class Assignment:
         """Add the records that have arrived to their partitions, and yield those that are not held.
 
         Each poll takes one message, because `consume` can return records from both sides of a rebalance.
+
+        An incremental rebalance pauses the kept partitions from another thread, and resumes each after its last polled
+        record. librdkafka then fetches a record again if a poll had taken it but not yet counted it. The processor asks
+        for a record again only through a new assignment, which has a new state, so it skips every other repetition.
         """
         poll = self._consumer.poll
         partitions = self.partitions
@@ -73,6 +77,9 @@ class Assignment:
             if record.error() is not None:
                 self._on_event(record)
             elif (partition := partitions.get((record.topic(), record.partition()))) is not None:
+                if (offset := record.offset()) <= partition.last_polled_offset:
+                    continue
+                partition.last_polled_offset = offset
                 pending = PendingRecord(record, partition, next(ranks))
                 partition.unhandled.append(pending)
                 if partition.is_held:

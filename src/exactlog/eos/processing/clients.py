@@ -3,7 +3,7 @@
 Two workers can briefly both believe that they own a partition, for example if one was frozen. The group's coordinator
 decides between them: each transaction includes the offsets and the consumer's membership, and the coordinator rejects
 those of a former member or generation. The output then aborts with them. So every transaction must carry offsets, and
-a membership that the coordinator can check.
+a membership that the coordinator can check. `membership.py` chooses it.
 
 An error before the commit request is followed by an abort, which makes the outcome certain. An error of the commit
 request itself proves nothing, because librdkafka may have repeated a request whose first attempt had succeeded.
@@ -23,6 +23,7 @@ from exactlog.eos.confluent_client import MASKS_OF_FATAL_ERRORS, reported_error
 from exactlog.eos.errors import FatalError, FencedError, RetriableError, code_of
 from exactlog.eos.processing.batch import Output, output_bytes
 from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError, RestartNeededError
+from exactlog.eos.processing.membership import CooperativeGuard, EagerGuard, IncrementalGuard
 from exactlog.eos.processing.settings import ProcessorJob, uses_classic_protocol
 
 _logger = logging.getLogger("exactlog.eos")
@@ -63,8 +64,6 @@ class ClientPair:
         self.is_classic = uses_classic_protocol(settings.consumer)
         strategies = str(settings.consumer.get("partition.assignment.strategy", ""))
         self.is_eager = self.is_classic and "cooperative-sticky" not in strategies
-        self._assigned_membership: object = None
-        self._owner_id: str | None = None  # the member id at the last assignment that began without partitions
         self._timeout_s = settings.producer["transaction.timeout.ms"] / 1000
         self.has_met_outage = False  # in `initialize`
         self._is_static = "group.instance.id" in settings.consumer
@@ -78,6 +77,8 @@ class ClientPair:
             self.consumer: Any = Consumer(settings.consumer)
         except KafkaException as error:
             raise ConfigError(f"confluent-kafka rejects the settings: {error.args[0].str()}") from error
+        classic_guard = EagerGuard if self.is_eager else CooperativeGuard
+        self.membership = (classic_guard if self.is_classic else IncrementalGuard)(self.consumer)
 
     def initialize(self, *, is_first: bool) -> bool:
         """Fence the previous producer and end its transaction. Return False if the processor was stopped first.
@@ -120,33 +121,6 @@ class ClientPair:
     def serve_callbacks(self) -> None:
         self._producer.poll(0)
 
-    def note_membership(self) -> None:
-        """Remember the generation that an assignment belongs to. Call this first in `on_assign`.
-
-        The coordinator checks the generation of a commit, but not whether the member owns the partitions. With an
-        eager strategy, librdkafka can join the next generation in the background, without a revocation. A commit with
-        that generation would be accepted even for a partition that another member now reads.
-
-        The incremental protocols revoke a partition before they move it, so they commit with the current generation.
-        That holds only while the member id lasts. If a static member is expelled while it rejoins, librdkafka takes a
-        new id and keeps its partitions, although other members may have processed them in between.
-        """
-        self._assigned_membership = self._current_membership()
-        if not self.consumer.assignment():
-            self._owner_id = self.consumer.memberid()
-
-    def _has_missed_loss(self) -> bool:
-        """Return whether an incremental protocol has kept partitions that were assigned to an earlier member id."""
-        return not self.is_eager and self.consumer.memberid() != self._owner_id
-
-    def _current_membership(self) -> object:
-        """Return the group metadata, or None if the consumer is not a member.
-
-        An expelled consumer forgets its member id, and a coordinator does not check offsets that come without one.
-        """
-        membership = self.consumer.consumer_group_metadata()
-        return membership if self.consumer.memberid() else None
-
     def assign(self, partitions: list[TopicPartition]) -> None:
         """Accept the partitions of a rebalance. librdkafka allows no mix of cooperative and eager strategies."""
         if self.is_eager:
@@ -155,21 +129,29 @@ class ClientPair:
             self.consumer.incremental_assign(partitions)
         if partitions:
             self._input_topic = partitions[0].topic
+        self._check_membership()
+
+    def note_polled(self) -> None:
+        """Call this after each round of polls. Raises `RestartNeededError` if the consumer will not rejoin."""
+        self.membership.note_polled()
+        if self.membership.restart_reason is not None:
+            self._check_membership()
+
+    def _check_membership(self) -> None:
+        """Raise `FencedError` if a successor has this name, or `RestartNeededError` if the consumer is unusable."""
         previous_id, self._member_id = self._member_id, self.consumer.memberid()
         if self._is_static and previous_id and previous_id != self._member_id:
             # A consumer that rejoins under its name displaces whichever process has that name, even its successor.
             # The successor has fenced this producer, so the producer shows which of the two must stop.
             self._check_producer()
-        if self._member_id and self._has_missed_loss():
-            raise RestartNeededError("the consumer was removed from its group, and has kept its partitions")
+        if self.membership.restart_reason is not None:
+            raise RestartNeededError(self.membership.restart_reason)
 
     def commit(self, outputs: Sequence[Output], offsets: list[TopicPartition]) -> None:
         """Commit a batch's output and offsets in one transaction. Raises `AbortedError` or `KafkaException`."""
-        membership = self._current_membership()
-        if membership is not None and self.is_eager:
-            membership = self._assigned_membership
-        if membership is None or self._has_missed_loss():
-            raise AbortedError("the consumer was removed from its group")
+        membership = self.membership.for_commit()
+        if membership is None:
+            raise AbortedError("the consumer was removed from its group, or has yet to serve a rebalance")
         self._reports.undelivered = None
         self._producer.begin_transaction()
         self._transaction_expires_at = monotonic() + self._timeout_s

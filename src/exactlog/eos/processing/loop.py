@@ -6,7 +6,7 @@ transaction out, and a failed one has written nothing.
 librdkafka reports a rebalance through callbacks inside a poll. An assignment creates a partition's state, and four
 events end it:
 
-1. The partition is revoked. This member still owns it during the callback, so its handled records can commit.
+1. The partition is revoked. Its handled records commit during the callback, unless it may already have moved.
 2. It is lost, because the group has expelled this member.
 3. With an eager strategy, another assignment arrives. librdkafka skips the revocation if a topic changes while
    `on_assign` runs, so the callbacks do not always alternate.
@@ -105,6 +105,7 @@ class ProcessingLoop:
     def _step(self) -> None:
         self._clients.serve_callbacks()
         self._dispatcher.poll()
+        self._clients.note_polled()
         self._check_logs()
         try:
             is_commit_due = self._dispatcher.dispatch(is_after_abort=self._state is LoopState.ABORTED)
@@ -176,7 +177,7 @@ class ProcessingLoop:
 
     def _on_assign(self, assigned: Sequence[TopicPartition]) -> None:
         """Give each partition an explicit offset, so that librdkafka never chooses one."""
-        self._clients.note_membership()
+        self._clients.membership.note_assignment()
         if self._clients.is_eager:
             self._end(list(self._assignment))
         keys = [(each.topic, each.partition) for each in assigned]
@@ -194,6 +195,7 @@ class ProcessingLoop:
         self._state = LoopState.PROCESSING
 
     def _on_revoke(self, revoked: Sequence[TopicPartition]) -> None:
+        self._clients.membership.note_revocation()
         partitions = self._states_of(revoked)
         if any(each.has_pending for each in partitions):
             self._drain(partitions)

@@ -1,7 +1,7 @@
 """The state of one assigned partition.
 
-The consumer never seeks, so it delivers each record once. A partition's state therefore holds every record between the
-group's offset and the consumer's position, in the order of their offsets:
+The consumer never seeks, and a record that it repeats is skipped. A partition's state therefore holds every record
+between the group's offset and the consumer's position once, in the order of their offsets:
 
     group's offset                                  consumer's position
           |  handled: has its output  |  unhandled  |
@@ -59,6 +59,7 @@ class PartitionState:
         history: the log at the last check. It is None if the partition could not be started, because its broker or
             the database was unavailable.
         unsaved: a position that the next transaction commits without a record: the start, or an end after markers.
+        last_polled_offset: the offset of the newest record that the consumer has delivered.
         end_offset: where the consumer last reached the end of the log.
         is_out_of_range: whether the log no longer has the consumer's position.
         is_held: whether none of its records may be handled now.
@@ -73,6 +74,7 @@ class PartitionState:
     retries: dict[PendingRecord, Retry] = field(default_factory=dict)
     history: PartitionHistory | None = None
     unsaved: ReadPosition | None = None
+    last_polled_offset: int = -1
     end_offset: int | None = None
     is_out_of_range: bool = False
     is_held: bool = False

@@ -1,0 +1,89 @@
+"""The generations in which a cooperative processor commits, for each order of librdkafka's joins and callbacks."""
+
+import struct
+from contextlib import closing
+
+import pytest
+from confluent_kafka import Consumer
+
+from exactlog.eos.processing.membership import CooperativeGuard, _generation_of
+
+
+class ScriptedConsumer:
+    def __init__(self, prefix):
+        self.prefix = prefix
+        self.generation = -1
+        self.member_id = "a"
+        self.partitions = []
+
+    def consumer_group_metadata(self):
+        return self.prefix + struct.pack("=i", self.generation) + self.member_id.encode()
+
+    def memberid(self):
+        return self.member_id
+
+    def assignment(self):
+        return self.partitions
+
+
+def outcome(script, prefix=b"CGMDv2:"):
+    """Run the steps after a first assignment in generation 5. A number joins that generation."""
+    consumer = ScriptedConsumer(prefix)
+    guard = CooperativeGuard(consumer)
+    for step in ["5", "assign", *script.split()]:
+        match step:
+            case "assign":
+                guard.note_assignment()
+                consumer.partitions = [0]
+            case "revoke":
+                guard.note_revocation()
+            case "polled":
+                guard.note_polled()
+            case "expelled":
+                consumer.member_id = ""
+            case _:
+                consumer.generation = int(step)
+    if guard.restart_reason is not None:
+        return "restarts"
+    return "aborts" if guard.for_commit() is None else "commits"
+
+
+@pytest.mark.parametrize(
+    ("script", "expected"),
+    [
+        ("polled 6", "commits"),
+        ("6 revoke", "commits"),
+        ("polled 6 revoke assign 7 assign 8 revoke", "commits"),
+        ("polled 7", "aborts"),
+        ("polled 7 assign polled 8 revoke assign", "commits"),
+        ("polled 6 revoke 7", "aborts"),
+        ("polled 8 assign revoke", "aborts"),
+        ("polled 8 assign revoke polled assign", "restarts"),
+        ("polled 6 revoke polled 7 assign", "restarts"),
+        ("polled 7 revoke assign", "restarts"),
+        ("polled -1", "aborts"),
+        ("polled 6 revoke assign expelled polled", "aborts"),
+    ],
+)
+def test_commit_needs_a_generation_in_which_no_partition_can_have_moved(script, expected):
+    assert outcome(script) == expected
+
+
+@pytest.mark.parametrize(
+    ("script", "expected"),
+    [
+        ("polled", "commits"),
+        ("polled 6 revoke", "aborts"),
+        ("polled 8 assign revoke", "aborts"),
+        ("polled 6 revoke assign 7 assign polled", "commits"),
+        ("polled expelled polled", "aborts"),
+        ("polled 6 revoke assign expelled polled", "restarts"),
+    ],
+)
+def test_metadata_of_an_unknown_form_commits_only_as_it_was_assigned(script, expected):
+    assert outcome(script, prefix=b"CGMDv3:") == expected
+
+
+def test_metadata_of_the_installed_client_has_the_known_form():
+    with closing(Consumer({"group.id": "billing", "log_level": 0})) as consumer:
+        assert _generation_of(consumer.consumer_group_metadata()) == -1
