@@ -42,6 +42,7 @@ class Faults:
             self.stall_broker: 1,
             self.grow: 1,
             self.grow_during_assignment: 2,
+            self.scale_out: 3,
         }
         if self._plan.kind != "blocks":
             weights[self.redrive] = 2
@@ -150,6 +151,29 @@ class Faults:
             self.grow()
             self._orders.place()
             self._service.wait_at_most(TIMEOUT_S, lambda: rejoin.hits)
+
+    def scale_out(self):
+        """Add workers during a slow call, and then grow the input, so that librdkafka rejoins in the background.
+
+        The group first shrinks to one worker, because otherwise it may have no partition to move. A worker with
+        concurrent calls keeps polling, so it is inside `on_revoke` when the input grows. Any other has that queued.
+        """
+        service = self._service
+        shared = service.shared
+        self._workers.stop(self._random.sample(self._workers.names, self._plan.workers - 1), signal.SIGTERM)
+        service.wait_at_most(3 * TIMEOUT_S, lambda: len(self._workers.running) == 1 and service.is_group_settled())
+        service.wait_at_most(TIMEOUT_S, service.has_caught_up)
+        shared.has_held_work = False
+        shared.is_work_held = True
+        self._orders.place_one_in_each_partition()
+        service.wait_at_most(TIMEOUT_S, lambda: shared.has_held_work)
+        self._workers.start_all()
+        service.wait_at_most(TIMEOUT_S, service.has_all_members)
+        self._workers.watch(1)  # the first worker learns of the rebalance from its next heartbeat
+        for _ in range(self._random.choice([1, 1, 2])):
+            self.grow()
+            self._workers.watch(self._random.choice([1, 2.5, 2.5]))
+        shared.is_work_held = False
 
     def redrive(self):
         """Send the letters back, usually after a fix of the handler. Another fault may interrupt the command."""

@@ -15,6 +15,8 @@ from tests.simulation.processor.plan import INVOICES
 
 _logger = logging.getLogger("worker")
 
+_HOLD_STEP_S = 0.05
+
 
 class Billing:
     """The handlers of one worker process."""
@@ -28,16 +30,29 @@ class Billing:
 
     def handle(self, record, transaction):
         with self._call(record) as order:
+            if self._plan.kind != "blocks":
+                self.wait_while_held()
             time.sleep(order.wait_s)
             self._bill(transaction.db if self._plan.database else None, record, order, transaction)
 
     async def handle_async(self, record, transaction):
         with self._call(record) as order:
+            for pause_s in self._pauses_while_held():
+                await asyncio.sleep(pause_s)
             await asyncio.sleep(order.wait_s)
             if self._plan.database:
                 await transaction.db.run_sync(self._bill, record, order, transaction)
             else:
                 self._bill(None, record, order, transaction)
+
+    def wait_while_held(self):
+        for pause_s in self._pauses_while_held():
+            time.sleep(pause_s)
+
+    def _pauses_while_held(self):
+        while self._shared.is_work_held:
+            self._shared.has_held_work = True
+            yield _HOLD_STEP_S
 
     @contextmanager
     def _call(self, record):

@@ -46,6 +46,8 @@ class SharedState(ctypes.Structure):
         fixed_below: poison orders with a lower number succeed.
         calls_until_signal: if positive, each call counts it down, and the last one sends `signal` to its own process.
         overlapping_calls: about how many calls began during another call of their process.
+        is_work_held: whether all calls wait. A loop of blocks waits between its poll and its block instead.
+        has_held_work: whether a worker has begun such a wait.
     """
 
     _fields_ = (
@@ -54,6 +56,8 @@ class SharedState(ctypes.Structure):
         ("calls_until_signal", ctypes.c_int),
         ("signal", ctypes.c_int),
         ("overlapping_calls", ctypes.c_int),
+        ("is_work_held", ctypes.c_bool),
+        ("has_held_work", ctypes.c_bool),
     )
 
     @classmethod

@@ -54,6 +54,9 @@ class Orders:
         offsets = self._request(lambda client: client.list_committed_offsets(GROUP))
         return {tuple(partition): committed.offset for partition, committed in offsets.items()}
 
+    def group(self):
+        return self._request(lambda client: client.describe_group(GROUP))
+
     def are_consumed(self):
         """Return whether the group has committed every record, including redriven ones, and no transaction is open."""
         try:

@@ -65,10 +65,11 @@ def run_blocks(plan, shared, *, servers, name):
             raise
         return NEEDS_NEW_CLIENTS
     group = {"group.id": GROUP, "auto.offset.reset": "earliest", "enable.auto.commit": False}
+    if plan.protocol == "cooperative":
+        group["max.poll.interval.ms"] = 30_000  # the group waits this long for a consumer that ignores a rebalance
     with closing(Consumer(consumer_settings | group)) as consumer:
         consumer.subscribe(plan.subscription)
-        while True:
-            orders = consumer.consume(plan.batch_records_max, timeout=0.5)
+        for orders in _batches(plan, consumer, billing):
             try:
                 with transaction_sync(producer, consumer, records=orders) as txn:
                     for order in orders:
@@ -79,6 +80,24 @@ def run_blocks(plan, shared, *, servers, name):
                     return NEEDS_NEW_CLIENTS
                 if not error.retryable:
                     raise
+    return NEEDS_NEW_CLIENTS
+
+
+def _batches(plan, consumer, billing):
+    """Yield the polled records, after any slow work on them.
+
+    It ends when a cooperative consumer loses its member id, because such a consumer may never rejoin.
+    """
+    was_member = False
+    while True:
+        orders = consumer.consume(plan.batch_records_max, timeout=0.5)
+        if consumer.memberid():
+            was_member = True
+        elif was_member and plan.protocol == "cooperative":
+            return
+        if orders:
+            billing.wait_while_held()
+        yield orders
 
 
 def run_redrive(plan, shared, *, servers):

@@ -45,6 +45,18 @@ class Service:
         offsets = self._checked_offsets()
         return all(offset < offsets.get((topic, partition), 0) for topic, partition, offset in self.orders.placed)
 
+    def has_all_members(self):
+        """Return whether the group's members are exactly the running workers."""
+        return self._are_workers(self.orders.group().members)
+
+    def is_group_settled(self):
+        """Return whether every running worker is a member, and has completed the last rebalance."""
+        group = self.orders.group()
+        return group.state == "Stable" and self._are_workers(group.members)
+
+    def _are_workers(self, members):
+        return sorted(member.client_id for member in members) == sorted(self.workers.running)
+
     def checked_snapshot(self):
         """Return the database's tables, or None without a database."""
         if self.database is None:

@@ -36,20 +36,25 @@ class Supervisor:
         self._counts = counts
         self._servers = servers
         self._url = url
-        self._is_stopping = False
+        self._stopped = set()
         self._thaw_at = {}
         self._exit_codes = {}
 
     def start_all(self, *, refill=False):
-        self._is_stopping = False
+        """Start the workers that are not running."""
+        self._stopped.clear()
         for name in self.names:
-            self._start(name, refill=refill)
+            if name not in self.running:
+                self._start(name, refill=refill)
+
+    def stop(self, names, number):
+        """Send these workers a signal, and restart none of them."""
+        self._stopped.update(names)
+        for name in names:
+            self.send(name, number)
 
     def stop_all(self, number):
-        """Send each worker a signal, and restart none of them."""
-        self._is_stopping = True
-        for name in self.names:
-            self.send(name, number)
+        self.stop(self.names, number)
 
     def kill_all(self):
         self.stop_all(signal.SIGKILL)
@@ -99,7 +104,7 @@ class Supervisor:
         assert code in _EXPECTED_EXITS, f"a worker failed: {name} exited with {code}"
         needs_refill = code == programs.NEEDS_REFILL
         assert self.was_restored or not needs_refill, f"a worker asked for a needless refill: {name}"
-        if not self._is_stopping:
+        if name not in self._stopped:
             self._counts["restarted workers"] += 1
             self._start(name, refill=needs_refill or (self._plan.keeps_refill and self.has_positions))
 

@@ -14,7 +14,7 @@ from tests.simulation.processor.faults import Faults
 from tests.simulation.processor.launcher import Launcher
 from tests.simulation.processor.model import SharedState
 from tests.simulation.processor.orders import Orders
-from tests.simulation.processor.plan import BROKER_CONFIG, INVOICES, LETTERS, TIMEOUT_S
+from tests.simulation.processor.plan import BROKER_CONFIG, GROUP, INVOICES, LETTERS, TIMEOUT_S
 from tests.simulation.processor.service import Service
 from tests.simulation.processor.supervisor import Supervisor
 
@@ -83,6 +83,8 @@ def _finish(service):
         code = service.workers.redrive()
         assert code == 0, f"a redrive failed without a fault: it exited with {code}"
         service.wait_until(service.orders.are_consumed, "the redriven orders")
+    service.broker.faults.rebalance(GROUP)  # a consumer that ignores rebalances stays a member until the next one
+    service.wait_until(service.is_group_settled, "every worker to be a member again")
     service.workers.stop_all(signal.SIGTERM)
     service.wait_until(lambda: not service.workers.running, "the workers to stop")
     service.wait_until(service.orders.are_consumed, "the last transactions to end")
