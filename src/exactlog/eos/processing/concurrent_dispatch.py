@@ -24,6 +24,7 @@ from exactlog.eos.processing.call_order import Call
 from exactlog.eos.processing.call_pool import CallPool, RecordCall
 from exactlog.eos.processing.clients import POLL_S
 from exactlog.eos.processing.failures import describe
+from exactlog.eos.processing.input_kinds import warn_of_library_topics
 from exactlog.eos.processing.partition import PartitionState
 from exactlog.eos.processing.retries import give_up, retry_later
 from exactlog.eos.processing.run_state import RunState
@@ -65,7 +66,8 @@ class ConcurrentDispatcher:
             if self._fill_level(partition) >= 1:
                 assignment.pause(partition)
             if self._pool.running and monotonic() >= deadline:
-                return
+                break
+        warn_of_library_topics(self._run.sampler, self._assignment)
 
     def dispatch(self, *, is_after_abort: bool) -> bool:
         """Start and collect calls for a moment, and return whether a commit is due. Raises `RecordFailedError`."""

@@ -1,8 +1,9 @@
 """The parts of a run that outlast its clients."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from exactlog.core.topic_kinds import TopicSampler
 from exactlog.eos.blocks import retry_pause_s
 from exactlog.eos.processing.backlog import InitialBacklog
 from exactlog.eos.processing.call_pool import CallPool
@@ -26,6 +27,7 @@ class RunState:
     backlog: InitialBacklog | None = None
     failures: int = 0
     poll_overruns: int = 0
+    sampler: TopicSampler = field(default_factory=TopicSampler)
 
     def back_off(self) -> None:
         self.failures += 1

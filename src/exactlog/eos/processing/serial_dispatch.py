@@ -5,6 +5,7 @@ from time import monotonic
 from exactlog.eos.processing import inbox
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import BATCH_DURATION_S_MAX
+from exactlog.eos.processing.input_kinds import warn_of_library_topics
 from exactlog.eos.processing.interruptions import DatabaseOutageError
 from exactlog.eos.processing.partition import PendingRecord
 from exactlog.eos.processing.retries import give_up, retry_later
@@ -21,6 +22,7 @@ class SerialDispatcher:
 
     def poll(self) -> None:
         inbox.poll_batch(self._assignment, self._job.batch_records_max)
+        warn_of_library_topics(self._run.sampler, self._assignment)
 
     def dispatch(self, *, is_after_abort: bool) -> bool:
         """Handle records until the batch is full or old, so a commit is always due. Raises `RecordFailedError`."""
