@@ -1,15 +1,27 @@
-"""Recovers a region's metadata from a snapshot and the records after it, and detects lost entries."""
+"""Recovers a region's metadata from a snapshot and the records after it, and detects lost entries.
+
+A copy of the data topic has the same entries at other offsets. So if the topic was replaced, recovery keeps the
+snapshot's sequences and marks, discards its offsets, and reads the whole topic. Only an entry that it does not find
+there is lost.
+"""
 
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 from msgspec import Struct
 
-from exactlog.core.log.positions import PartitionHistory
+from exactlog.core.log.positions import ChangeKind, PartitionHistory
 from exactlog.core.wal.entry_scan import for_each_run, split_log_record
 from exactlog.core.wal.errors import RegionDataLostError, RegionLogChangedError, UnreadableRecordError
 from exactlog.core.wal.log_records import KeyedRecord
 from exactlog.core.wal.region_meta import RegionMeta, known_losses, recovery_start
 from exactlog.core.wal.region_snapshot_format import RegionSnapshot
+
+_TRIMMED_HINT: Final = "check the topic's retention settings; accept_loss=True opens the region without them"
+_REPLACED_HINT: Final = (
+    "if you copied or restored the topic, let that finish, and open the region once with accept_loss=True and "
+    "`flushed`, which keeps the entries that the topic has; otherwise find out who replaced it"
+)
 
 
 class RecoveryPlan(Struct, frozen=True):
@@ -20,12 +32,14 @@ class RecoveryPlan(Struct, frozen=True):
         missing_from: the first required offset that is missing, or None.
         is_replaced: the log was recreated or truncated, so it lacks records that the snapshot reflects.
         reason: how that was noticed.
+        is_recreated: the topic has another id, so none of its offsets need hold the same record as before.
     """
 
     start: int
     missing_from: int | None = None
     is_replaced: bool = False
     reason: str = ""
+    is_recreated: bool = False
 
 
 def plan_recovery(
@@ -41,7 +55,10 @@ def plan_recovery(
     meta = RegionMeta(0) if snapshot is None else RegionMeta.of_snapshot(0, snapshot)
     change = meta.check_log(history, offset, log_start=log_start)
     if change is not None and change.kind.is_other_log:
-        return RecoveryPlan(log_start, missing_from=log_end, is_replaced=True, reason=change.reason)
+        is_recreated = change.kind is ChangeKind.RECREATED
+        return RecoveryPlan(
+            log_start, missing_from=log_end, is_replaced=True, reason=change.reason, is_recreated=is_recreated
+        )
     return RecoveryPlan(max(offset, log_start), missing_from=None if change is None else offset)
 
 
@@ -50,7 +67,6 @@ class Recovery:
 
     Attributes:
         meta: the metadata so far.
-        lost: each table's inclusive range of sequences that are known to be lost.
         replayed_count: the number of entries read.
     """
 
@@ -61,7 +77,21 @@ class Recovery:
         self._plan = plan
         self._log_start = log_start
         self._gap_end: int | None = None  # the offset of the last entry that followed a sequence gap
-        self.lost = known_losses(self.meta, log_start=self.meta.high_watermark if plan.is_replaced else log_start)
+        self._sought: dict[int, int] = {}  # in a replaced topic, each table's next sequence that the replay must find
+        if plan.is_replaced:
+            self.meta.forget_offsets(keeps_skips=not plan.is_recreated)
+            self._sought = {table: each.latest_mark_deleted for table, each in self.meta.tables.items()}
+        self._gaps = known_losses(self.meta, log_start=log_start)
+
+    @property
+    def lost(self) -> dict[int, tuple[int, int]]:
+        """Each table's inclusive range of sequences that are known to be lost, once the replay has ended."""
+        lost = dict(self._gaps)
+        for table, sought in self._sought.items():
+            if sought <= (last := self.meta.tables[table].last_sequence):
+                first, _ = lost.get(table, (sought, 0))
+                lost[table] = (first, last)
+        return lost
 
     def replay_all(self, records: Sequence[KeyedRecord]) -> None:
         """Apply the next records, one run at a time. Raises as `replay`."""
@@ -80,6 +110,8 @@ class Recovery:
         if self._plan.missing_from is not None or not self.meta.skipped_offsets:
             self._notice_gap(table, sequence, offset)
         self.meta.replay(table, sequence, offset, count)
+        if table in self._sought:
+            self._sought[table] = max(self._sought[table], sequence + count)
         self.replayed_count += count
 
     def replay_damage(self, offset: int, next_offset: int) -> None:
@@ -91,7 +123,7 @@ class Recovery:
         """Update the metadata to continue without the lost entries."""
         self.meta.replay_loss(self.lost)
         if self._plan.is_replaced and self._plan.missing_from is not None:
-            self.meta.replay_replacement(self._plan.missing_from)
+            self.meta.high_watermark = self._plan.missing_from
         self.meta.high_watermark = max(self.meta.high_watermark, self._log_start)
 
     def check_nothing_is_lost(self) -> None:
@@ -104,15 +136,14 @@ class Recovery:
         last = (self._gap_end or self._log_start) - 1
         missing = f"the records from offset {first} to {last} are missing, and no clean-up of the region deleted them"
         ranges = _ranges(self.lost)
-        advice = "find out who replaced the topic" if self._plan.is_replaced else "check the topic's retention settings"
         error = RegionLogChangedError if self._plan.is_replaced else RegionDataLostError
         raise error(
             f"region {self.meta.region}: {self._plan.reason or missing}; lost sequences: {ranges or 'none known'}",
             region=self.meta.region,
-            lost=dict(self.lost),
+            lost=self.lost,
             first_offset=first,
             log_start=self._log_start,
-            hint=f"{advice}; accept_loss=True opens the region without them",
+            hint=_REPLACED_HINT if self._plan.is_replaced else _TRIMMED_HINT,
         )
 
     def check_has_reached(self, last_sequences: Mapping[int, int]) -> None:
@@ -134,10 +165,10 @@ class Recovery:
 
     def _notice_gap(self, table: int, sequence: int, offset: int) -> None:
         known = self.meta.tables.get(table)
-        expected = 1 if known is None else known.next_seq_num
+        expected = self._sought.get(table, 1 if known is None else known.next_seq_num)
         if sequence > expected:
-            first, _ = self.lost.get(table, (expected, 0))
-            self.lost[table] = (first, sequence - 1)
+            first, _ = self._gaps.get(table, (expected, 0))
+            self._gaps[table] = (first, sequence - 1)
             if self._plan.missing_from is None:
                 self._gap_end = offset
 

@@ -153,11 +153,14 @@ class RegionMeta:
         """Discard the skipped offsets below the new log start."""
         self.skipped_offsets = {offset for offset in self.skipped_offsets if offset >= log_start}
 
-    def replay_replacement(self, log_end: int) -> None:
-        """Lower the high watermarks to the end of a log that was recreated or truncated."""
-        self.high_watermark = log_end
+    def forget_offsets(self, *, keeps_skips: bool) -> None:
+        """Discard the offsets of a log that was recreated or truncated. The sequences and the marks stay."""
+        self.high_watermark = 0
         for table in self.tables.values():
-            table.current_high_watermark = min(table.current_high_watermark, log_end)
+            table.current_high_watermark = 0
+            table.seq_offset_mapping = SequenceOffsets()
+        if not keeps_skips:
+            self.skipped_offsets = set()
 
     def replay_flushed(self, table: int, sequence: int) -> None:
         """Continue a table after a sequence that is stored elsewhere, but that the log has lost."""
