@@ -11,7 +11,7 @@ from tests.support.local_tasks import LocalTasks
 
 class SparkInProcess:
     def __init__(self) -> None:
-        self.sparkContext = SimpleNamespace(defaultParallelism=1)
+        self.sparkContext = SimpleNamespace(defaultParallelism=1, master="local")
 
     def range(self, start: int, end: int, step: int, _partitions: int) -> SimpleNamespace:
         def map_in_arrow(work: Callable[..., Any], _schema: object) -> SimpleNamespace:

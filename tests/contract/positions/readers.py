@@ -25,7 +25,7 @@ from exactlog.journal import Journals
 from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
 from exactlog.journal.stores.store_url import journal_store
 from exactlog.node.clock import SystemClock
-from exactlog.pipeline import export_delta, export_iceberg, export_parquet
+from exactlog.pipeline import export_delta, export_iceberg, export_journals, export_parquet
 from exactlog.pipeline.read.stream_reader import UnlimitedStreamReader
 from exactlog.pipeline.write.checkpoint_files import local_checkpoint
 from exactlog.pipeline.write.target_positions import TargetPositions
@@ -216,6 +216,26 @@ class JournalReads(JournalStore):
         return events
 
 
+class JournalExport(JournalStore):
+    """An export of a store. A store that does not match the log is replaced, so the export must notice that itself."""
+
+    def __init__(self, log, name):
+        super().__init__(log, name)
+        self.target = self.state
+
+    def resume(self, *, accepts_loss=False):
+        if accepts_loss and isinstance(self.error, LogChangedError):
+            self.target = self.target.with_suffix(".new")
+        try:
+            super().resume(accepts_loss=accepts_loss)
+        except StoreMismatch as error:
+            self.error = error
+            super().resume(accepts_loss=True)
+        self.report = export_journals(SparkInProcess(), store=self.url, target=self.target, share_count=1)
+        rows = [row for file in DeltaTable(self.target).file_uris() for row in pq.read_table(file).to_pylist()]
+        return [row["payload_txt"] for row in sorted(rows, key=lambda row: row["seq_nr"])]
+
+
 class Subscription(JournalReader):
     def __init__(self, log, name):
         super().__init__(log, name)
@@ -402,6 +422,7 @@ READERS = {
     "sink": Sink,
     "journal-store": JournalStore,
     "journal-reads": JournalReads,
+    "journal-export": JournalExport,
     "subscription": Subscription,
     "sql-projection": SqlProjection,
     "topic-projection": TopicProjection,

@@ -13,7 +13,7 @@ from tests.contract.positions.logs import ChangingLog
 from tests.contract.positions.readers import READERS
 
 WRITERS = ("sink", "receipts")
-JOURNALS = ("journal-store", "journal-reads", "subscription", "sql-projection", "topic-projection")
+JOURNALS = ("journal-store", "journal-reads", "journal-export", "subscription", "sql-projection", "topic-projection")
 
 
 class Scene:

@@ -3,10 +3,13 @@
 A run exports the events between the offset at which the previous run ended and the store's pointer. The new offset is
 committed together with the rows, through the targets of the log export, so a killed or repeated run duplicates nothing.
 The table only grows: events that are deleted after an export stay in it, and events deleted before never reach it.
+
+After a restore or a `journal copy`, a new store has other events at the same offsets. So the table also gets the
+topic's id and the leader epochs, which the store has recorded, and each run checks them as any reader would.
 """
 
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -14,14 +17,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from exactlog.client.blocking_loop import BlockingLoop
 from exactlog.core.journal.event_journal_format import encode_row_metadata
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.keys import JournalKey
-from exactlog.core.model.errors import DecodeError, InvariantError
+from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_continuity
+from exactlog.core.model.errors import DecodeError, ExactlogError, InvariantError
 from exactlog.core.model.flags import check_flags
+from exactlog.journal.log.store_positions import StorePositions
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.event_journal_store_format import payload_columns
 from exactlog.pipeline.errors import InvalidOptionError
@@ -37,7 +41,7 @@ from exactlog.pipeline.export.columns.export_columns import ExportColumns
 from exactlog.pipeline.export.columns.names import DATE
 from exactlog.pipeline.export.options import TableOptions
 from exactlog.pipeline.export.plan import ExportedUpTo, LogReplacedError
-from exactlog.pipeline.export.state import ExportState
+from exactlog.pipeline.export.state import ExportState, short_topic_id
 from exactlog.pipeline.export.table.files import FileLayout, WrittenFile, discard_files, write_files
 from exactlog.pipeline.export.table.target import ExportTarget, new_target
 from exactlog.pipeline.jobs.runner import Progress, run_in_waves, wait_for
@@ -71,6 +75,10 @@ COLUMNS: Final = (
 """The columns of the store's `journal` table with their Spark types. `record_id` identifies the incarnation."""
 
 _ROWS_PER_BATCH: Final = 1_000
+_REPLACED_HINT: Final = (
+    "If the topic was restored, moved or recreated, export into a new target. Otherwise use the store that was "
+    "exported, or let this one catch up."
+)
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -106,16 +114,18 @@ class JournalExportReport(Struct, frozen=True, kw_only=True):
 
 
 class _Part(Struct, frozen=True):
-    """The offsets to export from each partition of a topic, as inclusive start and exclusive end."""
+    """The work of a run in one topic.
+
+    Attributes:
+        offsets: the inclusive start and the exclusive end in each partition that has new offsets.
+        before: the target's state when the work was planned.
+        reached: the state to commit. Even without new offsets, it completes the positions of an older release.
+    """
 
     topic: str
     offsets: dict[int, tuple[int, int]]
     before: ExportState
-
-    @property
-    def target_id(self) -> str:
-        """Return the topic's key in the target. It differs from that of a log export of the same topic."""
-        return f"journals-of-{self.topic}"
+    reached: ExportState
 
 
 def export_journals(
@@ -152,7 +162,7 @@ def export_journals(
         Retriable: the store is temporarily unavailable.
         DecodeError: an event is corrupt. The message names its journal.
         TargetError, SchemaDiffersError: the target is not a table with these columns.
-        LogReplacedError: the store is behind the export, so it is another store or an older copy.
+        LogReplacedError: the store is behind the export, or its topic was restored, moved or recreated.
         ExportConflictError: another run committed first, so this run's last topic was discarded.
         ExactlogError: any other failure, as `explain` reports it.
     """
@@ -162,11 +172,15 @@ def export_journals(
     url = reachable_url(store, master=spark.sparkContext.master)
     destination = new_target(kind, target, TableOptions(single_writer=single_writer), SparkTasks(spark))
     key_ranges = key_ranges_for(spark, share_count)
-    pointers = wait_for(_pointers(url, topics))
+    positions = wait_for(_positions(url, topics))
     columns = _columns(is_by_date=partition_by_date)
     with closing(destination):
         destination.open(columns)
-        parts = [part for topic, found in pointers.items() if (part := _part(destination, topic, found)).offsets]
+        planned = [_part(destination, stored) for stored in positions]
+        parts = [part for part in planned if part.offsets]
+        for part in planned:
+            if not part.offsets and part.reached.positions:
+                destination.commit([], part.reached, before=part.before)
         run = _Run(
             spark, destination, columns, store=url, key_ranges=key_ranges, progress=progress, is_stopping=is_stopping
         )
@@ -222,8 +236,13 @@ class _Run:
         if done < len(self._key_ranges):
             discard_files(self._target.layout().root, files)
             return False
-        reached = {(part.target_id, partition): ExportedUpTo(end) for partition, (_, end) in part.offsets.items()}
-        self._target.commit(files, ExportState(reached), before=part.before)
+        try:  # The tasks have read the store later than the plan did.
+            (stored,) = wait_for(_positions(self._store, [part.topic]))
+            _check_same_log(part.reached, stored)
+        except ExactlogError:
+            discard_files(self._target.layout().root, files)
+            raise
+        self._target.commit(files, part.reached, before=part.before)
         self._files += files
         self._done.append(part)
         return True
@@ -250,36 +269,70 @@ class _Run:
 # --- These functions run in the driver --------------------------------------------------------------------------------
 
 
-async def _pointers(url: str, topics: Sequence[str]) -> dict[str, dict[int, int]]:
-    """Return the offset after the store's pointer, by topic and partition."""
+async def _positions(url: str, topics: Sequence[str]) -> list[StorePositions]:
     async with open_key_range(url) as store:
-        found = {topic: await store.pointers(topic) for topic in await replicated_topics(store, topics)}
-    return {topic: {number: each.offset + 1 for number, each in rows.items()} for topic, rows in found.items()}
+        names = dict.fromkeys(await replicated_topics(store, topics))
+        return [await StorePositions.read(store, topic) for topic in names]
 
 
-def _part(target: ExportTarget, topic: str, ends: Mapping[int, int]) -> _Part:
-    """Find the unexported offsets of a topic. Raise `LogReplacedError` if the store is behind the export."""
-    part = _Part(topic, {}, ExportState())
-    part = replace(part, before=target.state([(part.target_id, partition) for partition in ends]))
-    for partition, end in sorted(ends.items()):
-        done = part.before.positions.get((part.target_id, partition))
-        start = 0 if done is None else done.offset
-        if start > end:
-            raise LogReplacedError(
-                f"topic {topic}, partition {partition}: the store is at offset {end - 1}, but was exported up to "
-                f"offset {start - 1}; it is another store, or an older copy",
-                hint="Export into another directory, or restore the store that was exported.",
-            )
+def _target_id(topic: str) -> str:
+    """Return a topic's key in the target. It differs from that of a log export of the same topic."""
+    return f"journals-of-{topic}"
+
+
+def _part(target: ExportTarget, stored: StorePositions) -> _Part:
+    """Find the unexported offsets of a topic. Raises as `_check_same_log`."""
+    name = _target_id(stored.topic)
+    before = target.state([(name, partition) for partition in stored.pointer_ends], [name])
+    _check_same_log(before, stored)
+    topic_ids = {} if stored.topic_id is None else {name: short_topic_id(stored.topic_id)}
+    is_id_new = bool(topic_ids) and not before.topic_ids
+    offsets = {}
+    positions = {}
+    for partition, end in sorted(stored.pointer_ends.items()):
+        start = before.positions.get((name, partition), ExportedUpTo(0)).offset
         if start < end:
-            part.offsets[partition] = (start, end)
-    return part
+            offsets[partition] = (start, end)
+        if start < end or is_id_new:
+            history = _history(stored, partition)
+            reached = history.advance(ReadPosition(0), end, stable_end=history.end_offset)
+            positions[name, partition] = ExportedUpTo.of(reached)
+    return _Part(stored.topic, offsets, before, ExportState(positions, topic_ids))
+
+
+def _history(stored: StorePositions, partition: int) -> PartitionHistory:
+    """Describe a partition as far as the store's rows depend on it, which includes commit markers after the pointer."""
+    end = max(stored.pointer_ends[partition], stored.applied_ends.get(partition, 0))
+    return PartitionHistory(topic_id=None, start_offset=0, end_offset=end, epochs=stored.epochs.get(partition, ()))
+
+
+def _check_same_log(exported: ExportState, stored: StorePositions) -> None:
+    """Raise `LogReplacedError` unless the store has replicated the records that were exported."""
+    known_id = exported.topic_ids.get(_target_id(stored.topic))
+    if stored.topic_id is not None and known_id not in {None, short_topic_id(stored.topic_id)}:
+        raise LogReplacedError(
+            f"topic {stored.topic} has been moved or recreated since it was exported", hint=_REPLACED_HINT
+        )
+    for (_, partition), done in exported.positions.items():
+        where = f"topic {stored.topic}, partition {partition}"
+        end = stored.pointer_ends.get(partition, 0)
+        if done.offset > end:
+            raise LogReplacedError(
+                f"{where}: the store is at offset {end - 1}, but was exported up to offset {done.offset - 1}; it is "
+                "another store, or an older copy",
+                hint=_REPLACED_HINT,
+            )
+        if (change := check_continuity(done.position, _history(stored, partition))) is not None:
+            raise LogReplacedError(f"{where}: {change.reason}", hint=_REPLACED_HINT)
 
 
 def _columns(*, is_by_date: bool) -> ExportColumns:
-    from pyspark.sql.types import DateType, StructField, StructType  # noqa: PLC0415  optional dependency
+    from pyspark.sql.pandas.types import from_arrow_type  # noqa: PLC0415  optional dependency
+    from pyspark.sql.types import DateType, StructField, StructType  # noqa: PLC0415
 
-    read_type = StructType.fromDDL(", ".join(f"`{name}` {kind}" for name, kind in COLUMNS))
-    assert isinstance(read_type, StructType), "several columns"
+    from exactlog.pipeline.typed.ddl import parse_type  # noqa: PLC0415  needs Arrow
+
+    read_type = StructType([StructField(name, from_arrow_type(parse_type(kind))) for name, kind in COLUMNS])
     dated = [StructField(DATE, DateType())] if is_by_date else []
     return ExportColumns(arrow_schema(read_type), read_type, StructType([*read_type.fields, *dated]), None)
 

@@ -7,6 +7,7 @@ docs/formats/export_state.md.
 
 from collections.abc import Callable, Collection, Iterable
 from typing import Final, TypeAlias
+from uuid import UUID
 
 from msgspec import Struct
 
@@ -52,6 +53,11 @@ class ExportState(Struct, frozen=True):
         for prefix, facts in by_prefix.items():
             entries |= {(prefix + topic, _NO_PARTITION): ExportedUpTo(value) for topic, value in facts.items()}
         return entries
+
+
+def short_topic_id(topic_id: str) -> int:
+    """Return the part of a topic's id that fits in an entry."""
+    return UUID(topic_id).int % 2**63
 
 
 def read_state(lookup: EntryLookup, keys: Iterable[Key], topics: Collection[str]) -> ExportState:

@@ -18,7 +18,6 @@ also change between the two.
 import logging
 from collections.abc import Callable, Collection, Mapping
 from typing import Final, NamedTuple
-from uuid import UUID
 
 from msgspec.structs import replace
 
@@ -41,7 +40,7 @@ from exactlog.pipeline.export.plan import (
     remaining_part,
 )
 from exactlog.pipeline.export.run.value_options import require_earlier_options
-from exactlog.pipeline.export.state import ExportState, Key
+from exactlog.pipeline.export.state import ExportState, Key, short_topic_id
 from exactlog.pipeline.read.lost_records import LostRange
 from exactlog.pipeline.read.source import Extent
 
@@ -115,7 +114,7 @@ class ExportPositions:
         self.pending = ExportState()
         self._planned = {}
         self.gaps = {}
-        self._topic_ids = {topic: UUID(topic_ids[topic]).int % 2**63 for topic in topics if topic in topic_ids}
+        self._topic_ids = {topic: short_topic_id(topic_ids[topic]) for topic in topics if topic in topic_ids}
         self.require_options_of(self.stored)
         known = set(filter(self._is_known, self._topic_ids))
         parts = [
