@@ -21,8 +21,11 @@ from exactlog.client.ports import Client
 from exactlog.core.backup.backup_format import Manifest, StoredTopic
 from exactlog.core.config.definition import nearest_name_hint
 from exactlog.core.model.errors import DamageError, NotFoundError, UnsupportedError
-from exactlog.core.model.topic_name import CONSUMER_OFFSETS
+from exactlog.core.model.topic_name import CONSUMER_OFFSETS, SCHEMAS_TOPIC
+from exactlog.core.schemas.schemas_format import Schema
 from exactlog.core.topic_kinds import SAMPLED_RECORDS, TopicKind, kind_among
+from exactlog.schemas.values.lookup import StoredLookup
+from exactlog.schemas.values.moves import schemas_of_topic
 from exactlog.storage.deltalog.table_reader import TableReader, open_table
 
 _BYTES_PER_WRITE: Final = 4 * 1024 * 1024
@@ -42,11 +45,12 @@ _WHILE_WRITING: Final = {
 
 
 class DownloadedTopic(Struct, frozen=True):
-    """A topic of a cut, with a table for each partition, and the offsets that its groups get."""
+    """A topic of a cut, with a table for each partition, the offsets that its groups get, and its schemas by id."""
 
     stored: StoredTopic
     tables: dict[int, TableReader]
     groups: GroupOffsets
+    schemas: dict[int, Schema] = {}
 
 
 def find_cut_with(reader: BackupReader, topic: str, numbers: Sequence[int], progress: Progress) -> Manifest:
@@ -101,7 +105,8 @@ def downloaded_topic(
     """Restore a topic into a temporary directory. Raises as `restore_backup`, or `UnsupportedError` for a journal."""
     own = [entry for entry in manifest.partitions if entry.topic == topic]
     of_offsets = [entry for entry in manifest.partitions if with_groups and entry.topic == CONSUMER_OFFSETS]
-    entries = (*own, *of_offsets)
+    of_schemas = [entry for entry in manifest.partitions if entry.topic == SCHEMAS_TOPIC and entry not in own]
+    entries = (*own, *of_offsets, *of_schemas)
     with reader.reading(manifest):
         stored = next(each for each in reader.catalog(manifest).topics if each.name == topic)
         size_bytes = sum(extent.file_bytes for entry in entries for extent in reader.partition(entry).extents())
@@ -114,7 +119,9 @@ def downloaded_topic(
                 hint=f"Restore cut {manifest.number} with --data-dir, serve it, and run `exactlog journal copy`.",
             )
         offset_logs = [open_table(Path(directory, entry.directory)) for entry in of_offsets]
-        yield DownloadedTopic(stored, tables, offsets_after_restore(stored, tables, offset_logs))
+        schema_logs = [open_table(Path(directory, entry.directory)) for entry in of_schemas]
+        schemas = schemas_of_topic(StoredLookup(lambda: _keys_and_values(schema_logs)), topic)
+        yield DownloadedTopic(stored, tables, offsets_after_restore(stored, tables, offset_logs), schemas)
 
 
 async def create_for_restore(client: Client, topic: DownloadedTopic, name: str) -> None:
@@ -138,6 +145,11 @@ async def write_records(client: Client, topic: DownloadedTopic, name: str, progr
 def _is_event_journal(table: TableReader) -> bool:
     first = islice(table.read(table.snapshot().log_start_offset), SAMPLED_RECORDS)
     return kind_among(table.metadata.topic, first) is TopicKind.JOURNAL
+
+
+def _keys_and_values(tables: Sequence[TableReader]) -> Iterator[tuple[bytes | None, bytes | None]]:
+    for table in tables:
+        yield from ((record.key, record.value) for record in table.read(table.snapshot().log_start_offset))
 
 
 def _record_lists(table: TableReader) -> Iterator[list[NewRecord]]:

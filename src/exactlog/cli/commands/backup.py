@@ -37,6 +37,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError, UnavailableError
 from exactlog.core.model.ids import TimestampMs
 from exactlog.core.model.topic_name import is_internal, reason_name_is_invalid
+from exactlog.schemas.values.moves import warn_of_other_schemas
 
 _COLUMNS: Final = ("cut", "time", "topics", "partitions", "size_bytes")
 _LISTED_BY_DEFAULT: Final = 100
@@ -210,6 +211,7 @@ def _restore_topic(
                 )
             )
         run_with_client(settings, lambda client: require_stopped(client, found.groups))
+        run_with_client(settings, lambda client: warn_of_other_schemas(client, {topic: found.schemas}, settings.say))
         run_with_client(settings, lambda client: create_for_restore(client, found, name))
         try:
             with _progress(settings, "partitions") as progress:

@@ -9,6 +9,8 @@ from functools import partial
 
 from exactlog.client.ports import Client
 from exactlog.client.settings_copy import copied_settings, create_for_move, final_changes
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.topic_name import is_internal
 from exactlog.pipeline.connection import Connection
@@ -19,6 +21,7 @@ from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.new_topics import try_creation
 from exactlog.pipeline.write.sink_transaction import CONTACT_SETTINGS
+from exactlog.schemas.values.moves import schemas_of_topic, warn_of_other_schemas
 
 _log = logging.getLogger("exactlog.pipeline")
 
@@ -47,7 +50,21 @@ class TargetCreator:
                     count = 1 + max(each.partition for each in sources[name])
                     settings = self._shared_settings(source, sources[name])
                     target.run(partial(self._create, name=name, partition_count=count, settings=settings))
+                self._compare_schemas(target, sorted({each.topic for name in new for each in sources[name]}))
         self._handled |= new
+
+    def _compare_schemas(self, target: ClientThread, topics: Sequence[str]) -> None:
+        """Warn of schemas that the target lacks. A source that shows this user no registry has none to compare."""
+        from exactlog.pipeline.read.registry_schemas import open_lookup  # noqa: PLC0415  needs Arrow
+
+        lookup = open_lookup(self._read)
+        try:
+            schemas = {topic: schemas_of_topic(lookup, topic) for topic in topics}
+        except ExactlogError as error:
+            if not isinstance(error, NotFoundError) and error.kafka_error is not ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+                _log.warning("cannot read the source's schemas, to compare them with the target's: %s", error)
+            return
+        target.run(lambda client: warn_of_other_schemas(client, schemas, _log.warning))
 
     def _shared_settings(
         self, source: BrokerSource | PathSource, partitions: Sequence[TopicPartition]
