@@ -27,10 +27,12 @@ class CopySource:
 
     Attributes:
         journals: each journal that has been read so far.
+        has_other_records: whether a record that is not an action has been left out.
     """
 
     def __init__(self, parts: Parts, topic: TopicInfo) -> None:
         self.journals: defaultdict[JournalKey, JournalCopy] = defaultdict(JournalCopy)
+        self.has_other_records = False
         self._parts = parts
         self._topic = topic.name
         self._histories = {TopicPartition(topic.name, number): each for number, each in topic.histories.items()}
@@ -115,7 +117,9 @@ class CopySource:
                     if record.offset < self._replicated_ends[topic_partition]:  # the replicator has skipped it
                         continue
                     raise
-                if found is not None and not isinstance(found.action, Mark):
+                if found is None:
+                    self.has_other_records = True
+                elif not isinstance(found.action, Mark):
                     yield found
 
     def _continue_from(self, key: JournalKey, head: HeadRow) -> None:

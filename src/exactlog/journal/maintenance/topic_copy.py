@@ -58,6 +58,12 @@ async def copy_topic(old: Parts, source: str, new: Parts, target: str, partition
         except ExactlogError as error:
             _log.warning("the copy has failed (%s); delete the incomplete topic %s", error.code, target)
             raise
+    if reader.has_other_records:
+        _log.warning(
+            "the copy lacks the records of topic %s that are not actions of event journals; copy a plain topic with "
+            "`exactlog pipeline copy`",
+            source,
+        )
     return CopiedTopic(journals=len(journals), records=records, snapshots=snapshots)
 
 
