@@ -206,6 +206,10 @@ class ClientPair:
             raise_if_permanent(error, "cannot commit offsets")
             return AbortedError(error.str())
         topic, error = self._reports.undelivered
+        if error.name() == "_UNKNOWN_TOPIC":  # librdkafka reports an invalid name only once, and then as unknown
+            listed = self._producer.list_topics(topic, self._timeout_s).topics[topic].error
+            if listed is not None and listed.name() == "TOPIC_EXCEPTION":
+                error = listed
         problem = f"cannot send to {topic}: {error.str()}"
         if error.name() in _TOO_LARGE and self._shrink_batches(topic, outputs):
             return AbortedError(f"{problem}; the producer now sends smaller batches")
