@@ -99,6 +99,7 @@ CURRENT_START = "a share group's start offset includes its latest acknowledgemen
 RELEASED_FIRST = "a ShareFetch applies its acknowledgements before it acquires records"
 WHOLE_RANGES = "acquired ranges are not split by the batch size"
 FORGOTTEN_ID = "a static member without a member id is unknown, not fenced"
+LOST_PARTITION = "a transactional commit of a partition that has moved to another member is rejected"
 MESSAGES = "errors have a message where Kafka sends none"
 
 
@@ -182,6 +183,7 @@ TRANSACTIONS = (
 )
 
 REST = (
+    _known("TxnOffsetCommit", LOST_PARTITION, "a commit of a lost partition", "*/error_code", theirs="0", ours="22"),
     _known("Heartbeat", FORGOTTEN_ID, "beats of a static member", "*.Heartbeat/error_code", theirs="82", ours="25"),
     *(
         _known(api, ACL_UNKNOWN, "* 0", f"1.{api}", theirs="the connection is closed")

@@ -1,6 +1,8 @@
 """Scenarios for group membership and administration. Requests that block are sent on separate connections."""
 
+from exactlog.core.model.ids import TopicPartition
 from exactlog.core.protocol.api_keys import ApiKey
+from exactlog.core.protocol.consumer_protocol_format import encode_assignment
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest
 from exactlog.core.protocol.messages.describe_groups import DescribeGroupsRequest
 from exactlog.core.protocol.messages.heartbeat import HeartbeatRequest
@@ -9,6 +11,7 @@ from exactlog.core.protocol.messages.leave_group import LeaveGroupRequest, Membe
 from exactlog.core.protocol.messages.list_groups import ListGroupsRequest
 from exactlog.core.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from tests.conformance.differential.scenario import scenario
+from tests.conformance.differential.transaction import Transaction
 
 MEMBER_ID_REQUIRED = 79
 
@@ -118,6 +121,20 @@ def a_static_member_that_comes_back(peer):
     peer.ask(_sync(group, again.generation_id, first.member_id, instance="one"), 5)
     peer.ask(_sync(group, again.generation_id, again.member_id, instance="one"), 5)
     peer.ask(DescribeGroupsRequest(groups=(group,)))
+
+
+@scenario(ApiKey.TXN_OFFSET_COMMIT, "3+")
+def a_commit_of_a_lost_partition(peer):
+    transaction, group = Transaction(peer).init(), peer.name("group")
+    assignment = encode_assignment([TopicPartition(transaction.topic.name, 0)])
+    old = peer.member(group, assignment=assignment)
+    new = peer.another_connection()
+    new.send(_join(group, instance="new"), 9)
+    peer.until_rebalance(old)
+    generation = peer.quietly(_join(group, old.member_id), 9).generation_id
+    peer.quietly(_sync(group, generation, old.member_id, assignments=[(new.receive().member_id, assignment)]), 5)
+    fields = {"generation_id_or_member_epoch": generation, "member_id": old.member_id}
+    peer.ask(transaction.add_offsets(group).offsets_request(group, (0, 3), **fields))
 
 
 @scenario(ApiKey.JOIN_GROUP)
