@@ -54,7 +54,7 @@ def test_copy_resumes_from_its_checkpoint_and_its_record_reveals_a_gap(broker):
 
 @pytest.mark.parametrize(("topic", "error"), [("orders", OtherLogError), ("copy", TargetChangedError)])
 def test_position_files_reveal_a_recreated_topic(broker, topic, error):
-    admin = AdminClient({"bootstrap.servers": broker.bootstrap_servers})
+    admin = AdminClient({"bootstrap.servers": broker.bootstrap_servers, "log_level": 0})  # it outlives the broker
     admin.delete_topics([topic])[topic].result(30)
     broker.create_topic(topic)
 
