@@ -143,6 +143,15 @@ def test_past_read_has_purged_events_and_a_range_of_times_has_no_lost_append(bro
     assert read("offset", path=broker.data_dir, timestamp_as_of=before_purge, since=since) == [(2,)]
 
 
+def test_past_read_lacks_the_events_that_were_erased_since(broker, journals):
+    for name in ("ann", "ben"):
+        journals[TOPIC, name].append([name])
+    before_erasure = next_moment(broker)
+    journals[TOPIC, "ann"].erase()
+
+    assert read("value", path=broker.data_dir, timestamp_as_of=before_erasure) == [(b"ben",)]
+
+
 def test_past_read_leaves_out_an_append_whose_outcome_awaited_an_open_transaction(broker, journals):
     journals[TOPIC, "ben"].append(["before"])
     winner = append(1, 1)
