@@ -122,3 +122,17 @@ async def test_wal_write_waits_at_the_disk_reserve_until_there_is_room(node, tmp
         monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
         await writing
         assert [entry.payload async for entry in region.scan()] == [b"before", b"after"]
+
+
+async def test_embedded_wal_that_starts_at_the_disk_reserve_can_mark_and_clean(tmp_path, monkeypatch):
+    async with Wal.open(f"embedded:{tmp_path}") as wal:
+        region = await wal.open_region(1, create=True)
+        await region.write(1, [b"flushed", b"needed"])
+    nearly_full = shutil.disk_usage(tmp_path)._replace(free=1024**2)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: nearly_full)
+
+    async with Wal.open(f"embedded:{tmp_path}") as wal:
+        region = await wal.open_region(1)
+        await region.mark_deleted(1, 1, durable=True)
+        assert (await region.clean()).log_start == 1
+        assert [entry.payload async for entry in region.scan()] == [b"needed"]

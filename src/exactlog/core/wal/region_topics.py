@@ -60,6 +60,11 @@ def check_namespace(namespace: str) -> str:
     return namespace
 
 
+def is_meta_topic(topic: str) -> bool:
+    """Return whether a region's topic is the one with its marks, and not the one with its entries."""
+    return topic.rpartition("_")[0].endswith("_meta")
+
+
 def region_of_topic(namespace: str, topic: str) -> int | None:
     """Return the region that a topic belongs to, or None if it is not a topic of this namespace."""
     match = re.fullmatch(rf"{re.escape(namespace)}_(?:data|meta)_(0|[1-9][0-9]{{0,19}})", topic)
