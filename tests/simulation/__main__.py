@@ -7,8 +7,9 @@ import secrets
 import sys
 
 from tests.simulation import virtual_time
+from tests.simulation.spark.plan import FAULTS, JOBS
 
-_OWN_SEARCHES = ("processor", "exports")
+_OWN_SEARCHES = ("processor", "exports", "spark")
 """These cannot run on virtual time, so each has its own `search` module."""
 
 
@@ -28,7 +29,13 @@ def parse_options():
     processor.add_argument("--jobs", type=int, default=8, help="the number of seeds that run at a time (default: 8)")
     kinds = ["database", "serial", "concurrent", "blocks"]
     processor.add_argument("--only", nargs="+", choices=kinds, help="skip the seeds of all other kinds")
+    spark = parser.add_argument_group("the spark workload, which always runs in real time")
+    spark.add_argument("--job", nargs="+", choices=JOBS, default=JOBS, help="skip the seeds of all other jobs")
+    spark.add_argument("--fault", nargs="+", choices=FAULTS, default=FAULTS, help="skip the seeds of all other faults")
+    spark.add_argument("--no-comparison", action="store_true", help="disable Spark's comparison of rerun stages")
     options = parser.parse_args()
+    if not any(fault in JOBS[job] for job in options.job for fault in options.fault):
+        parser.error("no job of --job has a fault of --fault")
     if options.jobs < 1:
         parser.error("--jobs must be at least 1")
     options.real_time = options.real_time or options.store is not None

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import itertools
 import logging
 import random
 import time
@@ -49,15 +50,12 @@ def search(workload, options):
     return not failed
 
 
-def chosen_seeds(options):
+def chosen_seeds(options, is_wanted=lambda _: True):
+    seeds = filter(is_wanted, itertools.count(options.seed))
     if options.seeds is not None:
-        yield from range(options.seed, options.seed + options.seeds)
-        return
+        return itertools.islice(seeds, options.seeds)
     end = real_monotonic() + 60 * options.minutes
-    seed = options.seed
-    while real_monotonic() < end:
-        yield seed
-        seed += 1
+    return itertools.takewhile(lambda _: real_monotonic() < end, seeds)
 
 
 def _print_steps(world):

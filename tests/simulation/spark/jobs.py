@@ -1,0 +1,261 @@
+"""Each job as a user would run it, with a reader of its target that does not use Spark."""
+
+import json
+import sqlite3
+from contextlib import closing
+
+from pyspark import StorageLevel
+
+from exactlog import pipeline
+from exactlog.client import IsolationLevel, TopicPartition
+from exactlog.client.ports import LATEST
+from exactlog.pipeline.capabilities import has_admission_control
+from exactlog.pipeline.connection import TIMEOUT_PROPERTY, Connection
+from tests.simulation.exports.tables import OwnedDelta, OwnedIceberg, OwnedParquet
+from tests.simulation.spark.cluster import TASKS
+from tests.simulation.spark.sources import Files, JournalStore, JournalTopics, Topics, with_client
+from tests.support.waiting import async_wait_until
+
+_TOPIC = "target"
+_APP_ID = "search"
+_TABLES = {"delta": OwnedDelta, "iceberg": OwnedIceberg, "parquet": OwnedParquet}
+_RANDOM = "reflect('java.util.UUID', 'randomUUID')"  # Spark's uuid() has a seed, so a rerun repeats its values.
+
+
+class Job:
+    """A job with its source and its target. `run(half)` runs it once, and `stored_ids()` reads the target.
+
+    Attributes:
+        resumes: whether a later run delivers the rows that the source has gained.
+        accepts_loss: whether the next run continues after expired records.
+        timeout_ms: how long the next run waits for a broker, or None for the default.
+    """
+
+    resumes = True
+
+    def __init__(self, plan, cluster, brokers, folder):
+        self.accepts_loss = False
+        self.timeout_ms = None
+        self._plan = plan
+        self._cluster = cluster
+        self._spark = cluster.spark
+        self._source_broker, self._target_broker = brokers
+        self._folder = folder
+        self._checkpoint = str(folder / "checkpoint")
+        self.source = self._new_source()
+
+    def expected_ids(self):
+        return set(self.source.keys)
+
+    def settle(self):
+        """Wait until readers see everything that a successful run has committed."""
+
+    def _new_source(self):
+        # The loss of a cached block matters only if a task still has to read it.
+        return Topics(self._source_broker, partitions=TASKS if self._plan.user_cache else 2)
+
+    def _connection(self, broker):
+        timeout = {} if self.timeout_ms is None else {TIMEOUT_PROPERTY: str(self.timeout_ms)}
+        return Connection.of(broker.client_config() | timeout)
+
+    def _read(self, reader):
+        options = self._connection(self._source_broker).options()
+        options |= {"valueSchema": "id BIGINT", "minPartitions": 2, "failOnDataLoss": not self.accepts_loss}
+        return reader.format("exactlog").load(**options)
+
+    def _user_steps(self, records):
+        plan = self._plan
+        rows = records.selectExpr("id", f"{_RANDOM if plan.random_column else 'string(id)'} AS tag")
+        if plan.user_shuffle:
+            # A changing column moves rows between the tasks of a shuffle. Only Spark's comparison notices that, and it
+            # does not cover a cache. Guarantees lists both exceptions, so such a job shuffles by a stable column.
+            is_covered = self._cluster.compares_reruns and not plan.user_cache
+            rows = rows.repartition(TASKS, "id") if plan.random_column and not is_covered else self._shuffled(rows)
+        return rows.persist(StorageLevel.DISK_ONLY) if plan.user_cache else rows
+
+    def _shuffled(self, rows):
+        return rows.repartition(TASKS) if self._plan.keyed else rows.repartition(TASKS, "tag")
+
+
+class _IntoTopic(Job):
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self._target_broker.create_topic(_TOPIC, TASKS + 1)  # A copy needs room for an added partition.
+
+    def stored_ids(self):
+        rows = [(each.partition, json.loads(each.value)["id"]) for each in self._target_broker.records(_TOPIC)]
+        sequences = {}
+        for partition, number in rows:
+            sequences.setdefault((partition, self._sequence_of(number)), []).append(number)
+        assert all(ids == sorted(ids) for ids in sequences.values()), "the rows of a partition are out of order"
+        return [number for _, number in rows]
+
+    def settle(self):
+        latest = {TopicPartition(_TOPIC, number): LATEST for number in range(TASKS + 1)}
+
+        async def has_no_open_transaction(client):
+            stable = await client.list_offsets(latest, isolation=IsolationLevel.READ_COMMITTED)
+            return stable == await client.list_offsets(latest)
+
+        with_client(self._target_broker, lambda client: async_wait_until(lambda: has_no_open_transaction(client)))
+
+    def _sequence_of(self, number):
+        """Return a value that is equal for the rows whose order the job must keep."""
+        if not self._plan.ordered:
+            return number
+        return number % 2 if self._plan.overlap == "other" else None
+
+    def _sink_arguments(self):
+        return {
+            "bootstrap": self._connection(self._target_broker),
+            "topic": _TOPIC,
+            "txn_app_id": _APP_ID,
+            "value_format": "json",
+            "key_column": "tag" if self._plan.keyed else None,
+            "order_by": ["id"] if self._plan.ordered else [],
+        }
+
+    def _plain(self, writer):
+        options = self._connection(self._target_broker).options() | ({"keyColumn": "tag"} if self._plan.keyed else {})
+        return writer.format("exactlog").options(**options, topic=_TOPIC, txnAppId=_APP_ID, valueFormat="json")
+
+
+class Write(_IntoTopic):
+    resumes = False
+
+    def run(self, half):
+        records = self._read(self._spark.read)
+        self._write(self._user_steps(records if half is None else records.where(f"id % 2 = {half}")), half or 0)
+
+    def _write(self, rows, version):
+        pipeline.write_exactly_once(rows, **self._sink_arguments(), txn_version=version)
+
+
+class PlainWrite(Write):
+    def _write(self, rows, version):
+        self._plain(rows.write).mode("append").save(txnVersion=version)
+
+
+class Sink(_IntoTopic):
+    def run(self, half):
+        writer = self._with_sink(self._user_steps(self._read(self._spark.readStream)).writeStream)
+        writer = writer.option("checkpointLocation", self._checkpoint)
+        if has_admission_control():
+            writer.trigger(availableNow=True).start().awaitTermination()
+            return
+        query = writer.start()  # Before Spark 4.2, availableNow would end after a replayed micro-batch.
+        try:
+            query.processAllAvailable()
+        finally:
+            query.stop()
+
+    def _with_sink(self, writer):
+        return writer.foreachBatch(pipeline.exactly_once_sink(**self._sink_arguments()))
+
+
+class PlainStream(Sink):
+    def _with_sink(self, writer):
+        return self._plain(writer)
+
+
+class Copy(_IntoTopic):
+    def run(self, half):
+        pipeline.copy_topics(
+            self._spark,
+            bootstrap=self._connection(self._source_broker),
+            to=self._connection(self._target_broker),
+            target_topic=_TOPIC,
+            txn_app_id=_APP_ID,
+            checkpoint=self._checkpoint,
+            fail_on_data_loss=not self.accepts_loss,
+        )
+
+    def _new_source(self):
+        return Topics(self._source_broker, partitions=TASKS, has_aborts=self._plan.aborts)
+
+    def _sequence_of(self, number):
+        return self.source.keys[number].rpartition(b"-")[0]  # The key starts with the source's topic and partition.
+
+
+class Load(_IntoTopic):
+    def run(self, half):
+        target = self._connection(self._target_broker)
+        pipeline.load_files(self._spark, self.source.folder, bootstrap=target, topic=_TOPIC)
+
+    def _new_source(self):
+        return Files(self._folder / "files")
+
+
+class Export(Job):
+    _id_column = "id"
+
+    @property
+    def _table(self):
+        return _TABLES[self._plan.table_format](self._folder / "table")
+
+    def run(self, half, **arguments):
+        self._table.run(
+            self._spark,
+            bootstrap=self._connection(self._source_broker),
+            target=self._table.address,
+            schema="id BIGINT",
+            flatten=True,
+            accept_loss=self.accepts_loss,
+            **arguments,
+        )
+
+    def stored_ids(self):
+        return [row[self._id_column] for row in self._table.rows().to_pylist()] if self._table.exists() else []
+
+
+class Transform(Export):
+    def run(self, half):
+        super().run(half, transform=self._user_steps)
+
+
+class Upsert(Export):
+    def run(self, half):
+        super().run(half, upsert=True)
+
+    def expected_ids(self):
+        latest = {key: number for number, key in self.source.keys.items()}
+        return set(latest.values())
+
+
+class Replicate(Job):
+    def run(self, half):
+        source, store = self._connection(self._source_broker), f"sqlite:{self._folder / 'store.db'}"
+        pipeline.replicate_journals(self._spark, bootstrap=source, store=store, checkpoint=self._checkpoint)
+
+    def stored_ids(self):
+        with closing(sqlite3.connect(self._folder / "store.db")) as store:
+            return [number for (number,) in store.execute("SELECT seq_nr FROM journal")]
+
+    def _new_source(self):
+        return JournalTopics(self._source_broker, partitions=TASKS, has_aborts=self._plan.aborts)
+
+
+class JournalExport(Export):
+    _id_column = "seq_nr"
+
+    def run(self, half):
+        store, kind = f"sqlite:{self.source.path}", self._plan.table_format
+        pipeline.export_journals(self._spark, store=store, target=self._table.address, kind=kind, share_count=2)
+
+    def _new_source(self):
+        return JournalStore(self._source_broker, self._folder / "store.db")
+
+
+JOB_CLASSES = {
+    "write": Write,
+    "sink": Sink,
+    "plain": PlainWrite,
+    "plain-stream": PlainStream,
+    "copy": Copy,
+    "load": Load,
+    "export": Export,
+    "transform": Transform,
+    "upsert": Upsert,
+    "replicate": Replicate,
+    "journal-export": JournalExport,
+}

@@ -1,0 +1,111 @@
+"""Runs one seed after another in one Spark application, and reports the failures."""
+
+import gc
+import logging
+import os
+import signal
+import time
+import traceback
+from collections import Counter
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pyspark
+
+from demo.environment import isolate
+from demo.ports import reserve_ports
+from exactlog.testing import Broker
+from tests.simulation.search import MEMORY_FOLDER, chosen_seeds
+from tests.simulation.spark.cluster import running_cluster
+from tests.simulation.spark.plan import plan_of
+from tests.simulation.spark.points import Points
+from tests.simulation.spark.workload import Scenario
+
+_BROKER_CONFIG = {"offsets.topic.num.partitions": 1, "transaction.state.log.num.partitions": 1}
+
+
+def search(options):
+    """Run the seeds that the command line asks for, and return whether all have passed."""
+
+    def is_wanted(seed):
+        plan = plan_of(seed)
+        return plan.job in options.job and plan.fault in options.fault
+
+    isolate(os.environ)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    features, outcomes, failed = Counter(), Counter(), []
+    with Points() as points, running_cluster(compares_reruns=not options.no_comparison) as cluster:
+        gc.freeze()
+        for plan in map(plan_of, chosen_seeds(options, is_wanted)):
+            found = _report_seed(plan, cluster, points, options)
+            features.update(plan.features())
+            outcomes.update(found, seeds=1)
+            if "wrong" in found:
+                failed.append(plan.seed)
+                if not options.keep_going:
+                    break
+    print(", ".join(f"{count} {name}" for name, count in sorted(features.items())))
+    print(", ".join(f"{count} {name}" for name, count in outcomes.most_common()))
+    reruns = outcomes["reran a stage"]
+    print(
+        f"{outcomes['seeds']} seeds from {options.seed} on Spark {pyspark.__version__}; a stage ran again in {reruns}"
+    )
+    mode = " --no-comparison" if options.no_comparison else ""
+    for seed in failed:
+        print(f"FAILED: make simulate ARGS='spark{mode} --seed {seed}'")
+    return not failed
+
+
+def _report_seed(plan, cluster, points, options):
+    """Run a seed, print its line, and return its outcomes."""
+    steps = _Steps()
+    logging.root.handlers = [steps]
+    try:
+        scenario = _run_seed(plan, cluster, points, steps.note)
+        assert not points.errors, points.errors
+        assert not (options.no_comparison and scenario.saw_comparison()), "a job has turned the comparison on again"
+        outcomes = scenario.outcomes
+    except Exception:  # noqa: BLE001  it fails the seed
+        steps.note("failure", traceback.format_exc(limit=-3))
+        outcomes = {"wrong"}
+    finally:
+        points.watchers.clear()
+        points.errors.clear()
+        cluster.spark.sparkContext.cancelAllJobs()
+        cluster.spark.catalog.clearCache()
+    result = f"{', '.join(sorted(outcomes))} ({steps.elapsed_s():.0f} s)"
+    print(f"seed {plan.seed}: {' '.join(plan.features())}: {result}", flush=True)
+    if options.steps or "wrong" in outcomes:
+        print(*steps.lines, sep="\n", flush=True)
+    return outcomes
+
+
+def _run_seed(plan, cluster, points, note):
+    # Nothing else may take a broker's port during an outage, and no task of an earlier seed may reach it.
+    source_port, target_port = reserve_ports(2)
+    with (
+        TemporaryDirectory(dir=MEMORY_FOLDER, ignore_cleanup_errors=True) as folder,  # A failed task may still write.
+        Broker(port=source_port, config=_BROKER_CONFIG) as source,
+        Broker(port=target_port, config=_BROKER_CONFIG) as target,
+    ):
+        scenario = Scenario(plan, cluster, points, brokers=(source, target), folder=Path(folder), note=note)
+        scenario.run()
+    return scenario
+
+
+class _Steps(logging.Handler):
+    """The history of a seed. It includes the warnings, because a job only logs the failures that it outlasts."""
+
+    def __init__(self):
+        super().__init__(logging.WARNING)
+        self.lines = []
+        self._began = time.monotonic()
+
+    def elapsed_s(self):
+        return time.monotonic() - self._began
+
+    def note(self, name, *details):
+        self.lines.append(f"{self.elapsed_s():8.2f} [{name}] {' '.join(details)}")
+
+    def emit(self, record):
+        self.note(record.levelname, record.getMessage())
