@@ -50,10 +50,14 @@ class StreamReader(BaseStreamReader, SupportsTriggerAvailableNow):
             offset = parse_offset(start)
             extents, source = self._poll(), self._opened()
             resumed = self._resume(offset, extents)
+            # A partition whose records have all expired joins too. Once its topic is known, it would otherwise look
+            # like an added partition, which starts at offset 0.
             joined = {
-                name: self._begun_at(name, replace(source.begin(name, extent, None), offset=first))
+                name: self._begun_at(
+                    name, replace(source.begin(name, extent, None), offset=self._joining_offset(name, offset))
+                )
                 for name, extent in extents.items()
-                if name not in resumed and (first := self._joining_offset(name, offset)) < extent.end_offset
+                if name not in resumed and extent.end_offset > 0
             }
             positions = {**resumed, **joined}
             pieces = [

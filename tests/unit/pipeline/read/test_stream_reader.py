@@ -320,6 +320,23 @@ def test_available_now_respects_the_limit_and_excludes_later_records(log):
     assert query.run_available() == 0
 
 
+@pytest.mark.parametrize("expired", [2, 5])
+def test_new_topic_starts_at_its_oldest_records_without_a_loss(log, expired):
+    log.write(log.add_partition(0), 1)
+    query = StreamQuery(("topic", "partition", "offset"), path=log.root)
+    query.run_available()
+    busy, quiet = (log.add_partition(number, "refunds") for number in range(2))
+    log.write(busy, 1)
+    log.write(quiet, 5)
+    log.remove_before(quiet, expired)
+
+    query.run_available()
+    log.write(quiet, 1)
+    query.run_available()
+
+    assert query.rows == [("orders", 0, 0), ("refunds", 0, 0), *(("refunds", 1, each) for each in range(expired, 6))]
+
+
 def test_row_limit_below_the_partition_count_advances_all_partitions(log):
     for number in range(3):
         log.write(log.add_partition(number), 4)
