@@ -25,6 +25,16 @@ def spark(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
         running.stop()
 
 
+@pytest.fixture
+def single_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make `availableNow` run one micro-batch, as it does for a Python source before Spark 4.2."""
+    from pyspark.sql.streaming import DataStreamWriter
+
+    trigger = DataStreamWriter.trigger
+    monkeypatch.setattr(DataStreamWriter, "trigger", lambda writer, **_: trigger(writer, once=True))
+    monkeypatch.setattr("exactlog.pipeline.read.stream_replays.has_admission_control", lambda: False)
+
+
 @pytest.fixture(scope="session")
 def s3() -> Iterator[S3Server]:
     with running_s3_server() as server:

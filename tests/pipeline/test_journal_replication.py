@@ -1,6 +1,7 @@
 """Replication in Spark produces the same store as the in-process replicator, across restarts and failures."""
 
 import re
+import shutil
 import sqlite3
 from contextlib import closing
 
@@ -98,6 +99,17 @@ def test_store_matches_the_in_process_replicator(broker, writers, replicate, che
     check()
     assert 0 < second.rows < first.rows
     assert replicate(**where).rows == 0
+
+
+@pytest.mark.usefixtures("single_batches")
+def test_replication_on_older_spark_continues_after_a_replayed_batch(replicate, check, broker, writers, tmp_path):
+    write_actions(broker, writers, 10)
+    replicate()
+    shutil.rmtree(tmp_path / "checkpoint/commits")  # The driver has died before Spark's commit.
+    write_actions(broker, writers, 10)
+
+    assert replicate().lag == 0
+    check()
 
 
 def test_small_micro_batches_produce_the_same_store(broker, writers, replicate, check):

@@ -1,5 +1,7 @@
 """A topic copy writes each committed record once and in order, across stops and failures."""
 
+import shutil
+
 import pytest
 from confluent_kafka import Producer
 
@@ -62,6 +64,17 @@ def test_copy_in_many_transactions_keeps_partition_order(copy, source, target):
     assert report.rows == 80
     assert report.batches > 3
     assert numbers(target) == [list(range(40))] * 2
+
+
+def test_copy_on_older_spark_continues_after_a_replayed_batch(copy, source, target, tmp_path, single_batches):
+    write(source, 2)
+    copy()
+    shutil.rmtree(tmp_path / "checkpoint/commits")  # The driver has died before Spark's commit.
+    write(source, 3, first=2)
+
+    copy()
+
+    assert numbers(target) == [list(range(5))] * 2
 
 
 def test_copy_stopped_between_batches_exits_cleanly_and_resumes(copy, source, target, capfd):

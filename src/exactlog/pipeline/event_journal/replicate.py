@@ -35,6 +35,7 @@ from exactlog.pipeline.read.read_options import (
     options_of_ordered_batches,
     parse_read_options,
 )
+from exactlog.pipeline.read.stream_replays import has_only_replayed
 from exactlog.pipeline.write.task_writer import check_attempt
 
 if TYPE_CHECKING:
@@ -198,7 +199,9 @@ class _Run:
             if self._names:
                 self._driver.begin(self._names)
                 self._progress(f"replicating {len(self._names)} topics: {', '.join(self._names)}")
-                self._one_query()
+                query = self._one_query()
+                if query is not None and has_only_replayed(query):
+                    continue
             else:
                 self._progress("there is no topic to replicate")
                 if self._stream.is_endless:
@@ -210,8 +213,8 @@ class _Run:
     def lag(self) -> int:
         return self._driver.lag() if self._names else 0
 
-    def _one_query(self) -> None:
-        """Run one query until it ends, a stop is requested, or the list of topics changes."""
+    def _one_query(self) -> "StreamingQuery | None":
+        """Run one query until it ends, a stop is requested, or the list of topics changes. Return the query."""
         driver = self._driver
         driver.is_held = False
         query = None
@@ -231,6 +234,7 @@ class _Run:
         finally:
             if query is not None:
                 _end(query)
+        return query
 
     def _has_other_topics(self) -> bool:
         """Return whether the list of topics has changed. An unreachable broker counts as no change."""

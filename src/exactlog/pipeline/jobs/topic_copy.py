@@ -30,6 +30,7 @@ from exactlog.pipeline.read.read_options import (
     parse_read_options,
 )
 from exactlog.pipeline.read.source_factory import open_source
+from exactlog.pipeline.read.stream_replays import has_only_replayed
 from exactlog.pipeline.schema import CODEC, COLUMNS, ddl_of
 from exactlog.pipeline.tasks import QUERY_PROPERTY
 from exactlog.pipeline.write.checkpoint_files import (
@@ -162,7 +163,7 @@ def copy_topics(
         columns = [*_COPIED, *(["partition"] if keep_partitions else []), *(["topic"] if target_topic is None else [])]
         writer = rows.select(*columns).writeStream.foreachBatch(write).option("checkpointLocation", str(checkpoint))
         trigger = {"processingTime": "0 seconds"} if follow else {"availableNow": True}
-        return _Run(writer.trigger(**trigger).start(), progress).wait(is_stopping)
+        return _Run(writer.trigger(**trigger).start, progress).wait(is_stopping, follow=follow)
     except ExactlogError:
         raise
     except Exception as error:
@@ -222,14 +223,23 @@ def _sampled_codecs(read: Mapping[str, str]) -> dict[str, int]:
 class _Run:
     """A running query and the progress that it has reported."""
 
-    def __init__(self, query: "StreamingQuery", progress: Callable[[str], None]) -> None:
-        self._query = query
+    def __init__(self, start: "Callable[[], StreamingQuery]", progress: Callable[[str], None]) -> None:
+        self._start = start
+        self._query = start()
         self._progress = progress
         self._seen = -1
         self._rows = self._batches = 0
         self._last: Mapping[str, Any] = {}
 
-    def wait(self, is_stopping: Callable[[], bool]) -> CopyReport:
+    def wait(self, is_stopping: Callable[[], bool], *, follow: bool) -> CopyReport:
+        is_stopped = self._wait_for_query(is_stopping)
+        if not (follow or is_stopped) and has_only_replayed(self._query):
+            self._query = self._start()
+            is_stopped = self._wait_for_query(is_stopping)
+        return CopyReport(self._rows, self._batches, self._lag(), self._versions(), is_stopped)
+
+    def _wait_for_query(self, is_stopping: Callable[[], bool]) -> bool:
+        """Wait until the query has ended, and return whether a stop request ended it."""
         is_stopped = False
         try:
             while not self._query.awaitTermination(_POLL_INTERVAL_S):  # type: ignore[arg-type]  # accepts fractional seconds
@@ -245,7 +255,7 @@ class _Run:
         finally:
             self._query.stop()
         self._poll()
-        return CopyReport(self._rows, self._batches, self._lag(), self._versions(), is_stopped)
+        return is_stopped
 
     def _poll(self) -> None:
         """Add the progress of the micro-batches that finished since the last call."""
