@@ -58,29 +58,28 @@ def search(options):
 
 def _report_seed(plan, cluster, points, options):
     """Run a seed, print its line, and return its outcomes."""
-    steps = _Steps()
-    logging.root.handlers = [steps]
+    history = _History()
+    logging.root.handlers = [history]
     try:
-        scenario = _run_seed(plan, cluster, points, steps.note)
+        scenario = _run_seed(plan, cluster, points, history)
         assert not points.errors, points.errors
         assert not (options.no_comparison and scenario.saw_comparison()), "a job has turned the comparison on again"
-        outcomes = scenario.outcomes
     except Exception:  # noqa: BLE001  it fails the seed
-        steps.note("failure", traceback.format_exc(limit=-3))
-        outcomes = {"wrong"}
+        history.note("failure", traceback.format_exc(limit=-3))
+        history.outcomes.add("wrong")
     finally:
         points.watchers.clear()
         points.errors.clear()
         cluster.spark.sparkContext.cancelAllJobs()
         cluster.spark.catalog.clearCache()
-    result = f"{', '.join(sorted(outcomes))} ({steps.elapsed_s():.0f} s)"
+    result = f"{', '.join(sorted(history.outcomes))} ({history.elapsed_s():.0f} s)"
     print(f"seed {plan.seed}: {' '.join(plan.features())}: {result}", flush=True)
-    if options.steps or "wrong" in outcomes:
-        print(*steps.lines, sep="\n", flush=True)
-    return outcomes
+    if options.steps or "wrong" in history.outcomes:
+        print(*history.lines, sep="\n", flush=True)
+    return history.outcomes
 
 
-def _run_seed(plan, cluster, points, note):
+def _run_seed(plan, cluster, points, history):
     # Nothing else may take a broker's port during an outage, and no task of an earlier seed may reach it.
     source_port, target_port = reserve_ports(2)
     with (
@@ -88,17 +87,18 @@ def _run_seed(plan, cluster, points, note):
         Broker(port=source_port, config=_BROKER_CONFIG) as source,
         Broker(port=target_port, config=_BROKER_CONFIG) as target,
     ):
-        scenario = Scenario(plan, cluster, points, brokers=(source, target), folder=Path(folder), note=note)
+        scenario = Scenario(plan, cluster, points, brokers=(source, target), folder=Path(folder), history=history)
         scenario.run()
     return scenario
 
 
-class _Steps(logging.Handler):
-    """The history of a seed. It includes the warnings, because a job only logs the failures that it outlasts."""
+class _History(logging.Handler):
+    """A seed's steps and outcomes. Warnings are steps, because a job only logs the failures that it outlasts."""
 
     def __init__(self):
         super().__init__(logging.WARNING)
         self.lines = []
+        self.outcomes = set()
         self._began = time.monotonic()
 
     def elapsed_s(self):

@@ -21,20 +21,16 @@ _STARTS_MAX = 3
 
 
 class Scenario:
-    """`run` raises an `AssertionError` if the job is wrong.
+    """`run` raises an `AssertionError` if the job is wrong. `history` gets the steps and the outcomes."""
 
-    Attributes:
-        outcomes: what happened, for the counts of the search.
-    """
-
-    def __init__(self, plan, cluster, points, *, brokers, folder, note):
-        self.outcomes = set()
+    def __init__(self, plan, cluster, points, *, brokers, folder, history):
+        self._outcomes = history.outcomes
         self._plan = plan
         self._cluster = cluster
         self._points = points
-        self._note = note
+        self._note = history.note
         self._job = JOB_CLASSES[plan.job](plan, cluster, brokers, folder)
-        self._fault = Fault(plan, cluster, brokers, note)
+        self._fault = Fault(plan, cluster, brokers, history.note)
         self._arrivals = []
 
     def run(self):
@@ -46,10 +42,10 @@ class Scenario:
             self._grow()
         failures = self._run_with_fault()
         for _, error in failures:
-            self.outcomes.add(f"failed with {error.code}")
+            self._outcomes.add(f"failed with {error.code}")
             is_true = causes.is_true_cause(error, self._plan, has_struck=self._fault.has_struck)
             assert is_true, f"the fault does not explain the error {error.code}: {error}"
-        if "failed with surplus-committed" in self.outcomes:  # Guarantees allows these reported duplicates.
+        if "failed with surplus-committed" in self._outcomes:  # Guarantees allows these reported duplicates.
             self._job.settle()
             assert set(self._job.stored_ids()) == self._job.expected_ids(), "rows are lost"
             return
@@ -79,11 +75,11 @@ class Scenario:
         finally:
             self._fault.end()
             self._job.timeout_ms = None
-        self.outcomes.add("struck" if self._fault.has_struck else "not struck")
+        self._outcomes.add("struck" if self._fault.has_struck else "not struck")
         if any(arrival.attempt for arrival in self._arrivals):
-            self.outcomes.add("retried a task")
+            self._outcomes.add("retried a task")
         if self._cluster.has_rerun({arrival.stage for arrival in self._arrivals}):
-            self.outcomes.add("reran a stage")
+            self._outcomes.add("reran a stage")
         return [(half, error) for half, error in errors if error is not None]
 
     def _start_two(self):
