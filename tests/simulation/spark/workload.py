@@ -17,7 +17,7 @@ _OUTAGE_TIMEOUT_MS = 1500
 _PLAIN_OVERLAP_S = 5
 """A second plain write runs no task while it waits for its turn."""
 _SMALL_BATCH_ROWS = 15
-_STARTS_MAX = 3
+_STARTS_MAX = 10
 
 
 class Scenario:
