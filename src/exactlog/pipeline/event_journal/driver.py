@@ -3,6 +3,14 @@
 Before a query starts, the driver brings the store up to the checkpoint. The two can differ after a crash, after records
 were quarantined, or with a new store. Each micro-batch then becomes an assignment for the tasks, and their outcomes are
 the starting point of the next one.
+
+Spark's checkpoint and the store cannot commit together. If the store is ahead, Spark replays a batch, and the tasks
+skip the offsets up to the pointer. If the store is behind, Spark never delivers the missing offsets again, and the next
+batch would move the pointer over them. So `begin` reads that gap from the log itself.
+
+`write` reads the store's positions before it polls the log, because newer positions could look like a log that has lost
+records. It records the log's identity, epochs and ends before any task writes. Otherwise a crash could leave rows in
+the store with nothing to show that a restored log lacks them.
 """
 
 import logging
