@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from _pytest.logging import caplog_records_key
 
 
 def running_clients() -> set[str]:
@@ -31,7 +32,10 @@ class LeftoverClients:
     @pytest.hookimpl(wrapper=True, trylast=True)  # innermost, so that the output is still captured
     def pytest_runtest_teardown(self, item):
         yield
-        item.funcargs.clear()  # pytest would keep the fixtures' values until after its report
+        # pytest would keep these a little longer. A logged exception refers to the test's frame, and so to its clients.
+        item.funcargs.clear()
+        for records in item.stash.get(caplog_records_key, {}).values():
+            records.clear()
         if running_clients() - self._known:
             gc.collect()
             self._known = running_clients()

@@ -103,7 +103,7 @@ def test_stored_output_of_two_partitions_survives_a_failure_between_its_transact
 
 @pytest.mark.parametrize("last", ["marker", "letter"])
 def test_database_moves_with_the_group_past_a_last_offset_without_rows(broker, books, last):
-    with transaction_sync(Producer({**broker.client_config(), "transactional.id": "shop"})) as txn:
+    with transaction_sync(Producer({**broker.client_config(), "transactional.id": "shop", "log_level": 0})) as txn:
         txn.send("orders", b"5")
     if last == "letter":
         broker.produce("orders", "not a number")
