@@ -252,7 +252,8 @@ def _infer(spark: "SparkSession", options: ReadOptions, extents: Mapping[TopicPa
         ]
         pieces = [replace(piece, is_unwrapped=options.unwraps_journals) for piece in pieces]
         guarded = GuardedSource(source, fail_on_data_loss=options.fail_on_data_loss)
-        tasks = plan_tasks(guarded, pieces, bytes_max=options.bytes_per_partition_max)
+        bytes_max = None if options.unwraps_journals else options.bytes_per_partition_max  # A task must see purges.
+        tasks = plan_tasks(guarded, pieces, bytes_max=bytes_max)
     fields = scan_fields(spark, options, tasks)
     for line in advise(fields, options, pieces):
         _log.warning("%s", line)

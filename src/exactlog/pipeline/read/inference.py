@@ -3,6 +3,7 @@
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import partial
+from itertools import groupby
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import pyarrow as pa
@@ -120,9 +121,10 @@ def tolerant_rows(source: Source, pieces: Sequence[Slice], schema: pa.Schema = _
     """Read the slices. Deleted records are skipped, because the read that follows deals with them."""
     tolerant = GuardedSource(source, fail_on_data_loss=False, report=lambda _: None)
     yield from read_rows(tolerant, [piece for piece in pieces if not piece.is_unwrapped], schema)
-    for piece in pieces:
-        if piece.is_unwrapped:
-            from exactlog.pipeline.read.journal_events import appended_events  # noqa: PLC0415  only these need it
-            from exactlog.pipeline.read.journal_rows import event_batches  # noqa: PLC0415
+    unwrapped = (piece for piece in pieces if piece.is_unwrapped)
+    for _, group in groupby(unwrapped, key=lambda piece: (piece.topic, piece.partition)):
+        from exactlog.pipeline.read.journal_events import sampled_events  # noqa: PLC0415  only these need it
+        from exactlog.pipeline.read.journal_rows import event_batches  # noqa: PLC0415
 
-            yield from event_batches(piece, appended_events(tolerant, piece), schema)
+        parts = list(group)
+        yield from event_batches(parts[0], sampled_events(tolerant, parts), schema)

@@ -179,6 +179,25 @@ def test_partition_is_one_task_so_that_a_later_purge_is_seen(broker):
     assert [batch["offset"].to_pylist() for batch in scan.read(scan.plan())] == [[2]]
 
 
+@pytest.mark.parametrize("sampled_offsets", [1, 10_000])
+def test_purged_event_does_not_decide_a_type(broker, journals, monkeypatch, sampled_offsets):
+    monkeypatch.setattr("exactlog.pipeline.read.inference.SAMPLED_OFFSETS", sampled_offsets)
+    journals[TOPIC, "test"].append([{"cents": "free", "revision": 3}])
+    journals[TOPIC, "test"].purge()
+    journals[TOPIC, "ann"].append([{"cents": 900}])
+
+    for where in ({"path": broker.data_dir}, {"bootstrap": broker.bootstrap_servers}):
+        assert read("cents", "revision", **where) == [(900, 1)]
+
+
+def test_lost_append_does_not_decide_a_type(broker, journals):
+    journals[TOPIC, "ann"].append([{"cents": 900}])
+    (won,) = broker.records(TOPIC)
+    broker.produce(TOPIC, won.value.replace(b"900", b'"free"'), key=won.key, headers=won.headers)
+
+    assert read("cents", path=broker.data_dir) == [(900,)]
+
+
 @dataclass
 class Paid:
     __revision__ = 2
