@@ -84,7 +84,7 @@ EVENT_COLUMNS: Final = (
     Column("seq_nr", "bigint", is_nullable=True),
     Column("tags", "array<string>", is_nullable=True),
     Column("event_id", "string", is_nullable=True),
-    Column("revision", "bigint", is_nullable=True),
+    Column("class_revision", "bigint", is_nullable=True),
     Column("metadata", "string", is_nullable=True),
 )
 """The columns that `unwrap=journal` adds. They are NULL in the rows of a plain topic."""

@@ -61,7 +61,7 @@ def _batch(piece: Slice, events: Sequence[JournalEvent], schema: pa.Schema) -> p
         "journal_id": journal_ids,
         "key": journal_ids,
         "value": values,
-        "revision": revisions,
+        "class_revision": revisions,
         "topic": [piece.topic] * len(rows),
         "partition": [piece.partition] * len(rows),
     }

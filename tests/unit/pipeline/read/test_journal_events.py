@@ -182,12 +182,12 @@ def test_partition_is_one_task_so_that_a_later_purge_is_seen(broker):
 @pytest.mark.parametrize("sampled_offsets", [1, 10_000])
 def test_purged_event_does_not_decide_a_type(broker, journals, monkeypatch, sampled_offsets):
     monkeypatch.setattr("exactlog.pipeline.read.inference.SAMPLED_OFFSETS", sampled_offsets)
-    journals[TOPIC, "test"].append([{"cents": "free", "revision": 3}])
+    journals[TOPIC, "test"].append([{"cents": "free", "seq_nr": 3}])
     journals[TOPIC, "test"].purge()
     journals[TOPIC, "ann"].append([{"cents": 900}])
 
     for where in ({"path": broker.data_dir}, {"bootstrap": broker.bootstrap_servers}):
-        assert read("cents", "revision", **where) == [(900, 1)]
+        assert read("cents", "seq_nr", **where) == [(900, 1)]
 
 
 def test_lost_append_does_not_decide_a_type(broker, journals):
@@ -215,7 +215,7 @@ def test_own_members_of_an_event_do_not_become_columns(broker, journals):
 
     rows = read_arrow(path=broker.data_dir, unwrap="journal").read_all().to_pylist()
 
-    assert [(row["value"], row["revision"]) for row in rows[:2]] == [
+    assert [(row["value"], row["class_revision"]) for row in rows[:2]] == [
         ({"type": "card", "_type": "Paid", "note": None}, 2),
         ({"type": "Noted", "_type": None, "note": "none"}, 1),
     ]
