@@ -21,6 +21,7 @@ from msgspec import Struct
 from exactlog.client.blocking_loop import BlockingLoop
 from exactlog.client.ports import ClientSettings
 from exactlog.core.group.limits import READER_PREFIX
+from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_continuity
 from exactlog.core.model.errors import InvariantError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.pipeline.connection import Connection, connection_to
@@ -37,9 +38,9 @@ _RETRY_S: Final = 10.0
 
 
 class SourceOffsets(Struct, frozen=True):
-    """The next offsets that a reader needs from one log, with the ids that it knows of that log."""
+    """A reader's positions in one log, with the ids that it knows of that log."""
 
-    offsets: Mapping[TopicPartition, int] = {}
+    positions: Mapping[TopicPartition, ReadPosition] = {}
     topic_ids: Mapping[str, str] = {}
     cluster_id: str | None = None
 
@@ -129,31 +130,43 @@ class LagReporter:
     async def _commit(self, sources: Sequence[SourceOffsets]) -> None:
         cluster = await self._client.describe_cluster()
         topics = await self._client.list_topics(include_internal=True)
-        topic_ids = {each.name: None if each.topic_id is None else str(each.topic_id) for each in topics}
-        if offsets := _offsets_in(sources, cluster.cluster_id, topic_ids):
+        topic_ids = {
+            TopicPartition(topic.name, number): None if topic.topic_id is None else str(topic.topic_id)
+            for topic in topics
+            for number in range(topic.partition_count)
+        }
+        if positions := _positions_in(sources, cluster.cluster_id, topic_ids):
+            histories = await self._client.describe_histories(positions.keys())
+            offsets = {name: _first_unread(position, histories[name]) for name, position in positions.items()}
             await self._client.commit_offsets(self._group.group_id, offsets)
-        elif any(source.offsets for source in sources):
+        elif any(source.positions for source in sources):
             raise NotFoundError(
                 f"the broker at {self._group.connection.bootstrap} has none of the topics that were read",
                 hint="Name the broker of those topics, as a user who may read them. A recreated topic is another one.",
             )
 
 
-def _offsets_in(
-    sources: Sequence[SourceOffsets], cluster_id: str | None, topic_ids: Mapping[str, str | None]
-) -> dict[TopicPartition, Offset]:
-    """Select the offsets that belong to a broker's topics. If two sources read a partition, take the slower one's.
+def _positions_in(
+    sources: Sequence[SourceOffsets], cluster_id: str | None, topic_ids: Mapping[TopicPartition, str | None]
+) -> dict[TopicPartition, ReadPosition]:
+    """Select the positions that belong to a broker's topics. If two sources read a partition, take the slower one's.
 
     A name is not enough. In a recreated topic or another cluster, the same offset would hide unread records.
     """
-    selected: dict[TopicPartition, Offset] = {}
+    selected: dict[TopicPartition, ReadPosition] = {}
     for source in sources:
         if _differ(source.cluster_id, cluster_id):
             continue
-        for name, offset in source.offsets.items():
-            if name.topic in topic_ids and not _differ(source.topic_ids.get(name.topic), topic_ids[name.topic]):
-                selected[name] = Offset(min(offset, selected.get(name, offset)))
+        for name, position in source.positions.items():
+            if name in topic_ids and not _differ(source.topic_ids.get(name.topic), topic_ids[name]):
+                selected[name] = min(position, selected.get(name, position), key=lambda each: each.offset)
     return selected
+
+
+def _first_unread(position: ReadPosition, history: PartitionHistory) -> Offset:
+    """Return the reader's offset, unless a restore has taken back records. New ones then reuse their offsets."""
+    change = check_continuity(position, history)
+    return Offset(position.offset if change is None else change.resume.offset)
 
 
 def _differ(one_id: str | None, other_id: str | None) -> bool:

@@ -68,5 +68,5 @@ def _decoded(end: object) -> SourceOffsets | None:
         offset = parse_offset(end)
     except StreamOffsetError:
         return None
-    offsets = {name: position.offset for name, position in offset.positions.items()}
-    return SourceOffsets(offsets, offset.topic_ids, offset.cluster_id)
+    positions = {name: each.in_topic(offset.topic_ids.get(name.topic)) for name, each in offset.positions.items()}
+    return SourceOffsets(positions, offset.topic_ids, offset.cluster_id)

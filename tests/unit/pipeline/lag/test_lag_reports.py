@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from exactlog.backup import create_backup, restore_backup
 from exactlog.errors import InvalidOptionError
 from exactlog.pipeline import Connection, export_delta, export_iceberg, export_parquet, export_topics, report_lag
 from exactlog.pipeline.export.parquet.target import ParquetTarget
@@ -206,6 +207,24 @@ def test_recreated_topic_gets_no_offsets_until_the_stream_reads_it(broker, caplo
     failure, recovery = warnings(caplog)
     assert "recreated" in failure
     assert "again" in recovery
+
+
+@pytest.mark.parametrize("new_orders", [1, 3])
+def test_records_that_reuse_read_offsets_after_a_restore_count_as_unread(broker, tmp_path, new_orders):
+    broker.stop()
+    create_backup(tmp_path / "backup", broker.data_dir)
+    with Broker(broker.data_dir) as later:
+        order(later)
+        order(later)
+        query = Query(end_of(later))
+    restore_backup(tmp_path / "backup", tmp_path / "restored")
+
+    with Broker(tmp_path / "restored") as restored:
+        for _ in range(new_orders):
+            order(restored)
+        report(restored, query)
+
+        assert reported(restored) == [2, 0]
 
 
 def test_idle_stream_repeats_its_offsets(broker, monkeypatch):

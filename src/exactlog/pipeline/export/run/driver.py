@@ -267,7 +267,7 @@ class Export:
                 extents[name] = replace(extent, start_offset=min(oldest, extent.end_offset))
         parts = self._positions.plan(extents, histories, self._source.topic_ids)
         self._tally.planned(extents, parts)
-        self._tally.exported = SourceOffsets(self._positions.offsets(), dict(self._source.topic_ids))
+        self._tally.exported = SourceOffsets(self._positions.current(), dict(self._source.topic_ids))
         if self._mirrors is not None:
             self._mirrors.resume(self._partition_counts, self._positions.stored.mirrors, self._positions.gaps)
         return parts
@@ -296,7 +296,7 @@ class Export:
         if self._mirrors is not None:  # A merge that finds missing rows commits a newer mirror state.
             state |= ExportState(mirrors=self._mirrors.state_ids)
         self._positions.committed(state)
-        self._tally.exported = replace(self._tally.exported, offsets=self._positions.offsets())
+        self._tally.exported = replace(self._tally.exported, positions=self._positions.current())
         self._tally.commits += 1
         self._tally.version = self._target.version()
 

@@ -148,10 +148,13 @@ class ExportPositions:
         self.stored |= state
         self.pending = ExportState()
 
-    def offsets(self) -> dict[TopicPartition, int]:
-        """Return the next offset that the table needs from each partition of the last plan, even an empty one."""
+    def current(self) -> dict[TopicPartition, ReadPosition]:
+        """Return the table's position in each partition of the last plan, even an empty one."""
         stored = self.stored.positions
-        return {name: stored.get(planned.key, planned.start).offset for name, planned in self._planned.items()}
+        return {
+            name: stored[planned.key].position if planned.key in stored else planned.start
+            for name, planned in self._planned.items()
+        }
 
     def check_read(
         self, reached: Mapping[TopicPartition, ExportedUpTo], histories: Mapping[TopicPartition, PartitionHistory]
