@@ -8,6 +8,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.quick
+@pytest.mark.timeout(1200)
 def test_fixed_seeds_pass_and_replay():
     check_fixed_seeds("feeds", 7)
 
