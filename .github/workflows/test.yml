@@ -77,6 +77,30 @@ jobs:
           path: .cache/processor-search/
           include-hidden-files: true
 
+  simulate-spark:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 40
+    strategy:
+      fail-fast: false
+      matrix:
+        spark: ["4.0", "4.1", "4.2"]
+    steps:
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
+        with:
+          python-version: "3.11"
+      - uses: actions/setup-java@v6
+        with:
+          distribution: temurin
+          java-version: "17"
+      - run: make .venv/.dev PYTHON=python3.11
+      - if: matrix.spark != '4.2'
+        run: .venv/bin/python -m pip install --no-deps --use-pep517 --target .cache/other-spark 'pyspark==${{ matrix.spark }}.*'
+      - run: .venv/bin/python -m tests.simulation spark --minutes 20 --keep-going
+        env:
+          PYTHONPATH: ${{ github.workspace }}/.cache/other-spark
+
   test-full:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest
