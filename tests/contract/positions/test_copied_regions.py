@@ -34,9 +34,10 @@ def sequences(region):
         (slice(2, None), {}, [3, 4, 5]),
         (slice(3, None), {7: (3, 3)}, [4, 5]),
         (slice(4), {7: (5, 5)}, [3, 4]),
+        (slice(3, 4), {7: (3, 5)}, [4]),
         (slice(0), {7: (3, 5)}, []),
     ],
-    ids=["whole", "cleaned", "trimmed", "older", "empty"],
+    ids=["whole", "cleaned", "trimmed", "older", "trimmed and older", "empty"],
 )
 def test_region_loses_only_the_unmarked_entries_that_the_copy_lacks(broker, copied, lost, kept):
     with Wal.open_sync(broker.bootstrap_servers) as wal:

@@ -121,7 +121,8 @@ class Recovery:
 
     def accept_losses(self) -> None:
         """Update the metadata to continue without the lost entries."""
-        self.meta.replay_loss(self.lost)
+        # A copy can lack both ends. Its lost range then spans the entries between them, which the mark must not pass.
+        self.meta.replay_loss(self.lost | self._gaps)
         if self._plan.is_replaced and self._plan.missing_from is not None:
             self.meta.high_watermark = self._plan.missing_from
         self.meta.high_watermark = max(self.meta.high_watermark, self._log_start)
