@@ -63,6 +63,19 @@ def test_processor_handles_each_record_once(broker, tmp_path):
     assert handled == [b"a", b"b", b"c"]
 
 
+def test_corrupt_schemas_do_not_prevent_the_restore(broker, tmp_path, capsys):
+    broker.create_topic("_schemas", config={"cleanup.policy": "delete"})
+    broker.produce("_schemas", "precious")
+    back_up_now(broker.bootstrap_servers)
+    for path in (tmp_path / "backup" / "data").iterdir():
+        path.write_bytes(path.read_bytes().replace(b"precious", b"tampered"))
+
+    assert delete_and_restore(broker, tmp_path) == 0
+
+    assert [record.value for record in broker.records("orders")] == [b"a", b"b"]
+    assert "cannot read the backup's schemas" in capsys.readouterr().err
+
+
 def test_database_has_each_row_once_after_the_hint_is_followed(broker, tmp_path):
     def insert(order, transaction):
         transaction.db.execute("INSERT INTO bills VALUES (?)", [order.value()])

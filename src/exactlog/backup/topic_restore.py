@@ -1,7 +1,7 @@
 """Restores one topic into a running broker, by restoring its partitions locally and producing their records."""
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
 from pathlib import Path
@@ -18,9 +18,9 @@ from exactlog.backup.restore import restore_cut
 from exactlog.backup.work_directory import work_directory
 from exactlog.client import NewRecord
 from exactlog.client.ports import Client
-from exactlog.core.backup.backup_format import Manifest, StoredTopic
+from exactlog.core.backup.backup_format import Manifest, PartitionEntry, StoredTopic
 from exactlog.core.config.definition import nearest_name_hint
-from exactlog.core.model.errors import DamageError, NotFoundError, UnsupportedError
+from exactlog.core.model.errors import DamageError, ExactlogError, NotFoundError, UnsupportedError
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS, SCHEMAS_TOPIC
 from exactlog.core.schemas.schemas_format import Schema
 from exactlog.core.topic_kinds import SAMPLED_RECORDS, TopicKind, kind_among
@@ -45,12 +45,11 @@ _WHILE_WRITING: Final = {
 
 
 class DownloadedTopic(Struct, frozen=True):
-    """A topic of a cut, with a table for each partition, the offsets that its groups get, and its schemas by id."""
+    """A topic of a cut, with a table for each partition, and the offsets that its groups get."""
 
     stored: StoredTopic
     tables: dict[int, TableReader]
     groups: GroupOffsets
-    schemas: dict[int, Schema] = {}
 
 
 def find_cut_with(reader: BackupReader, topic: str, numbers: Sequence[int], progress: Progress) -> Manifest:
@@ -105,13 +104,9 @@ def downloaded_topic(
     """Restore a topic into a temporary directory. Raises as `restore_backup`, or `UnsupportedError` for a journal."""
     own = [entry for entry in manifest.partitions if entry.topic == topic]
     of_offsets = [entry for entry in manifest.partitions if with_groups and entry.topic == CONSUMER_OFFSETS]
-    of_schemas = [entry for entry in manifest.partitions if entry.topic == SCHEMAS_TOPIC and entry not in own]
-    entries = (*own, *of_offsets, *of_schemas)
     with reader.reading(manifest):
         stored = next(each for each in reader.catalog(manifest).topics if each.name == topic)
-        size_bytes = sum(extent.file_bytes for entry in entries for extent in reader.partition(entry).extents())
-    with work_directory(work_dir, prefix="exactlog-restore-") as directory:
-        restore_cut(reader, replace(manifest, partitions=entries, size_bytes=size_bytes), Path(directory), progress)
+    with _restored(reader, manifest, (*own, *of_offsets), work_dir, progress) as directory:
         tables = {entry.partition: open_table(Path(directory, entry.directory)) for entry in own}
         if any(map(_is_event_journal, tables.values())):
             raise UnsupportedError(
@@ -119,9 +114,39 @@ def downloaded_topic(
                 hint=f"Restore cut {manifest.number} with --data-dir, serve it, and run `exactlog journal copy`.",
             )
         offset_logs = [open_table(Path(directory, entry.directory)) for entry in of_offsets]
-        schema_logs = [open_table(Path(directory, entry.directory)) for entry in of_schemas]
-        schemas = schemas_of_topic(StoredLookup(lambda: _keys_and_values(schema_logs)), topic)
-        yield DownloadedTopic(stored, tables, offsets_after_restore(stored, tables, offset_logs), schemas)
+        yield DownloadedTopic(stored, tables, offsets_after_restore(stored, tables, offset_logs))
+
+
+def download_schemas(
+    reader: BackupReader, manifest: Manifest, topic: str, *, work_dir: Path | None, warn: Callable[[str], None]
+) -> dict[int, Schema]:
+    """Return a topic's schemas by id. They are only compared, so their corruption does not stop the topic's restore."""
+    entries = tuple(entry for entry in manifest.partitions if entry.topic == SCHEMAS_TOPIC)
+    if not entries:
+        return {}
+    try:
+        with _restored(reader, manifest, entries, work_dir, lambda *_: None) as directory:
+            logs = [open_table(directory / entry.directory) for entry in entries]
+            return schemas_of_topic(StoredLookup(lambda: _keys_and_values(logs)), topic)
+    except ExactlogError as error:
+        warn(f"cannot read the backup's schemas, to compare them with the target's: {error}")
+        return {}
+
+
+@contextmanager
+def _restored(
+    reader: BackupReader,
+    manifest: Manifest,
+    entries: tuple[PartitionEntry, ...],
+    work_dir: Path | None,
+    progress: Progress,
+) -> Iterator[Path]:
+    """Yield a temporary data directory with these partitions of a cut."""
+    with reader.reading(manifest):
+        size_bytes = sum(extent.file_bytes for entry in entries for extent in reader.partition(entry).extents())
+    with work_directory(work_dir, prefix="exactlog-restore-") as directory:
+        restore_cut(reader, replace(manifest, partitions=entries, size_bytes=size_bytes), Path(directory), progress)
+        yield Path(directory)
 
 
 async def create_for_restore(client: Client, topic: DownloadedTopic, name: str) -> None:

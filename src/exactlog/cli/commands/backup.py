@@ -18,6 +18,7 @@ from exactlog.backup.location import open_store
 from exactlog.backup.reader import BackupReader
 from exactlog.backup.topic_restore import (
     create_for_restore,
+    download_schemas,
     downloaded_topic,
     find_cut_with,
     find_cut_with_predecessor,
@@ -211,7 +212,8 @@ def _restore_topic(
                 )
             )
         run_with_client(settings, lambda client: require_stopped(client, found.groups))
-        run_with_client(settings, lambda client: warn_of_other_schemas(client, {topic: found.schemas}, settings.say))
+        schemas = download_schemas(reader, manifest, topic, work_dir=work_dir, warn=settings.say)
+        run_with_client(settings, lambda client: warn_of_other_schemas(client, {topic: schemas}, settings.say))
         run_with_client(settings, lambda client: create_for_restore(client, found, name))
         try:
             with _progress(settings, "partitions") as progress:

@@ -8,7 +8,7 @@ command that moves the records sees both registries.
 from collections.abc import Callable, Mapping
 
 from exactlog.client.ports import EARLIEST, LATEST, Client
-from exactlog.core.model.errors import KafkaError, NotFoundError
+from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.topic_name import SCHEMAS_TOPIC
 from exactlog.core.schemas.schemas_format import Schema
@@ -31,7 +31,7 @@ async def warn_of_other_schemas(
         records = await _registry_records(target)
     except NotFoundError:
         records = []
-    except KafkaError as error:
+    except ExactlogError as error:
         warn(f"cannot check that the target's registry has the records' schemas under the same ids: {error}")
         return
     lookup = StoredLookup(lambda: records)
