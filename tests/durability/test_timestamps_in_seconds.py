@@ -4,6 +4,7 @@ import pytest
 
 from exactlog.client import NewRecord
 from exactlog.testing import Broker
+from tests.support.waiting import wait_until
 from tests.support.wrong_clock import DAY_MS, HOUR_MS, MINUTE_MS, YEAR_MS, Machine, World, with_client
 
 SECONDS = 1_800_000_000
@@ -38,7 +39,7 @@ def test_record_is_kept_for_the_retention_time_across_a_restart(machine, tmp_pat
         machine.run_for(3 * DAY_MS)
         assert stored(broker) == [b"tea"]
         machine.run_for(2 * DAY_MS)
-        assert stored(broker) == []
+        wait_until(lambda: stored(broker) == [])  # during a compaction, retention waits for the end of its pass
 
 
 def test_old_records_expire_while_the_producer_keeps_writing():
