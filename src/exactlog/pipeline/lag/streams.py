@@ -65,8 +65,8 @@ def _finished_offsets(query: "StreamingQuery") -> list[SourceOffsets]:
 def _decoded(end: object) -> SourceOffsets | None:
     """Return None if the source has another format, or no offset yet."""
     try:
-        offset = parse_offset(end)
-    except StreamOffsetError:
+        offset = parse_offset(json.loads(end) if isinstance(end, str) else end)  # Spark Connect sends it as text.
+    except (json.JSONDecodeError, StreamOffsetError):
         return None
     positions = {name: each.in_topic(offset.topic_ids.get(name.topic)) for name, each in offset.positions.items()}
     return SourceOffsets(positions, offset.topic_ids, offset.cluster_id)

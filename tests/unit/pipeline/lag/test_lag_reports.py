@@ -185,6 +185,12 @@ def test_stream_reports_its_slowest_source_in_this_cluster(broker, caplog):
     assert warnings(caplog) == []
 
 
+def test_stream_reports_an_offset_that_spark_connect_sends_as_text(broker):
+    report(broker, Query(json.dumps(end_of(broker)), "another source's offset"))
+
+    assert reported(broker) == [2, 0]
+
+
 def test_stream_without_an_exactlog_source_warns(broker, caplog):
     report(broker, Query({"orders": {"0": 2}}))
 
