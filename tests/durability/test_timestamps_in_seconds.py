@@ -2,7 +2,7 @@
 
 import pytest
 
-from exactlog.client import NewRecord
+from exactlog.client import NewRecord, TopicPartition
 from exactlog.testing import Broker
 from tests.support.waiting import wait_until
 from tests.support.wrong_clock import DAY_MS, HOUR_MS, MINUTE_MS, YEAR_MS, Machine, World, with_client
@@ -24,6 +24,11 @@ def stored(broker, topic="orders"):
     return [record.value for record in broker.records(topic)]
 
 
+def log_start(broker):
+    orders = TopicPartition("orders", 0)
+    return with_client(broker, lambda client: client.describe_histories([orders]))[orders].start_offset
+
+
 def warned_topics(caplog):
     return sorted(record.args[0] for record in caplog.records if "look like seconds" in record.getMessage())
 
@@ -39,7 +44,8 @@ def test_record_is_kept_for_the_retention_time_across_a_restart(machine, tmp_pat
         machine.run_for(3 * DAY_MS)
         assert stored(broker) == [b"tea"]
         machine.run_for(2 * DAY_MS)
-        wait_until(lambda: stored(broker) == [])  # during a compaction, retention waits for the end of its pass
+        wait_until(lambda: log_start(broker) == 1)  # during a compaction, retention waits for the end of its pass
+        assert stored(broker) == []
 
 
 def test_old_records_expire_while_the_producer_keeps_writing():
