@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from exactlog.lazy_exports import lazy_exports
 
 if TYPE_CHECKING:
-    from exactlog.core.model.errors import DataLossError
+    from exactlog.core.model.errors import DataLossError, UnavailableError
     from exactlog.core.wal.bounds import Excluded, Included, Max, Min
     from exactlog.core.wal.errors import (
         ApplyFailedError,
@@ -78,6 +78,7 @@ __all__ = [
     "TableDroppedError",
     "TableNotFoundError",
     "TableStats",
+    "UnavailableError",
     "UnreadableRecordError",
     "Wal",
     "WalBackend",
@@ -87,7 +88,7 @@ __all__ = [
 ]
 
 _NAMES_BY_MODULE = {
-    "exactlog.core.model.errors": ["DataLossError"],
+    "exactlog.core.model.errors": ["DataLossError", "UnavailableError"],
     "exactlog.core.wal.bounds": ["Excluded", "Included", "Max", "Min"],
     "exactlog.core.wal.errors": [
         "ApplyFailedError",
