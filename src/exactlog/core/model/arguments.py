@@ -69,7 +69,7 @@ class ArgumentChecks(NamedTuple):
             return
         if _is_frame(values):
             raise self._not_a_list(name, values, _FRAME_HINT)
-        is_iterable = isinstance(values, Iterable) or hasattr(values, "__getitem__")
+        is_iterable = isinstance(values, Iterable) or hasattr(type(values), "__getitem__")
         if isinstance(values, str | bytes | bytearray | memoryview) or not is_iterable:
             raise self._not_a_list(name, values, _SINGLE_HINT)
 
@@ -93,7 +93,7 @@ class ArgumentChecks(NamedTuple):
         if is_unordered(values):
             raise self.wrong_type(f"{name} must be a list, not a set, which has no order")
         self.items(name, values)
-        if not hasattr(values, "__iter__"):  # such as one event whose fields are read with brackets
+        if not hasattr(type(values), "__iter__"):  # such as one event whose fields are read with brackets
             raise self._not_a_list(name, values, _SINGLE_HINT)
 
     def pairs(self, name: str, values: object) -> list[tuple[str, object]]:
