@@ -21,7 +21,8 @@ class SimulatedBroker:
         self._filesystem = MemoryFilesystem()
         port = "0" if world.is_real_time else "9092"  # on virtual time, no socket is opened
         self._config = load_config(overrides=[("in.memory", "true"), ("host", "127.0.0.1"), ("port", port)])
-        self._runtime = SYSTEM if world.is_real_time else Runtime(thread_pool=InlineExecutor, random=Random(world.seed))
+        simulated = Runtime(thread_pool=InlineExecutor, random=Random(world.seed), thread_time=lambda: 0.0)
+        self._runtime = SYSTEM if world.is_real_time else simulated
         self.node = None
 
     @property

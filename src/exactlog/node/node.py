@@ -483,6 +483,7 @@ class _Parts:
             publishes_in_round=self._flush_mode is FlushMode.COMMIT and not self.durability.is_journaled,
             may_sync_on_loop=isinstance(self.engine, CommitJournalEngine) and isinstance(node.filesystem, OsFilesystem),
             versions_per_second=node.config.delta_versions_per_second,
+            yields_to_requests=not is_test_clock(node.clock),
             loop=self._loop,
             runtime=node.runtime,
             clock=node.clock,

@@ -30,6 +30,7 @@ class Runtime(Struct, frozen=True, kw_only=True):
 
     monotonic: Callable[[], float] = partial(time.clock_gettime, MONOTONIC_CLOCK)
     wall_time: Callable[[], float] = time.time
+    thread_time: Callable[[], float] = time.thread_time
     sleep: Callable[[float], None] = _when_called(time, "sleep")
     random: Random = SystemRandom()
     thread: Callable[..., threading.Thread] = _when_called(threading, "Thread")

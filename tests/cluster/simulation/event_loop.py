@@ -137,6 +137,7 @@ def simulated_runtime(scheduler):
     return Runtime(
         monotonic=lambda: scheduler.now,
         wall_time=lambda: WALL_CLOCK_START_S + scheduler.now,
+        thread_time=lambda: 0.0,
         sleep=scheduler.sleep,
         random=scheduler.chance,
         thread=partial(Thread, scheduler),

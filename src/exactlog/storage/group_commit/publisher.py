@@ -17,6 +17,7 @@ from exactlog.storage.commit_clock import CommitClock
 from exactlog.storage.engines.port import PartitionWrite, PublishFailed, WriteFailed, WriteOutcome
 from exactlog.storage.group_commit.metrics import RoundMetrics
 from exactlog.storage.group_commit.publication_queue import PublicationQueue
+from exactlog.storage.group_commit.saturation import SaturationMeter
 from exactlog.storage.group_commit.states import PUBLISHER_TRANSITIONS, PublisherState, illegal_transition
 from exactlog.storage.group_commit.writer import RoundWriter, fail_partition
 from exactlog.storage.partition.partition_log import DELETED, PartitionLog
@@ -36,6 +37,7 @@ class Publisher:
     """Runs at most one publication at a time on the I/O thread. Used only on the event loop.
 
     Args:
+        yields_to_requests: whether to publish fewer versions while the broker is saturated.
         on_partition_failed: called when a partition of a finished publication is offline.
         on_finished: called after each publication, because a round may be waiting for it.
     """
@@ -49,6 +51,7 @@ class Publisher:
         commit_clock: CommitClock,
         metrics: RoundMetrics,
         versions_per_second: int,
+        yields_to_requests: bool,
         on_partition_failed: Callable[[], None],
         on_finished: Callable[[], None],
     ) -> None:
@@ -66,6 +69,8 @@ class Publisher:
         for its own outcome would be left out of that round, and a transaction could commit without its marker there.
         """
         self._queued: PublicationQueue[PartitionLog] = PublicationQueue(versions_per_second)
+        self._meter = SaturationMeter(writer.processor_s, now_s=loop.time())
+        self._yields_to_requests = yields_to_requests
         self._has_backlog = False
         """Whether the last publication was full, so that more partitions may be due already."""
         self._backing_off: set[PartitionLog] = set()
@@ -84,6 +89,7 @@ class Publisher:
 
     def add_committed(self, partitions: Sequence[PartitionLog]) -> None:
         """Publish the partitions of a finished round soon, and include them in `wait_published`."""
+        self._meter.count_round()
         self._unconfirmed.update(dict.fromkeys(partitions))
         self.add(partitions)
 
@@ -144,7 +150,11 @@ class Publisher:
     def _publish(self) -> None:
         now_ms, now_s = self._clock.now_ms(), self._loop.time()
         writes: dict[PartitionLog, PartitionWrite] = {}
-        while len(writes) < PARTITIONS_PER_PUBLICATION_MAX and (partition := self._queued.take(now_s=now_s)):
+        is_saturated = self._yields_to_requests and self._meter.is_saturated(now_s=now_s)
+        while len(writes) < PARTITIONS_PER_PUBLICATION_MAX:
+            partition = self._queued.take(now_s=now_s, is_saturated=is_saturated)
+            if partition is None:
+                break
             try:
                 write = partition.take_publication(now_ms=now_ms, commit_ms=self._commit_clock.advance_to(now_ms))
             except Exception as error:  # noqa: BLE001  it is logged, and the other partitions must still be published

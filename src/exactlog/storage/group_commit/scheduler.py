@@ -71,6 +71,7 @@ class CommitScheduler:
         publishes_in_round: whether every round also publishes its delta versions. Otherwise the publisher does.
         may_sync_on_loop: whether the engine waits only for a local disk, so that a round may block the event loop.
         versions_per_second: the publisher's budget.
+        yields_to_requests: whether the publisher uses less of its budget while the broker is saturated.
         on_sync_failed: called once with the reason when a sync fails. After that, no round runs and no pending write
             is acknowledged.
     """
@@ -83,6 +84,7 @@ class CommitScheduler:
         publishes_in_round: bool,
         may_sync_on_loop: bool = False,
         versions_per_second: int = VERSIONS_PER_SECOND,
+        yields_to_requests: bool = False,
         loop: asyncio.AbstractEventLoop,
         clock: Clock,
         commit_clock: CommitClock | None = None,
@@ -111,6 +113,7 @@ class CommitScheduler:
             commit_clock=self._commit_clock,
             metrics=self._metrics,
             versions_per_second=versions_per_second,
+            yields_to_requests=yields_to_requests,
             on_partition_failed=self._on_publication_failed_partition,
             on_finished=self._schedule_if_needed,
         )

@@ -42,6 +42,8 @@ class RoundWriter:
         self._metrics = metrics
         self._on_sync_failed = on_sync_failed
         self._thread = IoThread(runtime)
+        self._thread_time = runtime.thread_time
+        self._submitted_processor_s = 0.0
         self._average_write_s = 0.0
         self.is_stopped = False
         """Once set, no write starts and no outcome is applied. It is never cleared.
@@ -54,6 +56,10 @@ class RoundWriter:
     def is_quick_and_idle(self) -> bool:
         """Whether recent writes were quick, and the I/O thread is not using the engine."""
         return self._average_write_s < QUICK_WRITE_S_MAX and self._thread.is_idle
+
+    def processor_s(self) -> float:
+        """Return the processor time of the event loop, which must be the caller, and of the I/O thread's writes."""
+        return self._thread_time() + self._submitted_processor_s
 
     def write(self, writes: Sequence[PartitionWrite]) -> Sequence[WriteOutcome]:
         """Call the engine on the current thread and return one outcome for each write."""
@@ -70,7 +76,9 @@ class RoundWriter:
         """Call the engine on the I/O thread, then call `on_done` with the outcomes on the event loop."""
 
         def work() -> None:
+            began_s = self._thread_time()
             outcomes = self.write(writes)
+            self._submitted_processor_s += self._thread_time() - began_s
             try:
                 self._loop.call_soon_threadsafe(on_done, outcomes)
             except RuntimeError:  # The broker was killed and its loop is closed, so no caller is left.
