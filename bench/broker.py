@@ -51,6 +51,7 @@ COMPILER_LOAD_MAX: Final = 0.15
 """The part of a core that the compiler of a warm JVM may use."""
 NEVER: Final = 2**63 - 1
 """Kafka's default for the number of records between syncs."""
+_PEER_NAMES: Final = {"default": f"{KAFKA}, no sync", "synced": f"{KAFKA} with syncs"}
 
 
 def is_level(rates: Sequence[float]) -> bool:
@@ -133,7 +134,7 @@ def _on_kafka(name: str, load: Load, *, is_synced: bool, warm_up: Load | None = 
 def _rows(name: str, work: str, unit: str, load: Load, *, warmed_by: tuple[str, Load] | None = None) -> Iterator[Row]:
     """Compare exactlog's default, which syncs, with Kafka's default and with a Kafka that syncs."""
     ours, (warm_up_name, warm_up) = on(exactlog(), load), warmed_by or (name, None)
-    for suffix, peer_name in (("default", f"{KAFKA}, no sync"), ("synced", f"{KAFKA} with syncs")):
+    for suffix, peer_name in _PEER_NAMES.items():
         peer = _on_kafka(warm_up_name, load, is_synced=suffix == "synced", warm_up=warm_up)
         yield Row(f"{name}-{suffix}", work, unit, ours, peer, peer_name)
 
@@ -151,6 +152,28 @@ def _many_producers(protocol: int, work: str) -> Row:
         return _on_kafka(name, recorded, is_synced=False)(session)
 
     return Row(f"{name}-default", work, "txn/s", ours, peer, f"{KAFKA}, no sync, best round")
+
+
+@cache
+def _at_half_load(session: Session) -> Load:
+    """Return many producers at half of the rate that exactlog reaches. All sides get the same rate."""
+    load = MANY_PRODUCERS[2]
+    at_full_load = on(exactlog(), load)(session)
+    rate = max(1, round(at_full_load(_MANY.round_s(session.options))[VALUE] / 2))
+    session.remarks.append(f"In `txn-commit-paced-*`, the clients started {rate:,} transactions a second.")
+    return partial(load, rate=rate)
+
+
+def _paced_rows(name: str, work: str) -> Iterator[Row]:
+    def ours(session: Session) -> Run:
+        return on(exactlog(), _at_half_load(session))(session)
+
+    def peer(session: Session, *, is_synced: bool) -> Run:
+        return _on_kafka(name, _at_half_load(session), is_synced=is_synced)(session)
+
+    for suffix, peer_name in _PEER_NAMES.items():
+        side = partial(peer, is_synced=suffix == "synced")
+        yield Row(f"{name}-{suffix}", work, "ms", ours, side, peer_name, figures=(COMMIT_P99, COMMIT_P99))
 
 
 _CLIENTS: Final = "200 franz-go clients with quick retries"
@@ -180,6 +203,7 @@ ROWS: Final = (
         work=f"{_MANY.work}, plain `pip install`",
         ours=on(plain_installation, MANY_PRODUCERS[2]),
     ),
+    *_paced_rows("txn-commit-paced", f"Commit P99 at half of exactlog's highest rate, {_CLIENTS}"),
     Row(
         "txn-capacity",
         "The broker's capacity: bare transactions of 200 producers over four shared clients",

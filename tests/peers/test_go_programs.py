@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from exactlog.testing import Broker
 from tests.peers import PROJECT
 from tests.peers.apache_kafka import ApacheKafka
 from tests.peers.go_programs import build_go_program
@@ -33,6 +34,17 @@ def test_load_generator_reads_back_its_records(loadgen: Path, apache_kafka: Apac
 
     assert (produced["records"], produced["errors"]) == (1000, 0)
     assert (consumed["records"], consumed["errors"]) == (1000, 0)
+
+
+def test_commit_at_a_fixed_rate_is_timed_from_when_it_was_due(loadgen: Path) -> None:
+    all_due_at_the_start = ("-n", "100", "-rate", "1000000000")
+    with Broker() as broker:
+        command = [loadgen, "txn", "-broker", broker.bootstrap_servers, *all_due_at_the_start]
+        report = json.loads(subprocess.check_output(command))
+
+    half_of_the_run_ms = report["elapsed_s"] * 1000 / 2
+    assert report["ops"] == 100
+    assert min(report["p99_ms"], report["commit_p99_ms"]) > half_of_the_run_ms
 
 
 def test_load_generator_rejects_a_non_loopback_address(loadgen: Path) -> None:
