@@ -27,6 +27,7 @@ def broker():
             for writer in (first, second) * 5:
                 writer["accounts", "ann"].append([{"cents": 100}], headers={"trace": "7"})
             first["notes", "ann"].append(["text"])
+            first["tickets", "ann"].append([{"event_id": "concert"}], event_ids=["sale-1"])
         assert len(running.records("accounts")) > 10
         yield running
 
@@ -44,6 +45,13 @@ def test_views_join_events_with_a_plain_topic_of_a_registry(spark, broker):
     assert spark.sql(JOIN).collect() == [("Oslo", 1_000)]
     assert spark.sql("SELECT journal_id, string(value) FROM notes").collect() == [("ann", "text")]
     assert "journal_id" not in spark.table("owners").columns
+
+
+def test_view_reports_a_field_that_takes_the_name_of_a_journals_column(spark, broker, caplog):
+    register_tables(spark, path=broker.data_dir, topics=["tickets"], unwrap="journal")
+
+    assert spark.sql("SELECT event_id, _event_id FROM tickets").collect() == [("concert", "sale-1")]
+    assert caplog.text.count("The journal's own column is _event_id") == 1
 
 
 def test_view_of_an_empty_topic_has_the_columns_of_events(spark, broker):

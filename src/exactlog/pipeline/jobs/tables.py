@@ -23,6 +23,7 @@ from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.planning import plan_tasks
 from exactlog.pipeline.read.read_options import ReadOptions, options_of_log, parse_read_options
+from exactlog.pipeline.read.renamed_columns import rename_warnings
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.schema import arrow_schema
@@ -255,7 +256,9 @@ def _infer(spark: "SparkSession", options: ReadOptions, extents: Mapping[TopicPa
         bytes_max = None if options.unwraps_journals else options.bytes_per_partition_max  # A task must see purges.
         tasks = plan_tasks(guarded, pieces, bytes_max=bytes_max)
     fields = scan_fields(spark, options, tasks)
-    for line in advise(fields, options, pieces):
+    event_fields = fields if options.unwraps_journals else ()
+    renames = rename_warnings(f"topic {options.topics[0]}", event_fields, is_inferred=True)
+    for line in [*advise(fields, options, pieces), *renames]:
         _log.warning("%s", line)
     return fields_ddl(fields, unknown="string")
 

@@ -21,6 +21,7 @@ from exactlog.pipeline.read.hidden_records import batch_extents
 from exactlog.pipeline.read.library_topics import RawReadCheck
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.read_options import ReadOptions
+from exactlog.pipeline.read.renamed_columns import rename_warnings
 from exactlog.pipeline.read.schema_check import check_schema, require_nullable
 from exactlog.pipeline.read.source import Slice, Source
 from exactlog.pipeline.read.source_factory import open_source
@@ -252,6 +253,9 @@ class RowLayout:
                 from exactlog.pipeline.read.journal_events import effective_events  # noqa: PLC0415  only these need it
                 from exactlog.pipeline.read.journal_rows import event_batches  # noqa: PLC0415
 
+                flat_names = () if self._is_nested else self._value_type.names
+                for line in rename_warnings(_topics([piece]), flat_names, is_inferred=is_derived(options.value_schema)):
+                    self._warn_once(line)
                 events = effective_events(source, piece, options, self._warn_once)
                 yield from event_batches(piece, events, self._read_type)
 

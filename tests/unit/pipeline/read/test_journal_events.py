@@ -2,6 +2,7 @@
 
 import json
 import random
+import re
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -313,3 +314,21 @@ def test_large_events_end_a_batch_before_its_row_limit(broker, journals):
     batches = read_arrow(path=broker.data_dir, unwrap="journal", schema="unused INT", columns=["seq_nr"])
 
     assert list(map(len, batches)) == [9, 1]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "renamed"),
+    [
+        ({"flatten": True}, ["_event_id"]),
+        ({"flatten": True, "schema": "journal_id string, cents int"}, ["_journal_id"]),
+        ({"flatten": True, "schema": "event_id string, cents int"}, []),
+        ({"flatten": True, "columns": ["cents"]}, []),
+        ({}, []),
+    ],
+)
+def test_field_that_takes_the_name_of_a_journals_column_is_reported(broker, journals, caplog, arguments, renamed):
+    journals[TOPIC, "ada"].append([{"cents": 1, "event_id": "concert"}])
+
+    read_arrow(bootstrap=broker.bootstrap_servers, topics=[TOPIC], unwrap="journal", **arguments).read_all()
+
+    assert re.findall(r"The journal's own column is (\w+)", caplog.text) == renamed
