@@ -85,6 +85,24 @@ def test_idle_stream_has_no_lag_and_a_failed_batch_stays_unread(spark, broker, t
     assert "cannot report" not in caplog.text
 
 
+@pytest.mark.parametrize(("has_finished_a_batch", "expected"), [(False, [1, 1]), (True, [0, 1])])
+def test_run_that_fails_in_its_first_batch_creates_the_group(spark, broker, tmp_path, has_finished_a_batch, expected):
+    address = broker.bootstrap_servers
+    orders = spark.readStream.format("exactlog").load(bootstrap=address, topics="orders")
+    writer = orders.selectExpr("assert_true(string(value) = 'good')").writeStream.format("noop")
+    writer = writer.trigger(availableNow=True).option("checkpointLocation", str(tmp_path / "checkpoint"))
+    if has_finished_a_batch:
+        writer.start().awaitTermination()
+    broker.produce("orders", "bad", partition=1)
+
+    query = writer.start()
+    report_lag(query, bootstrap=address, lag_group="sales")
+    with pytest.raises(StreamingQueryException):
+        query.awaitTermination()
+
+    wait_until(lambda: lags(broker) == expected, describe=lambda: lags(broker))
+
+
 @pytest.mark.usefixtures("spark")
 def test_export_command_reads_a_directory_and_reports_to_the_broker(broker, tmp_path):
     broker.restart()

@@ -6,14 +6,18 @@ a program can exit before its last event arrives. So the query's last progress i
 """
 
 import json
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakValueDictionary
+
+from msgspec.structs import replace
 
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.lag.reporter import LagGroup, LagReporter, SourceOffsets
-from exactlog.pipeline.read.stream_offsets import StreamOffsetError, parse_offset
+from exactlog.pipeline.read.stream_offsets import Position, StreamOffset, StreamOffsetError, parse_offset
 
 if TYPE_CHECKING:
     from pyspark.sql.streaming.query import StreamingQuery
@@ -52,9 +56,9 @@ def _finished_offsets(query: "StreamingQuery") -> list[SourceOffsets]:
     """Return where the last finished micro-batch ended in each exactlog source."""
     progress = query.lastProgress
     if progress is None:
-        return []
+        return [] if query.isActive else _start_of_run(query)
     ends = [source["endOffset"] for source in json.loads(progress.json)["sources"]]
-    found = [offsets for offsets in map(_decoded, ends) if offsets is not None]
+    found = [_read_up_to(offset) for offset in _own_offsets(ends)]
     if not found and None not in ends:
         raise InvalidOptionError(
             'the query has no streaming source of format("exactlog")', hint="Read its topics with that format."
@@ -62,11 +66,38 @@ def _finished_offsets(query: "StreamingQuery") -> list[SourceOffsets]:
     return found
 
 
-def _decoded(end: object) -> SourceOffsets | None:
-    """Return None if the source has another format, or no offset yet."""
-    try:
-        offset = parse_offset(json.loads(end) if isinstance(end, str) else end)  # Spark Connect sends it as text.
-    except (json.JSONDecodeError, StreamOffsetError):
-        return None
+def _start_of_run(query: "StreamingQuery") -> list[SourceOffsets]:
+    """Return where a run began that has ended without progress.
+
+    A stream that fails in the first micro-batch of every run would otherwise have no group, and so raise no alert.
+    """
+    if not hasattr(query, "_jsq"):  # Spark Connect has only the progress.
+        return []
+    execution = query._jsq.streamingQuery()  # noqa: SLF001  no public API has the offsets of a failed batch
+    if committed := _own_offsets(_texts_in(execution.committedOffsets())):
+        return [_read_up_to(offset) for offset in committed]
+    return [_read_up_to(_start_of_first_batch(end)) for end in _own_offsets(_texts_in(execution.availableOffsets()))]
+
+
+def _start_of_first_batch(end: StreamOffset) -> StreamOffset:
+    return replace(end, positions={name: Position(offset) for name, offset in end.begun.items()})
+
+
+def _texts_in(offsets_by_source: Any) -> Iterator[str]:  # noqa: ANN401  a Scala map
+    offsets = offsets_by_source.valuesIterator()
+    while offsets.hasNext():
+        yield offsets.next().json()
+
+
+def _own_offsets(documents: Iterable[object]) -> list[StreamOffset]:
+    """Decode the offsets, as text or parsed. Leave out the sources that have another format, or no offset yet."""
+    found = []
+    for document in documents:
+        with suppress(json.JSONDecodeError, StreamOffsetError):
+            found.append(parse_offset(json.loads(document) if isinstance(document, str) else document))
+    return found
+
+
+def _read_up_to(offset: StreamOffset) -> SourceOffsets:
     positions = {name: each.in_topic(offset.topic_ids.get(name.topic)) for name, each in offset.positions.items()}
     return SourceOffsets(positions, offset.topic_ids, offset.cluster_id)
