@@ -27,9 +27,9 @@ BARS: Final = {
     "produce-default": Caption("Writes of 1 KiB records", _KAFKA),
     "produce-synced": Caption("Writes of 1 KiB records", _SYNCED_KAFKA),
     "consume": Caption("Reads of 1 KiB records", "Kafka"),
-    "processor": Caption("Billing with Processor", "a hand-written loop"),
+    "processor": Caption("Billing with Processor", "your own transaction loop"),
     "commands-concurrent-cached": Caption("Updates of 48 entities at once", "eventsourcing on PostgreSQL"),
-    "saves-embedded": Caption("Single saves of eventsourcing", "eventsourcing on SQLite"),
+    "saves-embedded": Caption("Saves of eventsourcing on exactlog", "eventsourcing on SQLite"),
     "spark-typed": Caption("Reads of JSON in Spark", _CONNECTOR),
     "spark-sink-rate": Caption("Exactly-once writes in Spark", f"{_CONNECTOR}, at least once"),
 }
