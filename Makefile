@@ -36,12 +36,14 @@ SPARK_CLASSES_FOR_PART := $(if $(findstring spark,$(or $(PART),spark)),$(SPARK_C
 
 ##@ Use
 .PHONY: setup
-setup: compile-broker-if-possible ## create .venv with exactlog, its HTTP server, uvloop and a Kafka client
+setup: compile ## create .venv with exactlog, its HTTP server, uvloop and a Kafka client
+	@$(BIN)/python tools/compile.py --broker
 	@echo "Ready: $(BIN)/exactlog"
 
+# Compiling the request path takes longer than it saves here. The broker still uses an existing build.
 .PHONY: demo
 demo: $(VENV)/.run ## 336,776 real flights through a killed broker, transactions, the WAL, the event journal and Spark
-	@$(MAKE) --silent -j2 compile-broker-if-possible spark-if-java
+	@$(MAKE) --silent -j2 compile spark-if-java
 	@$(BIN)/python -m demo.flights $(ARGS)
 
 # Without a Java that can run it, Spark is not installed, and the demo says why it skips that step.
@@ -179,10 +181,6 @@ compile: $(VENV)/.run ## compile the hot modules again if their source has chang
 .PHONY: compile-broker
 compile-broker: compile ## also compile the request path of `exactlog serve`; about a minute (needs a C compiler)
 	@$(BIN)/python tools/compile.py --broker --required
-
-.PHONY: compile-broker-if-possible
-compile-broker-if-possible: compile
-	@$(BIN)/python tools/compile.py --broker
 
 # auditwheel checks which system libraries the extensions need, and gives the wheel the widest manylinux tag that fits.
 .PHONY: dist

@@ -1,4 +1,4 @@
-"""`make` installs exactly the versions in the lock files, regardless of newer releases."""
+"""`make` installs exactly the versions in the lock files, and compiles only what a target needs."""
 
 import re
 import subprocess
@@ -9,11 +9,19 @@ import pytest
 from tests.architecture.tree import PROJECT
 
 
+def planned_commands(target: str) -> str:
+    command = ["make", "--dry-run", "--always-make", target]
+    return subprocess.run(command, cwd=PROJECT, check=True, capture_output=True, text=True).stdout
+
+
+@pytest.mark.parametrize(("target", "compiles"), [("demo", False), ("setup", True), ("bench", True)])
+def test_only_the_demo_does_not_wait_for_the_compiled_broker(target: str, compiles: bool) -> None:
+    assert ("compile.py --broker" in planned_commands(target)) is compiles
+
+
 @pytest.mark.parametrize("target", ["setup", "demo", "demo-spark", "dist", "test"])
 def test_no_installation_resolves_dependencies(target: str) -> None:
-    command = ["make", "--dry-run", "--always-make", target]
-    planned = subprocess.run(command, cwd=PROJECT, check=True, capture_output=True, text=True).stdout
-    installations = [line for line in planned.splitlines() if {"pip", "install"} <= set(line.split())]
+    installations = [line for line in planned_commands(target).splitlines() if {"pip", "install"} <= set(line.split())]
 
     assert installations
     assert [line for line in installations if "--no-deps" not in line.split()] == []
