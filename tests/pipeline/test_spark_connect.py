@@ -43,6 +43,7 @@ import os, sys
 from confluent_kafka import Producer
 from pyspark.sql import SparkSession
 from exactlog.pipeline import exactly_once_sink, register, report_lag
+from exactlog.pipeline.lag import reporter
 
 spark, address = SparkSession.builder.getOrCreate(), sys.argv[1]
 register(spark)
@@ -53,6 +54,7 @@ def joined(rows):
 
 orders = spark.readStream.format("exactlog").load(bootstrap=address, topics="orders")
 if sys.argv[2] == "format":
+    reporter._POLL_S = 3600  # Only the report at exit can see the batches.
     writer = joined(orders).writeStream.format("exactlog").options(bootstrap=address, topic="out", txnAppId="out")
 else:
     sink = exactly_once_sink(bootstrap=address, topic="out", txn_app_id="out")
@@ -136,4 +138,5 @@ def test_lookup_has_the_new_records_in_each_micro_batch(server, broker, tmp_path
 
     assert done.returncode == 0, done.stdout
     assert committed_values(broker.bootstrap_servers, "out") == [b"ana", b"bo"]
+    assert "cannot report" not in done.stdout
     broker.wait_until_consumed("exactlog-reader-out", "orders")

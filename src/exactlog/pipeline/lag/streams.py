@@ -5,10 +5,12 @@ seem stuck one batch before the end. A listener gets no offsets from a restarted
 a program can exit before its last event arrives. So the query's last progress is polled.
 """
 
+import atexit
 import json
+import threading
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakValueDictionary
 
@@ -50,6 +52,27 @@ def report_lag(query: "StreamingQuery", *, bootstrap: str | Connection, lag_grou
     if (earlier := _REPORTERS.get(group)) is not None:
         earlier.close()  # The last report of an earlier run must not overwrite the progress of this one.
     _REPORTERS[group] = LagReporter(group, partial(_finished_offsets, query), lambda: query.isActive)
+    if _is_remote(query):
+        _close_reporters_before_thread_pools()
+
+
+def _is_remote(query: "StreamingQuery") -> bool:
+    """Return whether the query runs on Spark Connect, whose client has no JVM."""
+    return not hasattr(query, "_jsq")
+
+
+@cache
+def _close_reporters_before_thread_pools() -> None:
+    """Make the last reports early in the program's exit.
+
+    Each call of Spark Connect needs a thread pool, and Python shuts those down before it runs `atexit` functions.
+    """
+
+    def close_all() -> None:
+        for reporter in list(_REPORTERS.values()):
+            reporter.close()
+
+    getattr(threading, "_register_atexit", atexit.register)(close_all)
 
 
 def _finished_offsets(query: "StreamingQuery") -> list[SourceOffsets]:
@@ -71,7 +94,7 @@ def _start_of_run(query: "StreamingQuery") -> list[SourceOffsets]:
 
     A stream that fails in the first micro-batch of every run would otherwise have no group, and so raise no alert.
     """
-    if not hasattr(query, "_jsq"):  # Spark Connect has only the progress.
+    if _is_remote(query):
         return []
     execution = query._jsq.streamingQuery()  # noqa: SLF001  no public API has the offsets of a failed batch
     if committed := _own_offsets(_texts_in(execution.committedOffsets())):
