@@ -103,11 +103,14 @@ def test_missing_topic_stops_the_run(run):
 
 def test_projection_finds_a_partition_that_was_added_during_its_run(broker):
     def handle(name, send):
-        if name == "late" and not added and broker.records("outputs"):
-            added.append(add_partition(broker, "outputs"))
+        if name == "early":
+            sends_of_early.append(send)
+        elif send not in sends_of_early:  # An earlier transaction has cached the old partition count.
+            broker.records("outputs", 1)
+            add_partition(broker, "outputs")
         send("outputs", name, key=name, partition=int(name == "late"))
 
-    added = []
+    sends_of_early = []
 
     assert run_projection(broker, ["early", "late"], handle) == []
     assert [(record.partition, record.key) for record in broker.records("outputs")] == [(0, b"early"), (1, b"late")]
