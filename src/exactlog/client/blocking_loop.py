@@ -7,9 +7,10 @@ import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterator
 from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, contextmanager
-from functools import wraps
+from functools import partial, wraps
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 
+from exactlog.client.finalizers import safe_in_finalizer
 from exactlog.client.host_process import RealTimeLoop, run_forever
 from exactlog.client.thread_pool import ThreadPool
 from exactlog.core.model.errors import ExactlogError
@@ -18,6 +19,7 @@ P = ParamSpec("P")
 Result = TypeVar("Result")
 Item = TypeVar("Item")
 Original = TypeVar("Original")
+Cleanup = Callable[[], Coroutine[Any, Any, object]]
 
 ITEMS_AT_A_TIME: Final = 100
 """How many items of an async iterator are passed between the threads at a time."""
@@ -51,6 +53,9 @@ class BlockingLoop:
         self._pid = os.getpid()
         self._is_closed = False
         self._submitting = threading.RLock()  # reentrant, because a finalizer may submit work
+        self._cleanups: set[Cleanup] = set()
+        """The cleanups of open iterators and blocks. They keep the async objects out of a garbage collection, in which
+        asyncio would close each nested async generator at the same time as the cleanup does."""
         self._loop = new_loop()
         self._loop.set_default_executor(ThreadPool(thread_name_prefix="asyncio"))
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
@@ -97,6 +102,9 @@ class BlockingLoop:
 
     def wait(self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run a coroutine and return its result. If the caller is interrupted, cancel it and wait until it ends."""
+        if threading.current_thread() is self._thread:
+            work.close()
+            raise self._own_thread_error()
         # A plain lock wakes the caller much faster than a concurrent future would.
         done, finished = threading.Lock(), list[asyncio.Future[Result]]()
         done.acquire()
@@ -126,6 +134,8 @@ class BlockingLoop:
 
         Items are read ahead, but an error is raised only after the items before it have been yielded.
         """
+        cleanup = partial(_close, items)
+        self._cleanups.add(cleanup)
         try:
             error = None
             while error is None:
@@ -134,8 +144,8 @@ class BlockingLoop:
             if not isinstance(error, StopAsyncIteration):
                 raise error
         finally:
-            if not self.is_inherited:
-                self.wait(_close(items))
+            self._cleanups.discard(cleanup)
+            self._clean_up(cleanup)
 
     @contextmanager
     def within(self, block: AbstractAsyncContextManager[Item]) -> Iterator[Item]:
@@ -150,23 +160,48 @@ class BlockingLoop:
             if entered:  # the interrupt came just after the context was entered
                 self.wait(_exit(block, error))
             raise
+        cleanup = partial(_exit, block, GeneratorExit())
+        self._cleanups.add(cleanup)
         try:
             yield item
+        except GeneratorExit:  # the block is in a generator that was closed or abandoned
+            self._clean_up(cleanup)
+            raise
         except BaseException as error:
             if self.is_inherited or not self.wait(_exit(block, error)):
                 raise
         else:
             self.wait(_exit(block, None))
+        finally:
+            self._cleanups.discard(cleanup)
+
+    @safe_in_finalizer
+    def _clean_up(self, cleanup: Cleanup) -> None:
+        """End an async iterator or block, unless it belongs to the parent process or has ended with the loop."""
+        try:
+            self.wait(cleanup())
+        except Exception:
+            if not self.is_inherited and not self._is_closed:  # another thread may close the loop during the wait
+                raise
+
+    def _own_thread_error(self) -> RuntimeError:
+        return RuntimeError(
+            f"a blocking method was called in its handle's own thread ({self._thread.name}), where it would wait "
+            "forever; move the call out of the callback, generator or finalizer that runs there"
+        )
 
     def cancel_all(self) -> None:
         """Cancel all tasks on the loop and wait until they end. Do nothing in a forked child."""
         if not self.is_inherited:
             self.wait(_cancel_all())
 
+    @safe_in_finalizer
     def close(self) -> None:
         """Cancel all tasks and stop the thread. Do nothing in a forked child."""
         if self.is_inherited:
             return
+        if threading.current_thread() is self._thread:
+            raise self._own_thread_error()
         with self._submitting:  # work that came after the cancellation would never end, and its caller would hang
             cancelling = self.submit(_cancel_all())
             self._is_closed = True

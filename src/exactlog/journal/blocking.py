@@ -6,6 +6,7 @@ from typing import Self, TypeVar, Unpack, cast
 from uuid import UUID
 
 from exactlog.client.blocking_loop import ITEMS_AT_A_TIME, BlockingLoop, BlockingWrapper, blocking_method
+from exactlog.client.finalizers import safe_in_finalizer
 from exactlog.core.journal.append_outcome import Appended
 from exactlog.core.journal.errors import JournalError, JournalInputError
 from exactlog.core.journal.expectation import Expectation
@@ -183,6 +184,7 @@ class BlockingJournals(BlockingWrapper[OpenJournals]):
     def __exit__(self, *exception: object) -> None:
         self.close()
 
+    @safe_in_finalizer
     def close(self) -> None:
         """Close the log and the store. A second call does nothing, and neither does a call in a forked child."""
         if not self.loop.is_inherited:

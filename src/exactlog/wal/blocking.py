@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, Protocol, Self
 
 from exactlog.client.blocking_loop import BlockingLoop, BlockingWrapper, blocking_method
+from exactlog.client.finalizers import safe_in_finalizer
 from exactlog.core.wal.bounds import Bound, Max, Min
 from exactlog.core.wal.errors import RegionClosedError
 from exactlog.core.wal.limits import SCAN_BATCH_ENTRIES
@@ -162,6 +163,7 @@ class SyncWal:
     def __exit__(self, *exception: object) -> None:
         self.close()
 
+    @safe_in_finalizer
     def close(self) -> None:
         """See `Wal`."""
         loop, self._loop = self._loop, None

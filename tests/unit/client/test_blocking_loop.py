@@ -3,12 +3,16 @@
 import asyncio
 import signal
 import threading
+import weakref
 from concurrent.futures import CancelledError
+from contextlib import aclosing, closing
 
 import pytest
 
 from exactlog.client.blocking_loop import BlockingLoop, BlockingWrapper, blocking_method
 from exactlog.core.model.errors import ExactlogError
+from tests.support.garbage import call_in_collection, collect_until
+from tests.support.waiting import wait_until
 
 
 class ClosedError(ExactlogError):
@@ -236,3 +240,75 @@ def test_work_submitted_during_close_is_rejected_instead_of_never_ending():
     loop.wait(asyncio.sleep(0))
     loop.close()
     assert outcomes == ["closed"]
+
+
+@pytest.mark.parametrize("call", [lambda loop: loop.wait(others()), BlockingLoop.close], ids=["wait", "close"])
+def test_blocking_call_in_the_loop_thread_fails_and_leaves_the_loop_running(loop, call):
+    async def callback():
+        call(loop)
+
+    with pytest.raises(RuntimeError, match="loop-under-test"):
+        loop.wait(callback())
+    assert loop.wait(others()) == 0
+
+
+def test_loop_that_a_collection_closes_first_exits_its_block():
+    loop, block = BlockingLoop("collected-loop", closed=ClosedError), Block()
+    is_collected = threading.Event()
+
+    def generate():
+        with closing(loop), loop.within(block):
+            yield
+
+    generator = generate()
+    next(generator)
+    loop.call_soon(is_collected.wait)
+    call_in_collection(generator.close)
+    is_collected.set()
+
+    wait_until(lambda: all(thread.name != "collected-loop" for thread in threading.enumerate()))
+    assert block.left == [GeneratorExit]
+
+
+def test_error_in_the_cleanup_of_a_closed_iterator_reaches_the_caller(loop):
+    async def numbers():
+        try:
+            yield 0
+        finally:
+            raise LookupError("cleanup")
+
+    items = loop.iterate(numbers(), items_at_a_time=1)
+    next(items)
+    with pytest.raises(LookupError, match="cleanup"):
+        items.close()
+
+
+def test_collected_iterator_closes_its_nested_generators_from_the_outside(loop):
+    counter, inner_was_closed = Counter(), []
+
+    async def outer():
+        async with aclosing(counter.numbers(2)) as inner:
+            try:
+                yield await anext(inner)
+            finally:
+                await asyncio.sleep(0.01)  # the cleanup takes time
+                inner_was_closed.append(counter.is_closed)
+
+    cycle = [loop.iterate(outer(), items_at_a_time=1)]
+    next(cycle[0])
+    loop.wait(others())  # the loop has now dropped its task
+    cycle.append(cycle)
+    del cycle
+    collect_until(lambda: inner_was_closed and counter.is_closed)
+
+    assert inner_was_closed == [False]
+
+
+def test_loop_keeps_no_finished_iterator_or_block(loop):
+    items, block = Counter().numbers(2), Block()
+    alive = weakref.WeakSet([items, block])
+    with loop.within(block):
+        assert list(loop.iterate(items)) == [0, 1]
+    del items, block
+
+    collect_until(lambda: not alive)

@@ -20,6 +20,7 @@ from eventsourcing.persistence import InterfaceError
 from msgspec import Struct
 
 from exactlog.client.blocking_loop import BlockingLoop
+from exactlog.client.finalizers import safe_in_finalizer
 from exactlog.client.ports import LATEST, ClientSettings
 from exactlog.client.replication import check_replication_factor
 from exactlog.client.transactions import TRANSACTION_TIMEOUT_MS_DEFAULT
@@ -207,6 +208,7 @@ class _Shared:
             self._references += 1
             return self._log
 
+    @safe_in_finalizer
     def release(self, log: OpenLog) -> None:
         with self._lock:
             if log is not self._log:  # already closed
@@ -287,7 +289,7 @@ class LogReference:
         """Release the reference. The last one closes the log."""
         if self._finalizer.detach() is None or self._shared.pid != os.getpid():
             return
-        # The garbage collector can close an application in the event loop thread.
+        # The event loop thread can drop the last reference to an application, which then closes itself.
         if threading.current_thread().name == _THREAD_NAME:
             _release_in_thread(self._shared, self._log)
         else:
