@@ -89,7 +89,7 @@ unfinished_at_exit = started(deposit(4))
 APPLICATION = """
 from eventsourcing.application import Application
 from eventsourcing.domain import Aggregate
-from exactlog.testing import Broker
+from exactlog.storage.fs.directory_lock import DirectoryLock
 
 env = {"PERSISTENCE_MODULE": "exactlog.journal.eventsourcing", "EXACTLOG_URL": "embedded:log"}
 application = Application(env=env)
@@ -108,7 +108,7 @@ async def wait_for_collecting_thread():
 
 loop.submit(wait_for_collecting_thread()).result()
 finish_cleanups()
-with Broker("log"):  # fails if the directory is still locked
+with DirectoryLock("log"):  # fails if the directory is still locked
     print("closed")
 """
 
