@@ -9,8 +9,8 @@ from exactlog.errors import DamageError, InvalidOptionError, NotFoundError
 from exactlog.pipeline.read.read_options import parse_read_options
 from exactlog.pipeline.read.source import Slice
 from exactlog.pipeline.read.source_factory import open_source
-from exactlog.storage.group_commit import publisher
 from tests.backup.support import back_up_now, backed_up_broker, producer_of, records
+from tests.support.held_timers import hold_publications
 from tests.support.raw_client import RawClient, batch_of
 from tests.support.watching import wait_published
 
@@ -33,7 +33,7 @@ def source_of(url, **options):
 def test_fixed_cut_has_whole_transactions_and_the_newest_cut_waits_for_open_ones(tmp_path, monkeypatch, is_published):
     url = tmp_path / "backup"
     if not is_published:
-        monkeypatch.setattr(publisher, "PUBLICATION_DELAY_MS", 3_600_000)
+        hold_publications(monkeypatch)
     with backed_up_broker(tmp_path / "data", url) as broker, RawClient(broker.port) as raw, source_of(url) as following:
         debits, credit = raw.create_topic("debits"), raw.create_topic("credits")
         slow, quick = producer_of(raw, "slow"), producer_of(raw, "quick")

@@ -24,10 +24,10 @@ from exactlog.errors import UnavailableError
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.engines.port import WriteFailed
 from exactlog.storage.fs.filesystem import OsFile
-from exactlog.storage.group_commit import publisher
 from tests.backup import test_continuous
 from tests.backup.support import back_up_now, backed_up_broker, delete_topic, producer_of, values
 from tests.backup.test_continuous import HOUR_MS, KIB, ORDERS, write
+from tests.support.held_timers import hold_publications
 from tests.support.interference import before_next_call
 from tests.support.raw_client import RawClient
 from tests.support.waiting import TIMEOUT_S, wait_until
@@ -125,7 +125,7 @@ def test_take_over_replaces_other_records_of_the_same_size(tmp_path, data_dir, u
 def test_take_over_replaces_records_that_had_no_version(tmp_path, data_dir, url, restored, monkeypatch):
     with backed_up_broker(data_dir, url) as broker, monkeypatch.context() as patch:
         restore_backup(url, tmp_path / "fork", cut=write_and_back_up(broker, b"shared"))
-        patch.setattr(publisher, "PUBLICATION_DELAY_MS", HOUR_MS)
+        hold_publications(patch)
         write(broker, b"lost..")
         back_up_now(broker.bootstrap_servers)
         broker.kill()

@@ -15,11 +15,11 @@ from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
 from exactlog.core.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from exactlog.errors import UnavailableError
 from exactlog.storage.fs.background import BackgroundWork
-from exactlog.storage.group_commit import publisher
 from exactlog.testing import Cluster
 from tests.cluster.support import new_producer, numbered, produce, values_of
 from tests.cluster.test_operation import NO_FAILOVER
 from tests.cluster.test_security import port_of
+from tests.support.held_timers import hold_publications
 from tests.support.raw_client import RawClient
 from tests.support.waiting import wait_until
 
@@ -42,7 +42,7 @@ def test_handover_waits_for_no_version_checkpoint_or_long_poll(monkeypatch):
     with Cluster(size=2, config=NO_FAILOVER) as cluster, RawClient(port_of(cluster, 1)) as raw:
         with monkeypatch.context() as patch:
             patch.setattr(leader_node, "_PREPARE_S_MAX", 0.05)
-            patch.setattr(publisher, "PUBLICATION_DELAY_MS", 600_000)
+            hold_publications(patch)
             patch.setattr(BackgroundWork, "wait", lambda _: asyncio.Event().wait())
             produce(new_producer(cluster.address(1)), "t", numbered(0, 5))
             raw.send_all((ApiVersionsRequest(), 0), (long_poll, 12))

@@ -17,13 +17,13 @@ from exactlog.core.protocol.messages.create_topics import CreatableTopic, Create
 from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from exactlog.storage.catalog.catalog import Catalog
 from exactlog.storage.fs.atomic_write import publish_new
-from exactlog.storage.group_commit import publisher
 from exactlog.storage.runtime import SYSTEM
 from exactlog.testing import Cluster
 from tests.cluster.support import WAIT_S, new_producer, produce
 from tests.cluster.test_operation import NO_FAILOVER
 from tests.cluster.test_replica import ROOT, empty_member, open_replica
 from tests.cluster.test_security import port_of
+from tests.support.held_timers import hold_publications
 from tests.support.raw_client import RawClient
 from tests.support.waiting import async_wait_until, wait_until
 
@@ -111,7 +111,7 @@ def write_to_each_partition(producer):
 
 
 def test_recovered_tails_share_entries(monkeypatch, files_by_entry):
-    monkeypatch.setattr(publisher, "PUBLICATION_DELAY_MS", 600_000)  # so that every partition has a tail
+    hold_publications(monkeypatch)  # so that every partition has a tail
     with Cluster(size=1, config={"num.partitions": PARTITIONS, "cluster.min.in.sync": 1}) as cluster:
         write_to_each_partition(new_producer(cluster.bootstrap_servers))
         cluster.kill(1)

@@ -14,6 +14,7 @@ from exactlog.cli.formats.records import record_row
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.testing import Broker
 from tests.http.support import TIMEOUT_S, Http, transact, with_client
+from tests.support.held_timers import hold_publications
 from tests.support.waiting import wait_until
 
 
@@ -183,7 +184,7 @@ def test_reads_by_version_and_time_return_the_past(broker, http, topic):
 
 
 def test_read_as_of_a_time_includes_records_that_had_no_version_yet(monkeypatch):
-    monkeypatch.setattr("exactlog.storage.group_commit.publisher.PUBLICATION_DELAY_MS", 60_000)
+    hold_publications(monkeypatch)
     with Broker(http=True) as broker:
         broker.create_topic("late", config={"message.timestamp.type": "LogAppendTime"})
         producer, times = Producer({"bootstrap.servers": broker.bootstrap_servers}), []

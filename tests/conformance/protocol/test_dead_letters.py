@@ -11,6 +11,7 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.group.share.dead_letter_format import decode_dead_letter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.testing import Broker, Cluster, faults
+from tests.support.held_timers import hold_share_checks
 from tests.support.job_queues import COPY, ENABLE, LETTER_TOPIC, JobQueue, configure
 from tests.support.raw_client import RawClient
 from tests.support.raw_shares import ACCEPT, REJECT, RELEASE, alter_share_offsets
@@ -92,7 +93,7 @@ def test_scattered_failures_in_several_batches_each_get_their_own_copy(raw, queu
 @pytest.mark.parametrize("point", ["before_append", "after_append"])
 def test_kill_between_the_commits_writes_each_letter_once(tmp_path, monkeypatch, point):
     monkeypatch.setattr("exactlog.broker.shares.tasks.RETRY_MS", 3_600_000)  # so that only the restart retries
-    monkeypatch.setattr("exactlog.broker.shares.maintenance.CHECK_INTERVAL_MS", 3_600_000)
+    hold_share_checks(monkeypatch)
     with Broker(tmp_path) as broker, RawClient(broker.port) as raw:
         queue = JobQueue(broker, raw)
         queue.add(*[b"job"] * 5)

@@ -15,9 +15,9 @@ from exactlog.log.errors import InvalidArgumentError
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.storage.deltalog.table_reader import open_table
-from exactlog.storage.group_commit import publisher
 from exactlog.testing import Broker
 from tests.contract.positions.logs import settled
+from tests.support.held_timers import hold_publications
 from tests.unit.cli.test_log_repair_from import PARTITION
 from tests.unit.pipeline.read.test_path_source import read as read_as_spark
 
@@ -35,10 +35,10 @@ def moment():
 @pytest.fixture
 async def crashed(tmp_path, monkeypatch):
     """A killed broker's files, in which no record has a version, and the time after each step."""
-    delay_ms = publisher.PUBLICATION_DELAY_MS
-    monkeypatch.setattr(publisher, "PUBLICATION_DELAY_MS", 60_000)
     times = {}
-    with Broker(data_dir=tmp_path / "live", config={"flush.mode": "commit", "commit.engine": "journal"}) as broker:
+    config = {"flush.mode": "commit", "commit.engine": "journal"}
+    with monkeypatch.context() as patch, Broker(data_dir=tmp_path / "live", config=config) as broker:
+        hold_publications(patch)
         broker.create_topic("orders")
         async with (
             connect(f"kafka://{broker.bootstrap_servers}") as client,
@@ -58,7 +58,7 @@ async def crashed(tmp_path, monkeypatch):
             broker.kill()
             times["down"] = moment()
             shutil.copytree(tmp_path / "live", tmp_path / "data")
-            monkeypatch.setattr(publisher, "PUBLICATION_DELAY_MS", delay_ms)
+            patch.undo()
             broker.start()
     assert open_table(tmp_path / "data" / PARTITION).snapshot().version == 0
     return tmp_path / "data" / PARTITION, times
@@ -180,7 +180,7 @@ async def test_late_record_is_not_visible_before_its_write(tmp_path):
 
 
 async def test_backfilled_record_keeps_its_time_after_a_crash(tmp_path, monkeypatch):
-    monkeypatch.setattr(publisher, "PUBLICATION_DELAY_MS", 60_000)
+    hold_publications(monkeypatch)
     with Broker(data_dir=tmp_path, config={"flush.mode": "commit", "commit.engine": "journal"}) as broker:
         broker.create_topic("orders")
         async with connect(f"kafka://{broker.bootstrap_servers}") as client:
@@ -208,7 +208,7 @@ async def test_markers_of_a_transaction_have_one_timestamp(tmp_path):
 
 
 async def test_time_whose_records_were_compacted_away_has_expired(run, tmp_path, monkeypatch):
-    monkeypatch.setattr(publisher, "PUBLICATION_DELAY_MS", 60_000)
+    hold_publications(monkeypatch)
     config = {"flush.mode": "commit", "commit.engine": "journal", "log.cleaner.enable": False}
     with Broker(data_dir=tmp_path, config=config) as broker:
         broker.create_topic("orders", config={"cleanup.policy": "compact", "segment.ms": 1})

@@ -14,9 +14,9 @@ from exactlog.pipeline.read.read_options import parse_read_options
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.storage.engines.commit_times_file import ROWS_BETWEEN_REWRITES, CommitTimesFile, read_commit_times
 from exactlog.storage.fs.filesystem import OsFilesystem
-from exactlog.storage.group_commit import publisher
 from exactlog.testing import Cluster
 from exactlog.testing.faults import armed
+from tests.support.held_timers import hold_publications
 from tests.support.time_travel import MODES, START_MS, SetClock, broker_on, values_at
 from tests.support.waiting import async_wait_until
 
@@ -107,7 +107,7 @@ async def test_new_leader_keeps_the_times_of_records_without_a_version(monkeypat
         cluster.wait_in_sync()
         times = []
         with monkeypatch.context() as patch:
-            patch.setattr(publisher, "PUBLICATION_DELAY_MS", 60_000)
+            hold_publications(patch)
             for value in (b"a", b"b"):
                 await send(cluster, "orders", value)
                 times.append(time.time_ns() // 10**6)

@@ -3,8 +3,8 @@
 import pytest
 
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.storage.group_commit import scheduler as commit_scheduler
 from exactlog.testing import Broker
+from tests.support.held_timers import hold_deferred_writes
 from tests.support.raw_client import RawClient
 from tests.support.raw_transactions import COMMIT, TransactionalProducer
 
@@ -16,7 +16,7 @@ TRANSACTIONS = 10
 def patient(monkeypatch):
     """Make deferred writes and requests wait for the next round, however late it is."""
     monkeypatch.setattr("exactlog.core.transaction.deferred_requests.DEFERRED_REQUEST_MS_MAX", 3_600_000)
-    monkeypatch.setattr(commit_scheduler, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
+    hold_deferred_writes(monkeypatch)
 
 
 @pytest.mark.parametrize(

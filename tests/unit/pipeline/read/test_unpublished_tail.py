@@ -10,8 +10,8 @@ from exactlog.core.model.errors import DamageError
 from exactlog.pipeline.read import path_source
 from exactlog.pipeline.read.batch_reader import BatchReader
 from exactlog.pipeline.read.limited_stream_reader import StreamReader
-from exactlog.storage.group_commit import publisher
 from exactlog.testing import Broker
+from tests.support.held_timers import hold_publications
 from tests.support.partitions import batch_of
 from tests.support.waiting import wait_until
 
@@ -28,7 +28,7 @@ def broker(tmp_path):
 @pytest.fixture
 def unpublished(monkeypatch):
     """Keep the broker from publishing versions."""
-    monkeypatch.setattr(publisher, "PUBLICATION_DELAY_MS", 3_600_000)
+    hold_publications(monkeypatch)
     monkeypatch.setattr(path_source, "PUBLICATION_WAIT_S", 0.01)
 
 

@@ -18,6 +18,7 @@ from exactlog.storage.group_commit.scheduler import CommitScheduler
 from exactlog.storage.settings import FlushMode
 from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
+from tests.support.held_timers import hold_deferred_writes
 from tests.support.partitions import Ask, DataDirectory, ManualClock, batch_of, batches_of, decode_header, values_of
 
 PATIENCE_S = 20
@@ -233,7 +234,7 @@ async def test_gather_callback_can_request_another_round_when_nothing_was_writte
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
 async def test_deferred_write_joins_the_next_round(serve, monkeypatch, flush_mode):
-    monkeypatch.setattr(commit_scheduler, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
+    hold_deferred_writes(monkeypatch)
     served = serve(flush_mode)
     partition = served.make()
     asks = []
@@ -261,7 +262,7 @@ async def test_deferred_write_gets_its_own_round_after_the_delay(serve, flush_mo
 
 @pytest.mark.parametrize("is_running", [False, True])
 async def test_expedited_write_schedules_a_round_even_while_one_is_running(serve, monkeypatch, is_running):
-    monkeypatch.setattr(commit_scheduler, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
+    hold_deferred_writes(monkeypatch)
     served = serve()
     partition = served.make()
     served.engine.is_gated = True
@@ -279,7 +280,7 @@ async def test_expedited_write_schedules_a_round_even_while_one_is_running(serve
 
 
 async def test_flush_includes_deferred_writes(serve, monkeypatch):
-    monkeypatch.setattr(commit_scheduler, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
+    hold_deferred_writes(monkeypatch)
     served = serve()
     partition = served.make()
     served.scheduler.with_next_round(lambda: served.append(partition, batch_of(b"patient")))
