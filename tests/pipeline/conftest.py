@@ -18,7 +18,13 @@ def spark(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
         require_tools("java")
     from exactlog.pipeline import session
 
-    running = session("local[2]", config={"spark.sql.warehouse.dir": str(tmp_path_factory.mktemp("warehouse"))})
+    config = {
+        "spark.sql.warehouse.dir": str(tmp_path_factory.mktemp("warehouse")),
+        # After a test deletes shuffle files, Spark drops the local executor. It still runs tasks, but all its
+        # heartbeats fail. By default, it would end the JVM ten minutes later, during some other test.
+        "spark.executor.heartbeat.maxFailures": "1000000",
+    }
+    running = session("local[2]", config=config)
     try:
         yield running
     finally:
