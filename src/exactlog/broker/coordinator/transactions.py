@@ -159,6 +159,8 @@ class TransactionCoordinator(Shards[TransactionShard]):
 
     async def _load_eagerly(self) -> None:
         loaded = await self.load_each()
+        if not self._is_coordinating():  # The broker is stopping, and the next coordinator loads the shards.
+            return
         for index, error in loaded.missing.items():
             _logger.error(
                 "%s-%d is not loaded, so its transactions cannot complete or time out yet: %s",
