@@ -17,7 +17,7 @@ from exactlog.pipeline.errors import (
     SparkRefusedError,
     WorkerFailedError,
 )
-from exactlog.pipeline.spark.spark_session import SETTINGS, SessionRunningError
+from exactlog.pipeline.spark.spark_session import SETTINGS, SessionRunningError, _configuration
 from tests.peers.gate import skip_without_peer
 from tests.peers.toolchain import require_tools
 
@@ -144,6 +144,42 @@ def test_local_workers_use_private_unix_sockets_if_the_path_fits(folder, has_soc
 
         assert done.stdout == f"3\n0o700 {has_sockets}\n", done.stderr
         assert list(Path(temporary).glob("spark-*")) == []
+
+
+def test_local_session_continues_after_the_machine_was_suspended():
+    done = run_program(
+        """
+        import signal, time
+        from exactlog.pipeline import session
+        short_waits = {
+            "spark.network.timeout": "2s",
+            "spark.network.timeoutInterval": "10ms",
+            "spark.executor.heartbeatInterval": "100ms",
+            "spark.rpc.askTimeout": "120s",  # These two would follow the network timeout.
+            "spark.rpc.lookupTimeout": "120s",
+        }
+        context = session("local[1]", config=short_waits).sparkContext
+        for _ in range(6):  # After each pause, Spark's check races with the next heartbeat.
+            context._gateway.proc.send_signal(signal.SIGSTOP)
+            time.sleep(2.5)
+            context._gateway.proc.send_signal(signal.SIGCONT)
+            time.sleep(0.5)
+        time.sleep(7)  # for the 60 heartbeats after which a dropped executor ends the JVM
+        print(context.range(3).sum())
+        """
+    )
+
+    assert done.stdout == "3\n", done.stderr
+
+
+@pytest.mark.parametrize(
+    ("master", "keeps_timeout"),
+    [("local", False), ("local[*]", False), ("local-cluster[2,1,1024]", True), ("spark://127.0.0.1:7077", True)],
+)
+def test_executors_in_other_processes_still_time_out(master, keeps_timeout):
+    conf = _configuration(None, "test", {"spark.master": master})  # as under spark-submit
+
+    assert conf.contains("spark.storage.blockManagerHeartbeatTimeoutMs") is not keeps_timeout
 
 
 def test_format_is_registered(spark, tmp_path):

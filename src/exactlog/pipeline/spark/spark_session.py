@@ -56,6 +56,7 @@ SETTINGS: Final[Mapping[str, str]] = {
 """The default settings of a session. The caller's settings override them."""
 
 _CHECKPOINT_MANAGER: Final = "spark.sql.streaming.checkpointFileManagerClass"
+_EXECUTOR_TIMEOUT: Final = "spark.storage.blockManagerHeartbeatTimeoutMs"
 _UNIX_SOCKETS: Final = "spark.python.unix.domain.socket.enabled"
 _SOCKET_DIRECTORY: Final = "spark.python.unix.domain.socket.dir"
 _SOCKET_DIRECTORY_BYTES_MAX: Final = 58  # The path of a socket has about 100 bytes, of which Spark's name takes 43.
@@ -238,7 +239,18 @@ def _configuration(master: str | None, app_name: str, wanted: Mapping[str, str])
     conf.setIfMissing(_CHECKPOINT_MANAGER, f"{checkpoint_package()}.FileSystemBasedCheckpointFileManager")
     if master is not None:
         conf.setMaster(master)
+    _keep_local_executor(conf)
     return conf
+
+
+def _keep_local_executor(conf: "SparkConf") -> None:
+    """Prevent a timeout of the executor if it runs in the driver's own JVM.
+
+    After a pause of two minutes, as when a laptop sleeps, Spark may drop that executor for its missed heartbeats. It
+    cannot register again, and ends the JVM after 60 attempts.
+    """
+    if (conf.get("spark.master") or "").partition("[")[0] == "local":
+        conf.setIfMissing(_EXECUTOR_TIMEOUT, "3650d")
 
 
 def _use_unix_sockets(conf: "SparkConf") -> None:
