@@ -7,7 +7,7 @@ import asyncio
 import heapq
 import itertools
 import math
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
 from greenlet import GreenletExit, getcurrent, greenlet
 
@@ -55,7 +55,8 @@ class Scheduler:
             raise GreenletExit
         if until < math.inf:
             self.wake(getcurrent(), until)
-        self._main.switch()
+        with _outside_asyncio_task():
+            self._main.switch()
 
     def sleep(self, seconds):
         self.wait(self.now + seconds)
@@ -91,6 +92,25 @@ class Scheduler:
         for close in self.on_close:
             close()
         asyncio.events._set_running_loop(None)
+
+
+@contextmanager
+def _outside_asyncio_task():
+    """Leave the current asyncio task, if there is one, while other simulated threads run.
+
+    Python 3.14 has one current task for each real thread. While that is set, no other task of any loop can run there.
+    """
+    loop = getcurrent().loop
+    current = None if loop is None else asyncio.current_task(loop)
+    if current is None:
+        yield
+        return
+    asyncio._leave_task(loop, current)
+    try:
+        yield
+    finally:
+        asyncio.events._set_running_loop(loop)  # `close` resumes a thread without setting it.
+        asyncio._enter_task(loop, current)
 
 
 class Signal:
