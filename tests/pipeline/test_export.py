@@ -12,6 +12,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline import export_parquet
 from exactlog.pipeline.export.columns import ValueSchemaError
 from exactlog.pipeline.export.driver import ExportConflictError, SchemaDiffersError
+from exactlog.pipeline.export.parquet.target import ParquetTarget
 from exactlog.pipeline.export.plan import LogReplacedError, RecordsLostError
 from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.testing import Broker
@@ -285,7 +286,7 @@ def test_run_killed_before_its_commit_adds_no_duplicates(spark, kind, log, targe
 
     with monkeypatch.context() as patch:
         patch.setattr(type(kind.target()), "commit", die)
-        patch.setattr(type(kind.target()), "close", lambda self: getattr(self, "_lock", None) and self._lock.release())
+        patch.setattr(ParquetTarget, "close", lambda self: self._lock.release())  # A killed run leaves its files.
         with pytest.raises(Died):
             kind.run(spark, target=target, path=log)
     assert kind.data_files() != []
