@@ -4,17 +4,27 @@ asyncio stores the running loop and the hooks of async generators per native thr
 loop would refuse to start, and Django would reject every query as made from async code. So that state is exchanged
 whenever a loop's greenlet is entered or left. A native thread would avoid this, but the handlers that it calls could
 not use the application's sockets, which gevent binds to one thread.
+
+Since Python 3.14, the current task belongs to the native thread too. If a task stayed current while its greenlet
+waited, no task of another loop could run, and that loop's callers would wait forever.
 """
 
 import asyncio
 import sys
 import threading
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 import greenlet
 
-_set_aside: WeakKeyDictionary[object, tuple[asyncio.AbstractEventLoop | None, Any]] = WeakKeyDictionary()
+
+class _State(NamedTuple):
+    loop: asyncio.AbstractEventLoop | None
+    task: asyncio.Task[Any] | None
+    hooks: Any
+
+
+_set_aside: WeakKeyDictionary[object, _State] = WeakKeyDictionary()
 """For each isolated greenlet: its own state while it is suspended, and the application's while it runs."""
 _traced_threads: set[int] = set()
 
@@ -25,7 +35,7 @@ def isolate_current_greenlet() -> None:
         _traced_threads.add(threading.get_native_id())
         _trace_switches()
     current = greenlet.getcurrent()
-    _set_aside[current] = (None, (None, None))
+    _set_aside[current] = _State(None, None, (None, None))
     _exchange(current)
 
 
@@ -45,7 +55,18 @@ def _trace_switches() -> None:
 
 
 def _exchange(isolated: object) -> None:
-    loop, hooks = _set_aside[isolated]
-    _set_aside[isolated] = (asyncio._get_running_loop(), sys.get_asyncgen_hooks())  # noqa: SLF001  exported for loops
-    asyncio._set_running_loop(loop)  # noqa: SLF001
-    sys.set_asyncgen_hooks(*hooks)
+    entering = _set_aside[isolated]
+    _set_aside[isolated] = _leave()
+    asyncio._set_running_loop(entering.loop)  # noqa: SLF001  exported for loops
+    if entering.task is not None:
+        asyncio._enter_task(entering.task.get_loop(), entering.task)  # noqa: SLF001  exported for tasks
+    sys.set_asyncgen_hooks(*entering.hooks)
+
+
+def _leave() -> _State:
+    """Return the thread's asyncio state, and leave its current task."""
+    loop = asyncio._get_running_loop()  # noqa: SLF001  exported for loops
+    task = None if loop is None else asyncio.current_task(loop)
+    if task is not None:
+        asyncio._leave_task(task.get_loop(), task)  # noqa: SLF001  exported for tasks
+    return _State(loop, task, sys.get_asyncgen_hooks())

@@ -83,6 +83,44 @@ with ThreadPoolExecutor(8) as pool:
     (handle,) = set(pool.map(view, range(8)))
 handle.close()
 """
+SUSPENDED_TASKS = """
+import asyncio, threading
+from concurrent.futures import ThreadPoolExecutor
+from exactlog.wal import Wal
+
+def wait_in_callback(_):
+    task = asyncio.current_task()
+    is_waiting.set()
+    may_continue.wait()
+    assert asyncio.current_task() is task
+
+async def write_in_coroutine():
+    task = asyncio.current_task()
+    print(written.write(1, [b"b"]))
+    assert asyncio.current_task() is task
+
+is_waiting, may_continue = threading.Event(), threading.Event()
+with Wal.open_sync("embedded:first") as first, Wal.open_sync("embedded:second") as second:
+    scanned, written = first.open_region(1, create=True), second.open_region(1, create=True)
+    scanned.write(1, [b"entry"])
+    with ThreadPoolExecutor(1) as pool:
+        scan = pool.submit(lambda: [entry.payload for entry in scanned.scan(on_progress=wait_in_callback)])
+        is_waiting.wait()
+        print(written.write(1, [b"a"]))
+        may_continue.set()
+        print(scan.result())
+    asyncio.run(write_in_coroutine())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.quick
+def test_task_that_waits_in_one_greenlet_does_not_block_another_handle(tmp_path):
+    command = [sys.executable, "-c", GEVENT + SUSPENDED_TASKS]
+
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=90, check=False)
+
+    assert (done.stdout, done.returncode) == ("1\n[b'entry']\n2\n", 0), done.stderr
 
 
 @pytest.mark.slow
