@@ -5,6 +5,7 @@ loop's thread, or a thread that the loop needs, such as a store's. A cleanup tha
 Finalizers also run at exit, when Python has already stopped all daemon threads.
 """
 
+import atexit
 import gc
 import sys
 import threading
@@ -12,6 +13,8 @@ from collections.abc import Callable
 from functools import partial, wraps
 from operator import methodcaller
 from typing import Final, ParamSpec
+
+from exactlog.client.host_process import has_green_threads
 
 P = ParamSpec("P")
 
@@ -29,7 +32,10 @@ class _ThreadState(threading.local):
 
 
 _state: Final = _ThreadState()
-gc.callbacks.append(partial(getattr, _state))
+_callback: Final = partial(getattr, _state)
+gc.callbacks.append(_callback)
+if has_green_threads():  # gevent's `threading.local` raises an error in the collections of Python's shutdown
+    atexit.register(gc.callbacks.remove, _callback)
 
 _last_thread: threading.Thread | None = None  # needs no lock, because only one collection runs at a time
 

@@ -121,6 +121,7 @@ def test_task_that_waits_in_one_greenlet_does_not_block_another_handle(tmp_path)
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=90, check=False)
 
     assert (done.stdout, done.returncode) == ("1\n[b'entry']\n2\n", 0), done.stderr
+    assert "exactlog" not in done.stderr  # not even at exit
 
 
 @pytest.mark.slow
