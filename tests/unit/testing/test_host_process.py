@@ -114,7 +114,6 @@ with Wal.open_sync("embedded:first") as first, Wal.open_sync("embedded:second") 
 
 
 @pytest.mark.slow
-@pytest.mark.quick
 def test_task_that_waits_in_one_greenlet_does_not_block_another_handle(tmp_path):
     command = [sys.executable, "-c", GEVENT + SUSPENDED_TASKS]
 
