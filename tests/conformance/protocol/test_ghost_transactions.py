@@ -7,12 +7,10 @@ SIGKILL between the steps.
 """
 
 import contextlib
-import gc
 import re
 import signal
 import subprocess
 import sys
-import warnings
 
 import pytest
 
@@ -45,8 +43,17 @@ def serve(tmp_path):
             return stack.enter_context(served)
 
         yield start
-    with warnings.catch_warnings(action="ignore", category=ResourceWarning):
-        gc.collect()  # kafka-python leaks the sockets of refused connections
+
+
+@pytest.fixture(autouse=True)
+def _close_kafka_python_sockets(monkeypatch):
+    """kafka-python leaks the socket of a refused connection. Its warning would fail whichever test collects it."""
+    from kafka.net.inet import KafkaNetSocket
+
+    create = KafkaNetSocket.socket
+    with contextlib.ExitStack() as sockets:
+        monkeypatch.setattr(KafkaNetSocket, "socket", lambda *given: sockets.enter_context(create(*given)))
+        yield
 
 
 class Story:
@@ -188,7 +195,6 @@ def test_zombie_of_a_real_client_is_fenced(serve, name, is_killed):
 
 VANISHING = """
 import sys
-import warnings
 from tests.conformance.clients.adapters import CLIENTS
 
 ghost = CLIENTS[sys.argv[1]].open(sys.argv[2]).transactional("T")
