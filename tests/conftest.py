@@ -25,6 +25,7 @@ from tests.support.broker_fixtures import CHECKS_REPLICAS
 from tests.support.commit_engine import ENGINES, use_engine
 from tests.support.compiled_broker import skip_tests_that_patch_compiled_code
 from tests.support.hung_tests import HungTests
+from tests.support.leaks import Leaks
 from tests.support.leftover_clients import LeftoverClients
 from tests.support.parts import PARTS_BY_NAME, is_outside, select_part
 from tests.support.scheduling import GroupScheduling, offer_groups_file, write_groups
@@ -64,6 +65,7 @@ def pytest_configure(config: pytest.Config) -> None:
         skip_tests_that_patch_compiled_code()
     config.pluginmanager.register(SharedBrokers())
     config.pluginmanager.register(LeftoverClients())
+    config.pluginmanager.register(Leaks())
     config.pluginmanager.register(HungTests())
     configure_shards(config)
     start_spark_quickly()

@@ -109,22 +109,6 @@ def client_of_its_own(client_name):
 
 
 @pytest.fixture
-def refused_sockets_are_closed(monkeypatch):
-    """Close the socket that kafka-python leaks on a refused connection, or its warning would fail a random test."""
-    socket_class = kafka.net.inet.KafkaNetSocket
-    sock_connect = socket_class.sock_connect
-
-    async def connect_or_close(self, net, sock, sockaddr, timeout_at=None):
-        try:
-            return await sock_connect(self, net, sock, sockaddr, timeout_at=timeout_at)
-        except BaseException:
-            sock.close()
-            raise
-
-    monkeypatch.setattr(socket_class, "sock_connect", connect_or_close)
-
-
-@pytest.fixture
 def control(open_clients, bootstrap_servers):
     """A reference client for setup and for checking results."""
     return open_clients("confluent-kafka", bootstrap_servers)

@@ -19,7 +19,6 @@ RECORDS = [Sent(b"%d" % number, key=b"key-%d" % (number % KEYS)) for number in r
 
 
 @pytest.mark.sample(1)
-@pytest.mark.usefixtures("refused_sockets_are_closed")
 @pytest.mark.only_exactlog
 @pytest.mark.needs("produce", "consume")
 def test_client_reads_the_newest_record_of_each_key_at_its_original_offset(client_of_its_own, tmp_path):
@@ -42,7 +41,6 @@ def test_client_reads_the_newest_record_of_each_key_at_its_original_offset(clien
 
 
 @pytest.mark.sample(1)
-@pytest.mark.usefixtures("refused_sockets_are_closed")
 @pytest.mark.only_exactlog
 @pytest.mark.needs("produce", "idempotence", "consume")
 def test_client_reads_past_empty_batches(client_of_its_own, tmp_path):
@@ -63,7 +61,6 @@ def test_client_reads_past_empty_batches(client_of_its_own, tmp_path):
 
 
 @pytest.mark.sample(1)
-@pytest.mark.usefixtures("refused_sockets_are_closed")
 @pytest.mark.only_exactlog
 @pytest.mark.needs("produce", "consume")
 def test_client_reads_past_an_empty_batch_at_the_end_of_a_segment(client_of_its_own, tmp_path):
@@ -89,7 +86,6 @@ def test_client_reads_past_an_empty_batch_at_the_end_of_a_segment(client_of_its_
 
 
 @pytest.mark.sample(1)
-@pytest.mark.usefixtures("refused_sockets_are_closed")
 @pytest.mark.only_exactlog
 @pytest.mark.needs("produce", "consume")
 def test_client_reads_a_log_whose_active_segment_was_compacted_while_serving(client_of_its_own, tmp_path):

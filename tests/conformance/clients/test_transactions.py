@@ -164,7 +164,6 @@ def test_kafka_go_returns_aborted_records_and_markers_under_read_committed(
     assert [len(read[1]), len(read[3])] == [6, 6], "the values of markers"
 
 
-@pytest.mark.usefixtures("refused_sockets_are_closed")
 @pytest.mark.only_exactlog
 @pytest.mark.needs("transactions")
 def test_transaction_continues_after_a_broker_restart(client_of_its_own):

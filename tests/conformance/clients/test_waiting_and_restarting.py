@@ -26,7 +26,6 @@ def test_consumer_at_the_end_receives_new_records(exactlog_broker, client, topic
 
 
 @pytest.mark.sample(1)
-@pytest.mark.usefixtures("refused_sockets_are_closed")
 @pytest.mark.only_exactlog
 @pytest.mark.needs("idempotence")
 def test_idempotent_producer_survives_a_broker_crash_without_loss_or_duplicates(client_of_its_own):

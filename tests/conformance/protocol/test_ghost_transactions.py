@@ -45,17 +45,6 @@ def serve(tmp_path):
         yield start
 
 
-@pytest.fixture(autouse=True)
-def _close_kafka_python_sockets(monkeypatch):
-    """kafka-python leaks the socket of a refused connection. Its warning would fail whichever test collects it."""
-    from kafka.net.inet import KafkaNetSocket
-
-    create = KafkaNetSocket.socket
-    with contextlib.ExitStack() as sockets:
-        monkeypatch.setattr(KafkaNetSocket, "socket", lambda *given: sockets.enter_context(create(*given)))
-        yield
-
-
 class Story:
     """A broker that is killed between some of the steps, and a connection to its current process."""
 
