@@ -11,6 +11,10 @@ import pytest
 from _pytest._code.code import ExceptionChainRepr
 from hypothesis import HealthCheck, find, settings, strategies
 
+# pytest shows the values of an assertion only in the modules that are registered before their import.
+# ruff: noqa: E402
+pytest.register_assert_rewrite(*(f"tests.{folder.name}" for folder in Path(__file__).parent.glob("*/")))
+
 from demo.environment import isolate
 from exactlog import compiled
 from exactlog.cli.process_memory import collect_rarely
@@ -39,13 +43,18 @@ LONG_TIMEOUT_SECONDS = 3_600  # each property runs thousands of examples
 PEER_TIMEOUT_SECONDS = 900  # the first run downloads and builds the peer
 ONE_DAY_MS = "86400000"
 
-# A busy machine must not fail a property, so there are no deadlines. `quick` and `full` use the same examples in every
-# run, so that a failure belongs to the change under test. `long` draws new ones.
+# A busy machine must not fail a property, so there are no deadlines. `quick` and `full` have a fixed seed, and `long`
+# draws a new one. Hypothesis also takes constants from the imported modules, so only the blob repeats a failure.
 settings.register_profile(
-    "quick", max_examples=15, derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    "quick",
+    max_examples=15,
+    derandomize=True,
+    deadline=None,
+    print_blob=True,
+    suppress_health_check=[HealthCheck.too_slow],
 )
 settings.register_profile("full", settings.get_profile("quick"), max_examples=100)
-settings.register_profile("long", settings.get_profile("quick"), max_examples=5_000, derandomize=False, print_blob=True)
+settings.register_profile("long", settings.get_profile("quick"), max_examples=5_000, derandomize=False)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
