@@ -72,10 +72,11 @@ spark-jars: $(VENV)/.spark ## download Spark's Kafka and Delta connectors into .
 	@$(BIN)/python -m tests.peers.spark_jars
 
 ##@ Test
+# `check-compiled` comes first, because GNU Make 4.3 runs the two checks in turn if `static` does.
 .PHONY: test
 test: ## static checks and the quick tier (Spark cases need JDK 17+)
 	@$(MAKE) --silent -j3 $(VENV)/.dev
-	@$(MAKE) -j2 static check-compiled
+	@$(MAKE) -j2 check-compiled static
 	@$(MAKE) quick-tier
 
 .PHONY: quick-tier
