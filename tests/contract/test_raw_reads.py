@@ -61,6 +61,7 @@ def export(broker, target):
 def test_reader_gets_every_record_and_warns_once_for_each_topic(broker, tmp_path, caplog, read):
     assert read(broker, tmp_path) == sum(len(broker.records(topic)) for topic in TOPICS)
     assert sorted(re.findall(r"topic (\w+) holds", caplog.text)) == ["accounts", "wal_data_1"]
+    assert caplog.text.count("journal.action") == 1
 
 
 def test_export_rejects_unwrap_journal_before_it_creates_a_table(broker, tmp_path):

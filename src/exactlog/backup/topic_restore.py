@@ -20,10 +20,11 @@ from exactlog.client import NewRecord
 from exactlog.client.ports import Client
 from exactlog.core.backup.backup_format import Manifest, PartitionEntry, StoredTopic
 from exactlog.core.config.definition import nearest_name_hint
+from exactlog.core.group.share.dead_letter_format import moved_headers
 from exactlog.core.model.errors import DamageError, ExactlogError, NotFoundError, UnsupportedError
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS, SCHEMAS_TOPIC
 from exactlog.core.schemas.schemas_format import Schema
-from exactlog.core.topic_kinds import SAMPLED_RECORDS, TopicKind, kind_among
+from exactlog.core.topic_kinds import FORWARDED_HINT, SAMPLED_RECORDS, TopicKind, kind_among
 from exactlog.schemas.values.lookup import StoredLookup
 from exactlog.schemas.values.moves import schemas_of_topic
 from exactlog.storage.deltalog.table_reader import TableReader, open_table
@@ -111,7 +112,8 @@ def downloaded_topic(
         if any(map(_is_event_journal, tables.values())):
             raise UnsupportedError(
                 f"topic {topic} holds an event journal, which refers to offsets that this restore would change",
-                hint=f"Restore cut {manifest.number} with --data-dir, serve it, and run `exactlog journal copy`.",
+                hint=f"Restore cut {manifest.number} with --data-dir, serve it, and run `exactlog journal copy`. "
+                f"{FORWARDED_HINT}",
             )
         offset_logs = [open_table(Path(directory, entry.directory)) for entry in of_offsets]
         yield DownloadedTopic(stored, tables, offsets_after_restore(stored, tables, offset_logs))
@@ -159,7 +161,7 @@ async def write_records(client: Client, topic: DownloadedTopic, name: str, progr
     """Write the committed records, apply the topic's own settings, and return the number of records."""
     count = 0
     for done, (partition, table) in enumerate(topic.tables.items(), start=1):
-        for records in _record_lists(table):
+        for records in _record_lists(table, name):
             await client.produce(name, records, partition=partition)
             count += len(records)
         progress(done, len(topic.tables))
@@ -177,11 +179,12 @@ def _keys_and_values(tables: Sequence[TableReader]) -> Iterator[tuple[bytes | No
         yield from ((record.key, record.value) for record in table.read(table.snapshot().log_start_offset))
 
 
-def _record_lists(table: TableReader) -> Iterator[list[NewRecord]]:
+def _record_lists(table: TableReader, target: str) -> Iterator[list[NewRecord]]:
     records: list[NewRecord] = []
     size_bytes = 0
     for record in table.read(table.snapshot().log_start_offset):
-        records.append(NewRecord(record.value, record.key, record.headers, record.timestamp_ms))
+        headers = moved_headers(record.headers, source=table.metadata.topic, target=target)
+        records.append(NewRecord(record.value, record.key, headers, record.timestamp_ms))
         size_bytes += len(record.value or b"") + len(record.key or b"") + _RECORD_OVERHEAD_BYTES
         if size_bytes >= _BYTES_PER_WRITE:
             yield records

@@ -11,7 +11,7 @@ from exactlog.cli.progress import Progress
 from exactlog.client.ports import Client
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError, NotFoundError
-from exactlog.core.topic_kinds import TopicKind, TopicSampler
+from exactlog.core.topic_kinds import FORWARDED_ADVICE, TopicKind, TopicSampler, is_returned_action
 from exactlog.inputs.options import argument_bytes
 from exactlog.inputs.reader import InputOptions, InputReader, Item
 from exactlog.inputs.records import ProducibleRecord, RecordOptions
@@ -19,10 +19,14 @@ from exactlog.inputs.records import ProducibleRecord, RecordOptions
 _FORMAT_BY_SUFFIX: Final = {".json": "json", ".csv": "csv", ".tsv": "csv"}
 _LIBRARY_WARNINGS: Final = {
     TopicKind.JOURNAL: "the input holds actions of event journals, which can have other outcomes at new offsets, so "
-    "events may be lost, repeated or purged; move journals with `exactlog journal copy`",
+    f"events may be lost, repeated or purged; move journals with `exactlog journal copy`; {FORWARDED_ADVICE}",
     TopicKind.WAL: "the input holds records of a WAL region, whose snapshots name the old topic and its offsets, so "
     "the region may fail to open; write entries with exactlog.wal",
 }
+_LETTER_WARNING: Final = (
+    "the input holds dead letters of this topic's event journals, which act on them again, so events may be repeated "
+    f"or purged; handle such letters without sending them back; {FORWARDED_ADVICE}"
+)
 
 
 class ArgumentReader(InputReader):
@@ -74,6 +78,8 @@ class RecordSource:
         self._reader = reader
         self._say = say
         self._partition_count = 1
+        self._sampler = TopicSampler()
+        self._has_returned_action = False
 
     async def chunks(self, client: Client, *, bytes_max: int | None = None) -> AsyncIterator[list[ProducibleRecord]]:
         """Yield the records in chunks as they arrive.
@@ -83,15 +89,13 @@ class RecordSource:
             NotFoundError: a record names a partition that the topic lacks.
         """
         count = item_bytes = marker_count = 0
-        sampler = TopicSampler()
         async for items in self._reader.chunks():
             item_bytes += sum(len(item) for _, item in items)
             if bytes_max is not None and item_bytes > bytes_max:
                 raise InvalidUsageError(f"the input exceeds {bytes_max} bytes, the limit for one atomic append")
             records = [found for number, item in items if (found := self.options.record_of(item, number=number))]
             marker_count += len(items) - len(records)
-            if (kind := sampler.sample(self.options.topic, (each.record for each in records))) is not None:
-                self._say(_LIBRARY_WARNINGS[kind])
+            self._warn_of_library_records(records)
             may_create = bytes_max is None  # an atomic append must not create the topic
             if may_create and records and not count:
                 await self._create_missing_topic(client)
@@ -103,6 +107,17 @@ class RecordSource:
         self.progress.clear()
         if marker_count:
             self._say(f"skipped {marker_count} transaction marker(s), which only a broker can write")
+
+    def _warn_of_library_records(self, records: Sequence[ProducibleRecord]) -> None:
+        if self._has_returned_action:
+            return
+        topic = self.options.topic
+        # A sample could miss a letter, because a dead-letter topic mixes the letters of many topics.
+        if any(is_returned_action(topic, each.record) for each in records if each.record.headers):
+            self._has_returned_action = True
+            self._say(_LETTER_WARNING)
+        elif (kind := self._sampler.sample(topic, (each.record for each in records))) is not None:
+            self._say(_LIBRARY_WARNINGS[kind])
 
     async def _create_missing_topic(self, client: Client) -> None:
         """Let the broker create the topic, and say so, because its name may be mistyped."""

@@ -28,7 +28,7 @@ from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_format import Record
-from exactlog.core.topic_kinds import TopicKind, kind_among
+from exactlog.core.topic_kinds import TopicKind, kind_among, rejection_hint
 
 JOBS_PER_TRANSACTION_MAX = 100
 """It also bounds the jobs that a read_uncommitted group gets twice after an interrupted run."""
@@ -88,11 +88,15 @@ class Redrive:
         """Raise `ConfigError` if the run has skipped letters because an old record would harm their topic."""
         if self._library_topics:
             topic = min(self._library_topics)
+            kind = self._library_topics[topic]
+            hint = (
+                "Read event journals with a projection, and a WAL with exactlog.wal. Handle these letters yourself, "
+                "and then give them up with --from end."
+            )
             raise ConfigError(
-                f"cannot redrive to topic {topic}, because it holds {self._library_topics[topic].value}, where an old "
-                "record would take effect again",
-                hint="Read event journals with a projection, and a WAL with exactlog.wal. Handle these letters "
-                "yourself, and then give them up with --from end.",
+                f"cannot redrive to topic {topic}, because it holds {kind.value}, where an old record would take "
+                "effect again",
+                hint=rejection_hint(hint, kind),
             )
         if self._compacted:
             raise ConfigError(

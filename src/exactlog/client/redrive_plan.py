@@ -10,6 +10,7 @@ from exactlog.client.groups import GroupDescription
 from exactlog.client.offset_reset import offsets_of
 from exactlog.client.ports import LATEST, Client, IsolationLevel, TopicDescription
 from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
+from exactlog.core.group.limits import is_sink_record
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
@@ -104,7 +105,7 @@ async def other_readers(client: Client, plan: RedrivePlan) -> dict[str, set[str]
     topics = {each.topic for each in plan.sources}
     readers = {}
     for listing in await client.list_groups():
-        if listing.group_id == plan.group_id:
+        if listing.group_id == plan.group_id or is_sink_record(listing.group_id):
             continue
         try:
             common = topics & await topics_read_by(client, await client.describe_group(listing.group_id))

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from enum import Enum
 from typing import Final
 
-from exactlog.core.group.share.dead_letter_format import GROUP_HEADER
+from exactlog.core.group.share.dead_letter_format import GROUP_HEADER, TOPIC_HEADER
 from exactlog.core.journal.event_journal_format import ACTION_HEADER
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.record.batch_builder import NewRecord
@@ -21,6 +21,12 @@ from exactlog.core.wal.region_topics import RegionTopics, region_of_topic
 
 SAMPLED_RECORDS: Final = 16
 """How many of a topic's records a reader examines. One is too few, because journals ignore other producers' records."""
+
+FORWARDED_ADVICE: Final = (
+    f"if a program only forwards the headers of a journal's records, it must drop the header {ACTION_HEADER}"
+)
+"""Such a program's output looks exactly like a journal's topic, so each message about one also gives this advice."""
+FORWARDED_HINT: Final = f"{FORWARDED_ADVICE.capitalize()}."
 
 
 class TopicKind(Enum):
@@ -33,7 +39,7 @@ class TopicKind(Enum):
 _READ_WARNINGS: Final = {
     TopicKind.JOURNAL: "its records include appends that had no effect, and purged events; to get each event once, "
     'query it with unwrap="journal" (--unwrap journal), follow it with a projection, or export it with '
-    "`exactlog pipeline export-journals`",
+    f"`exactlog pipeline export-journals`; {FORWARDED_ADVICE}",
     TopicKind.WAL: "its records are in the WAL's own format, and include those that it has marked as deleted; to get "
     "the live entries, use Region.scan() of exactlog.wal",
 }
@@ -42,14 +48,27 @@ _READ_WARNINGS: Final = {
 def kind_of(topic: str, record: Record | NewRecord) -> TopicKind | None:
     """Return the library that would interpret a record in this topic, or None for a plain record."""
     headers = dict(record.headers)
-    if ACTION_HEADER in headers and GROUP_HEADER not in headers:  # A dead letter keeps the failed record's headers.
+    if ACTION_HEADER in headers and (GROUP_HEADER not in headers or is_returned_action(topic, record)):
         return TopicKind.JOURNAL
     return TopicKind.WAL if record.key is not None and _is_wal_key(topic, record.key) else None
+
+
+def is_returned_action(topic: str, record: Record | NewRecord) -> bool:
+    """Return whether a record is the dead letter of an action that came from this topic.
+
+    A letter keeps the failed record's headers. It is plain in a dead-letter topic, but its own journal would obey it.
+    """
+    return (TOPIC_HEADER, topic.encode()) in record.headers and ACTION_HEADER in dict(record.headers)
 
 
 def kind_among(topic: str, records: Iterable[Record | NewRecord]) -> TopicKind | None:
     """Return the kind of the first record that is not plain."""
     return next(filter(None, (kind_of(topic, record) for record in records)), None)
+
+
+def rejection_hint(hint: str, kind: TopicKind) -> str:
+    """Complete the hint of an error that rejects such a topic."""
+    return f"{hint} {FORWARDED_HINT}" if kind is TopicKind.JOURNAL else hint
 
 
 def read_warning(topic: str, kind: TopicKind) -> str:

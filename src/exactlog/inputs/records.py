@@ -8,6 +8,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.core.codec.compression import Compression
+from exactlog.core.group.share.dead_letter_format import moved_headers
 from exactlog.core.model.ids import NO_TIMESTAMP, TimestampMs
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_encoding import Headers
@@ -103,7 +104,7 @@ class RecordOptions(Struct, frozen=True):
         if self.key_field is not None:
             key = key_in_field(item, self.key_field, number=number)
         elif self.is_json or (self.has_json_values and key is None and not self.headers and is_printed_record(item)):
-            found = parse_record(item, number=number)
+            found = parse_record(item, number=number, target=self.topic)
             if found is not None and (self.partition is not None or self.ignores_partitions):
                 return ProducibleRecord(found.record, self.partition, number)
             return found
@@ -114,8 +115,8 @@ class RecordOptions(Struct, frozen=True):
         return ProducibleRecord(record, self.partition, number)
 
 
-def parse_record(line: str | bytes, *, number: int) -> ProducibleRecord | None:
-    """Parse one line of JSON into a record. `number` is the line number, for error messages.
+def parse_record(line: str | bytes, *, number: int, target: str = "") -> ProducibleRecord | None:
+    """Parse one line of JSON into a record for the topic `target`. `number` is the line number, for error messages.
 
     A transaction marker gives None, because only a broker can write one.
 
@@ -132,10 +133,13 @@ def parse_record(line: str | bytes, *, number: int) -> ProducibleRecord | None:
         ) from error
     if document.control:
         return None
+    headers: Headers = tuple((name, _decode_bytes(value)) for name, value in document.headers)
+    if headers and target and isinstance(document.topic, str):
+        headers = moved_headers(headers, source=document.topic, target=target)
     record = NewRecord(
         key=_decode_bytes(document.key),
         value=_decode_bytes(document.value),
-        headers=tuple((name, _decode_bytes(value)) for name, value in document.headers),
+        headers=headers,
         timestamp_ms=NO_TIMESTAMP if document.timestamp is None else TimestampMs(document.timestamp),
     )
     return ProducibleRecord(record, document.partition, number)

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
-from exactlog.core.group.share.dead_letter_format import GROUP_HEADER
+from exactlog.core.group.share.dead_letter_format import GROUP_HEADER, REDRIVE_HEADER, redrive_header
 from exactlog.eos import Processor
 from exactlog.errors import RegionLogChangedError
 from exactlog.journal import Journals
@@ -34,9 +34,21 @@ def write_all(broker):
         region.mark_deleted(1, 1, durable=True)
     Processor(address, group="billing", topics=["outbox"], handle=_fail, dead_letter_topic="letters").run(follow=False)
     _write_typed_rows(broker)
+    broker.produce("orders", "tea")
+    broker.produce("orders", "tea", headers=redriven_headers("orders"))
     schema_id = Api(broker.registry_url).register("payments-value", PAYMENT)
     for cents in CENTS:
         broker.produce("payments", avro(PAYMENT, {"cents": cents, "fee": 1}, schema_id))
+
+
+def redriven_headers(topic):
+    """The headers of a record that was redriven in `topic`, and similar ones that a copy must leave alone."""
+    return (
+        ("note", b"orders:billing"),
+        (REDRIVE_HEADER, None),
+        (REDRIVE_HEADER, b"orders-eu:billing"),
+        redrive_header(group_id="orders:bücher", topic=topic),
+    )
 
 
 def _write_journal_and_outbox(broker):

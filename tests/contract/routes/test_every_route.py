@@ -2,16 +2,17 @@
 
 import pytest
 
-from exactlog.pipeline import Connection
+from exactlog.pipeline import Connection, load_files
 from exactlog.pipeline.jobs.copy_creation import TargetCreator
 from exactlog.pipeline.read.read_options import parse_read_options
 from exactlog.testing import Broker
-from tests.contract.routes.kinds import KINDS
-from tests.contract.routes.routes import Routes
+from tests.contract.routes.kinds import KINDS, redriven_headers
+from tests.contract.routes.routes import Routes, run
 from tests.contract.routes.table import ROUTES, check_pair, source_and_backup
 from tests.registry.support import Api
 from tests.security.least_privilege import grant, properties, secured_broker
 from tests.support.generated_schemas import record
+from tests.support.spark_in_process import SparkInProcess
 
 
 @pytest.fixture(scope="module")
@@ -28,6 +29,22 @@ def test_route_gives_the_same_data_or_names_the_cause(source, tmp_path, capsys, 
     routes = Routes(*source, KINDS[kind], tmp_path)
 
     check_pair(routes, take, causes.get(kind), messages=lambda: capsys.readouterr().err + caplog.text)
+
+
+@pytest.mark.parametrize("route", ["restore", "produce", "load"])
+def test_redriven_record_names_its_new_topic_in_a_copy(source, tmp_path, route):
+    broker, backup = source
+    dump = tmp_path / "dump.jsonl"
+    dump.write_bytes(run(broker, "consume", "orders", "-o", "jsonl").encode())
+
+    if route == "restore":
+        run(broker, "backup", "restore", backup, "--topic", "orders", "--as", route)
+    elif route == "produce":
+        run(broker, "produce", route, "--json", "--file", dump)
+    else:
+        load_files(SparkInProcess(), dump, bootstrap=broker.bootstrap_servers, topic=route)
+
+    assert [each.headers for each in broker.records(route, 2)] == [(), redriven_headers(route)]
 
 
 def start_copy(source, target):

@@ -6,6 +6,7 @@ import pytest
 
 from exactlog.core.group.share.dead_letter_format import processor_letter_headers
 from exactlog.core.record.batch_builder import NewRecord, build_batch
+from exactlog.core.topic_kinds import SAMPLED_RECORDS
 from exactlog.eos import Processor
 from exactlog.testing import Broker
 from tests.http.support import commit_offset
@@ -107,6 +108,27 @@ def test_other_reader_of_a_source_requires_yes(exactlog_broker, add_letter, redr
     assert (redrive("--yes").code, values("refunds")) == (0, b"b")
 
 
+def test_group_of_a_sink_is_not_a_reader_but_that_of_a_stream_is(exactlog_broker, add_letter, redrive):
+    for group in ("exactlog-sink-load-orders", "exactlog-reader-lake"):
+        commit_offset(exactlog_broker, group, "orders", 0)
+    add_letter("a")
+
+    assert redrive("--dry-run").value["other_groups"] == ["exactlog-reader-lake"]
+
+
+@pytest.mark.parametrize(("target", "warnings"), [("carts", 1), ("archive", 0)])
+def test_produce_warns_of_a_letter_that_returns_to_its_journal(exactlog_broker, run, add_letter, target, warnings):
+    purge = [("journal.action", b'{"purge":{}}')]
+    headers = processor_letter_headers(purge, group_id="billing", topic="carts", partition=0, offset=0, message="")
+    for _ in range(SAMPLED_RECORDS):
+        add_letter("a")
+    exactlog_broker.produce("failed", None, key="ann", headers=headers)
+
+    result = run("produce", target, "--json", run("consume", "failed", "-o", "jsonl").out)
+
+    assert (result.code, result.err.count("event journals")) == (0, warnings)
+
+
 def test_compacted_source_is_rejected_and_holds_up_no_other(exactlog_broker, run, add_letter, redrive, values):
     run("topic", "create", "prices", "-c", "cleanup.policy=compact,delete")
     commit_offset(exactlog_broker, "billing", "prices", 0)
@@ -135,6 +157,7 @@ def test_journal_actions_are_kept_and_hold_up_no_other_source(
     for code in ("partly-done", "invalid-config", "invalid-config"):
         errors = redrive().err
         assert code in errors
+        assert "journal.action" in errors
         assert errors.count("is skipped: the topic holds event journals") == 4
     assert counts(redrive("--from", "end")) == counts(redrive()) == [0, 0, 0]
     assert (values("refunds"), values("orders")) == (b"", b"ab")

@@ -18,6 +18,8 @@ ENTRY_KEY = encode_log_key(LogKey(7, 1, 1))
     [
         ("carts", b"ann", PURGE, TopicKind.JOURNAL),
         ("failed", b"ann", LETTER, None),
+        ("carts", b"ann", LETTER, TopicKind.JOURNAL),
+        ("carts", b"ann", LETTER[1:], None),
         ("my_wal_data_7", ENTRY_KEY, (), TopicKind.WAL),
         ("wal_meta_7", encode_meta_key(7), (), TopicKind.WAL),
         ("wal_data_8", ENTRY_KEY, (), None),

@@ -11,7 +11,7 @@ from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.errors import EncodeError
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_format import Record
-from exactlog.core.topic_kinds import kind_of
+from exactlog.core.topic_kinds import kind_of, rejection_hint
 from exactlog.http.caller import Caller
 from exactlog.http.console.key_partitions import PartitionNeededError, partition_for
 from exactlog.http.console.rendering import redirect, render, topic_name
@@ -71,9 +71,10 @@ async def write_and_show(
 def require_plain(topic: str, record: Record | NewRecord) -> None:
     """Raise a 400 problem for a record that the event journal or the WAL would interpret in this topic."""
     if (kind := kind_of(topic, record)) is not None:
+        hint = "Make the change with exactlog.journal or exactlog.wal, which check it against the current state."
         raise invalid(
             f"the record belongs to {kind.value}, so the console cannot write, resend or delete it",
-            "Make the change with exactlog.journal or exactlog.wal, which check it against the current state.",
+            rejection_hint(hint, kind),
         )
 
 

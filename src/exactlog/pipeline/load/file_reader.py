@@ -80,7 +80,7 @@ def avro_target(registry: str | None, topic: str, schema: str | None, *, timeout
 
 
 class FileOptions(msgspec.Struct, frozen=True):
-    """How a file becomes records. All of it is part of the file's fingerprint.
+    """How a file becomes records. These options are part of the file's fingerprint.
 
     Attributes:
         text: how to read a text file. None for Parquet.
@@ -89,6 +89,7 @@ class FileOptions(msgspec.Struct, frozen=True):
         infers_types: whether the same also holds for booleans, dates and times.
         avro: how to write the values as Avro. Only its presence is part of the fingerprint.
         time_field: the field that has each record's timestamp.
+        topic: the target. It is not in the fingerprint, because each topic has its own record of loads.
     """
 
     text: InputOptions | None
@@ -98,6 +99,7 @@ class FileOptions(msgspec.Struct, frozen=True):
     infers_types: bool = False
     avro: AvroTarget | None = None
     time_field: TimeField | None = None
+    topic: str = ""
 
     def identity(self) -> str:
         """Describe the options. Brokers store a hash of this, so the text for given options must never change."""
@@ -248,7 +250,7 @@ class LoadedFile:
         if text.format == "csv":
             self._find_types(text)
         converter = RecordOptions(
-            topic="",
+            topic=options.topic,
             partition=None,
             key=None,
             headers=(),

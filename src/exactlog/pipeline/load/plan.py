@@ -198,6 +198,7 @@ def _reading(file_format: str, options: LoadOptions, time_field: TimeField | Non
         options.infers_types,
         options.avro,
         time_field,
+        topic=options.topic,
     )
 
 

@@ -16,12 +16,13 @@ from msgspec import Struct
 from exactlog.core.group.share.failures import FailureCause
 from exactlog.core.model.ids import TimestampMs, TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
+from exactlog.core.record.record_encoding import Headers
 from exactlog.core.record.record_format import Record
 
 _Value = TypeVar("_Value")
 
 _PREFIX: Final = "__dlq.errors."
-_TOPIC: Final = "__dlq.errors.topic"
+TOPIC_HEADER: Final = "__dlq.errors.topic"
 _PARTITION: Final = "__dlq.errors.partition"
 _OFFSET: Final = "__dlq.errors.offset"
 GROUP_HEADER: Final = "__dlq.errors.group"
@@ -64,7 +65,7 @@ def copy_of(record: Record) -> NewRecord:
 
 def encode_dead_letter(letter: DeadLetter, *, now_ms: TimestampMs) -> NewRecord:
     fields = {
-        _TOPIC: letter.source.topic,
+        TOPIC_HEADER: letter.source.topic,
         _PARTITION: letter.source.partition,
         _OFFSET: letter.offset,
         GROUP_HEADER: letter.group_id,
@@ -82,7 +83,7 @@ def processor_letter_headers(
     headers: Iterable[tuple[str, bytes | None]], *, group_id: str, topic: str, partition: int, offset: int, message: str
 ) -> list[tuple[str, bytes | None]]:
     """Return the headers of a processor's letter, given those of the failed record. The key and value stay the same."""
-    fields = {_TOPIC: topic, _PARTITION: partition, _OFFSET: offset, GROUP_HEADER: group_id, _MESSAGE: message}
+    fields = {TOPIC_HEADER: topic, _PARTITION: partition, _OFFSET: offset, GROUP_HEADER: group_id, _MESSAGE: message}
     kept = [header for header in without_redrive_header(headers) if not header[0].startswith(_PREFIX)]
     return [*kept, *((name, str(value).encode(errors="replace")) for name, value in fields.items())]
 
@@ -90,7 +91,7 @@ def processor_letter_headers(
 def decode_dead_letter(record: Record | NewRecord) -> DeadLetter | None:
     """Return the dead letter in a record, or None if it is some other record."""
     # The failed record may itself be a dead letter, so only the last set of headers counts.
-    start = max((index for index, (name, _) in enumerate(record.headers) if name == _TOPIC), default=None)
+    start = max((index for index, (name, _) in enumerate(record.headers) if name == TOPIC_HEADER), default=None)
     if start is None:
         return None
     fields = {name: (value or b"").decode(errors="replace") for name, value in record.headers[start:]}
@@ -98,7 +99,7 @@ def decode_dead_letter(record: Record | NewRecord) -> DeadLetter | None:
     try:
         return DeadLetter(
             group_id=fields[GROUP_HEADER],
-            source=TopicPartition(fields[_TOPIC], int(fields[_PARTITION])),
+            source=TopicPartition(fields[TOPIC_HEADER], int(fields[_PARTITION])),
             offset=int(fields[_OFFSET]),
             delivery_count=int(fields.get(_DELIVERY_COUNT, 0)),
             message=fields.get(_MESSAGE, ""),
@@ -118,6 +119,22 @@ def redriven_record(record: NewRecord, letter: DeadLetter) -> NewRecord:
     """Return the record to send back for a processor's letter."""
     header = redrive_header(group_id=letter.group_id, topic=letter.source.topic)
     return NewRecord(record.value, record.key, (*without_redrive_header(record.headers), header))
+
+
+def moved_headers(headers: Headers, *, source: str, target: str) -> Headers:
+    """Return the headers for a record's copy in another topic, so that the same groups skip it there.
+
+    The copy of a topic holds both the failed record and the redriven one. With the old topic's name, the redriven one
+    would count as forwarded, and every group would handle both.
+    """
+    if REDRIVE_HEADER not in dict(headers):
+        return headers
+    old = f"{source}:".encode()
+    new = f"{target}:".encode()
+    return tuple(
+        (name, new + value.removeprefix(old) if name == REDRIVE_HEADER and value and value.startswith(old) else value)
+        for name, value in headers
+    )
 
 
 def is_redriven_for_another_group(headers: Iterable[tuple[str, bytes | None]], *, group_id: str, topic: str) -> bool:
