@@ -21,6 +21,7 @@ from uuid import UUID
 
 import msgspec
 
+from exactlog.client.denials import Visibility
 from exactlog.client.direct_appends import DirectWriter
 from exactlog.client.doubtful_arguments import check_limits
 from exactlog.client.groups import (
@@ -296,7 +297,10 @@ class Admin(Protocol):
         """Return the id of an exactlog cluster, and its leader's status as JSON. Other brokers have no status."""
 
     async def list_topics(self, *, include_internal: bool = False) -> tuple[TopicListing, ...]:
-        """Return the topics, sorted by name."""
+        """Return the topics that the user may describe, sorted by name."""
+
+    async def find_visibility(self, topic_ids: Mapping[str, str | None]) -> dict[str, Visibility]:
+        """Return whether each topic is hidden or deleted, given its name and any known id. This is internal."""
 
     async def describe_topic(self, name: str, *, configs: ConfigsWanted = "required") -> TopicDescription:
         """Return a topic's partitions and configs. Raise `NotFoundError` if it does not exist.
@@ -419,11 +423,14 @@ class GroupAdmin(Protocol):
         """Delete a group and its offsets. Raise `NotFoundError`, or `KafkaError` with NON_EMPTY_GROUP."""
 
     async def list_committed_offsets(
-        self, group_id: str, *, is_stable: bool = False
+        self, group_id: str, *, is_stable: bool = False, partitions: Collection[TopicPartition] | None = None
     ) -> dict[TopicPartition, CommittedOffset]:
         """Return a group's committed offsets. The result is empty if the group does not exist.
 
         With `is_stable`, wait until no transaction has pending offsets of the group (KIP-447).
+
+        The result omits the topics that the user may not describe. With `partitions`, it has only those, and such a
+        topic raises `KafkaError`.
         """
 
     async def commit_offsets(

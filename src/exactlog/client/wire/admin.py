@@ -8,6 +8,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from exactlog.client.arguments import check_new_topic, check_number, check_offsets, either
+from exactlog.client.denials import Visibility
 from exactlog.client.doubtful_arguments import warn_of_other_unit
 from exactlog.client.ports import (
     BrokerAddress,
@@ -29,6 +30,7 @@ from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.leaders import ask_leaders
 from exactlog.client.wire.rejections import as_error_code, check, rejection, single_result
 from exactlog.client.wire.retries import retry
+from exactlog.client.wire.visibility import find_visibility
 from exactlog.core.config.definition import ConfigValue
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
@@ -163,6 +165,10 @@ class WireAdmin:
             if include_internal or not topic.is_internal
         )
         return tuple(sorted(listings, key=lambda listing: listing.name))
+
+    async def find_visibility(self, topic_ids: Mapping[str, str | None]) -> dict[str, Visibility]:
+        """See `Admin`."""
+        return await self._retry("find unlisted topics", lambda: find_visibility(self._cluster, topic_ids))
 
     async def describe_topic(self, name: str, *, configs: ConfigsWanted = "required") -> TopicDescription:
         """See `Admin`."""

@@ -48,7 +48,7 @@ class WireClient:
         self.describe_cluster = admin.describe_cluster
         self.describe_broker_config = admin.describe_broker_config
         self.describe_members = admin.describe_members
-        self.list_topics = admin.list_topics
+        self.list_topics, self.find_visibility = admin.list_topics, admin.find_visibility
         self.describe_topic = admin.describe_topic
         self.create_topic = admin.create_topic
         self.delete_topic = admin.delete_topic

@@ -170,13 +170,15 @@ class WireGroupAdmin:
         await self._retry(what, attempt)
 
     async def list_committed_offsets(
-        self, group_id: str, *, is_stable: bool = False
+        self, group_id: str, *, is_stable: bool = False, partitions: Collection[TopicPartition] | None = None
     ) -> dict[TopicPartition, CommittedOffset]:
         """See `GroupAdmin`."""
         check_flags(is_stable=is_stable)
+        if partitions is not None:
+            check_partitions("partitions", partitions)
         what = f"list the offsets of group {group_id}"
         return await self._retry(
-            what, lambda: committed_offsets(self._coordinators, group_id, what=what, is_stable=is_stable)
+            what, lambda: committed_offsets(self._coordinators, group_id, partitions, what=what, is_stable=is_stable)
         )
 
     async def commit_offsets(
