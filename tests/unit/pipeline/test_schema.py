@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from pyspark.sql.types import ArrayType, BinaryType, LongType, StringType, StructField, StructType
+from pyspark.sql.types import ArrayType, BinaryType, LongType, StringType, StructField, StructType, TimestampNTZType
 
 from exactlog.pipeline.read.schema_check import check_schema
 from exactlog.pipeline.schema import COLUMN_NAMES, COLUMNS, InvalidSchemaError, arrow_schema, ddl_of
@@ -58,6 +58,10 @@ def test_wrong_column_type_is_rejected():
     assert "cast" in hint
     entries = ArrayType(StructType([StructField("name", StringType())]))
     assert "array<struct<name:string>>" in rejection(StructField("headers", entries))[0]
+
+
+def test_timestamp_without_zone_names_the_setting_of_the_session():
+    assert "spark.sql.timestampType" in rejection(StructField("timestamp", TimestampNTZType()))[1]
 
 
 def test_nullable_column_declared_not_null_is_rejected():

@@ -1,6 +1,7 @@
 """Validates the columns that a user requests from a read."""
 
 from collections.abc import Sequence
+from typing import Final
 
 import pyarrow as pa
 
@@ -8,6 +9,11 @@ from exactlog.core.config.definition import nearest_name
 from exactlog.pipeline.schema import COLUMNS, Column, InvalidSchemaError, ddl_of
 from exactlog.pipeline.typed.ddl import type_name
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
+
+_ZONE_HINT: Final = (
+    "If the session sets spark.sql.timestampType to TIMESTAMP_NTZ, set it to TIMESTAMP_LTZ. "
+    "In a schema of your own, give the column the type timestamp_ltz and cast it afterwards."
+)
 
 
 def check_schema(schema: pa.Schema, columns: Sequence[Column] = COLUMNS) -> tuple[str, ...]:
@@ -31,9 +37,10 @@ def check_schema(schema: pa.Schema, columns: Sequence[Column] = COLUMNS) -> tupl
                 hint=f"{did_you_mean}{listed}",
             )
         if type_name(field.type) != column.spark_type:
+            lacks_zone = column.spark_type == "timestamp" and pa.types.is_timestamp(field.type)
             raise InvalidSchemaError(
                 f"column {field.name} of a log is {column.spark_type}, not {type_name(field.type)}",
-                hint="Read it with its own type and cast it afterwards.",
+                hint=_ZONE_HINT if lacks_zone else "Read it with its own type and cast it afterwards.",
             )
         if column.is_nullable and not field.nullable:
             raise InvalidSchemaError(
