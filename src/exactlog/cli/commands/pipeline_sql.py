@@ -75,7 +75,11 @@ def sql(
     """
     from exactlog.pipeline.errors import explain  # noqa: PLC0415  keeps startup fast
     from exactlog.pipeline.jobs.tables import create_views, list_topics, view_names  # noqa: PLC0415
-    from exactlog.pipeline.read.read_options import options_of_log, options_of_wait  # noqa: PLC0415
+    from exactlog.pipeline.read.read_options import (  # noqa: PLC0415
+        BYTES_PER_PARTITION_DEFAULT,
+        options_of_log,
+        options_of_wait,
+    )
     from exactlog.pipeline.typed.value_conventions import ValueFormat  # noqa: PLC0415
 
     stated = ValueFormat(**value_format)
@@ -95,6 +99,7 @@ def sql(
 
         options = options_of_log(job.path, job.bootstrap, ()) | selection | stated.options()
         options |= {"subscribe": ",".join(used), "includeHeaders": "true", "warnOnCorrupt": "false"}
+        options["maxBytesPerPartition"] = str(BYTES_PER_PARTITION_DEFAULT)  # `subscribe` alone splits no partition.
         typed = create_views(spark, options, used, value_schemas, finish=observe_corrupt) if used else {}
         try:
             result = analyzed(spark, query, () if typed or raw else used.values())

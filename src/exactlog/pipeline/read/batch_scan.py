@@ -73,7 +73,7 @@ class BatchScan:
             pieces = list(self._pieces(source, extents))
             if self._counts_rows and self.options.has_time_range:  # Only the records show how many rows match.
                 return [(piece,) for piece in pieces]
-            can_split = not self._counts_rows or source.counts_from_headers(pieces)
+            can_split = self.options.splits_by_size and (not self._counts_rows or source.counts_from_headers(pieces))
             unwrapped = [(piece,) for piece in pieces if piece.is_unwrapped]  # Each needs its whole partition.
             tasks = plan_tasks(
                 self._guarded(source),

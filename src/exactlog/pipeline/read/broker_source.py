@@ -41,7 +41,7 @@ from exactlog.core.model.errors import (
 from exactlog.core.model.ids import ZERO_UUID, Offset, TimestampMs, TopicPartition
 from exactlog.core.protocol.messages.metadata import MetadataResponse, MetadataResponseTopic
 from exactlog.pipeline.read.corruption import damage_at
-from exactlog.pipeline.read.read_options import ReadOptions
+from exactlog.pipeline.read.read_options import BYTES_PER_PARTITION_DEFAULT, ReadOptions
 from exactlog.pipeline.read.source import Extent, Slice, VisibleBatch
 
 Result = TypeVar("Result")
@@ -52,7 +52,7 @@ CONTACT_MS_MAX: Final = 10_000
 
 _SIZES_MS_MAX: Final = 2_000  # An unreachable broker must not delay a read that needs no sizes.
 _SIZES_AGAIN_S: Final = 60.0
-_OFFSETS_PER_PIECE: Final = 500_000  # Used if sizes are unknown.
+_OFFSETS_PER_PIECE: Final = 500_000  # If sizes are unknown, this many count as the default size of a task.
 _SAMPLE_BYTES: Final = 256 * 1024
 _BYTES_PER_OFFSET_GUESS: Final = 1024  # Used if a sample finds only aborted records or markers.
 _ATTEMPTS_MAX: Final = 3  # A topic may be deleted between two requests.
@@ -141,7 +141,8 @@ class BrokerSource:
         """Split a slice into equal offset ranges. A batch that spans a boundary is fetched for both sides."""
         offsets = piece.end_offset - piece.start_offset
         size = piece.size_bytes or self._size(_partition_of(piece), offsets)
-        wanted = -(-size // bytes_max) if size else -(-offsets // _OFFSETS_PER_PIECE)
+        offsets_max = max(_OFFSETS_PER_PIECE, _OFFSETS_PER_PIECE * bytes_max // BYTES_PER_PARTITION_DEFAULT)
+        wanted = -(-size // bytes_max) if size else -(-offsets // offsets_max)
         count = max(1, min(wanted, offsets))
         cuts = [piece.start_offset + offsets * index // count for index in range(count + 1)]
         return [

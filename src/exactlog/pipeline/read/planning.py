@@ -3,12 +3,14 @@
 A task of a batch read has only one partition. The small partitions of a micro-batch share a task.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import Final
 
 from msgspec.structs import replace
 
+from exactlog.core.model.errors import InvariantError
 from exactlog.pipeline.read.source import Slice, Source
 
 SHARED_OFFSETS_MAX: Final = 10_000
@@ -93,6 +95,22 @@ def share_tasks(
         bytes_left -= size
         offsets_left -= offsets
     return list(map(tuple, shared))
+
+
+def require_whole_partitions(tasks: Iterable[tuple[Slice, ...]]) -> None:
+    """Raise `InvariantError` if a partition is in several tasks.
+
+    Tasks run concurrently, so the later half of a partition could move a store's pointer past the earlier half. Only
+    the plan shows a split before anything is written. A task's first offset does not, because aborted transactions and
+    compaction leave gaps too.
+    """
+    counts = Counter(name for task in tasks for name in {(piece.topic, piece.partition) for piece in task})
+    for (topic, partition), count in counts.items():
+        if count > 1:
+            raise InvariantError(
+                f"topic {topic}, partition {partition} was planned for {count} tasks, but its order needs one; "
+                "no task of this micro-batch has started"
+            )
 
 
 def number_rows(source: Source, pieces: Sequence[Slice], *, first_row: int) -> list[Slice]:

@@ -60,7 +60,8 @@ TransactionWait = str | timedelta | Literal[False] | None
 BYTES_PER_PARTITION_DEFAULT: Final = 64 * 1024 * 1024
 """The approximate amount of the log that one task reads."""
 
-_WHOLE_PARTITION: Final = str(1 << 60)
+_WHOLE_PARTITION: Final = 1 << 60
+"""From this `maxBytesPerPartition` on, no size is estimated and no partition is split by size."""
 _NUMBER_MAX: Final = 2**63 - 1
 _SIZE: Final = re.compile(r"([0-9]{1,19})\s*([kmgKMG]?)[bB]?")
 _SIZE_UNITS: Final = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30}
@@ -154,6 +155,8 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         isolation: whether records of open and aborted transactions are excluded.
         include_control: whether transaction markers are returned as rows.
         bytes_per_partition_max: the approximate amount of the log for one task.
+        splits_by_size: whether a larger partition is read by several tasks. Spark's Kafka source never does that, and
+            its jobs rely on the order.
         push_down: whether `pushDown` was set. The option is accepted and has no effect.
         tasks_min: the number of tasks to plan at least, if there are enough offsets.
         offsets_per_task_max: the offset limit of a task, or None.
@@ -196,6 +199,7 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
     isolation: IsolationLevel = IsolationLevel.READ_COMMITTED
     include_control: bool = False
     bytes_per_partition_max: int = BYTES_PER_PARTITION_DEFAULT
+    splits_by_size: bool = True
     push_down: bool = False
     tasks_min: int = 1
     offsets_per_task_max: int | None = None
@@ -214,6 +218,11 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         if self.bootstrap is None:
             return None
         return replace(connection_to(self.bootstrap), properties=self.client_properties)
+
+    @property
+    def keeps_partitions_whole(self) -> bool:
+        """Return whether each partition must be read by one task."""
+        return not self.splits_by_size and self.tasks_min == 1 and self.offsets_per_task_max is None
 
     @property
     def has_time_range(self) -> bool:
@@ -294,7 +303,7 @@ def options_of_ordered_batches(bytes_per_batch: int) -> dict[str, str]:
     One task reads each partition, which keeps its order. Before Spark 4.2, a micro-batch has no size limit.
     """
     limit = {"maxBytesPerTrigger": str(bytes_per_batch)} if has_admission_control() else {}
-    return {**limit, "maxBytesPerPartition": _WHOLE_PARTITION, "warnOnRawRecords": "false"}
+    return {**limit, "maxBytesPerPartition": str(_WHOLE_PARTITION), "warnOnRawRecords": "false"}
 
 
 def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = False) -> ReadOptions:
@@ -317,6 +326,7 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = F
     assigned = tuple(sorted({topic for topic, _ in assignment or ()}))
     starts_at_latest = is_stream and has_kafka_columns and "path" not in given
     row_limits = [_parse(given, name, _parse_positive) for name in ("maxRowsPerTrigger", "maxOffsetsPerTrigger")]
+    task_bytes = _parse(given, "maxBytesPerPartition", _parse_size)
     waits = given.get("waitForTransactions", "").strip().lower() != "false"
     parsed = ReadOptions(
         path=_parse(given, "path", _parse_path),
@@ -346,7 +356,8 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = F
         backup_time_ms=_parse(given, "backupTime", _parse_time),
         isolation=_parse_or(given, "isolation", _parse_isolation, IsolationLevel.READ_COMMITTED),
         include_control=_parse_or(given, "includeControl", _parse_boolean, default=False),
-        bytes_per_partition_max=_parse_or(given, "maxBytesPerPartition", _parse_size, BYTES_PER_PARTITION_DEFAULT),
+        bytes_per_partition_max=task_bytes or BYTES_PER_PARTITION_DEFAULT,
+        splits_by_size=not has_kafka_columns if task_bytes is None else task_bytes < _WHOLE_PARTITION,
         push_down=_parse_or(given, "pushDown", _parse_boolean, default=False),
         tasks_min=_parse_or(given, "minPartitions", _parse_positive, 1),
         offsets_per_task_max=_parse(given, "maxRecordsPerPartition", _parse_positive),

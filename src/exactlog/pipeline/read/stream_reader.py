@@ -28,7 +28,7 @@ from exactlog.core.model.errors import NotFoundError, VersionExpiredError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.errors import InvalidOptionError, preserve_hints
 from exactlog.pipeline.read.lost_records import ACCEPT_LOSS, GuardedSource, LostRange, warn_of_loss
-from exactlog.pipeline.read.planning import plan_tasks, share_tasks
+from exactlog.pipeline.read.planning import plan_tasks, require_whole_partitions, share_tasks
 from exactlog.pipeline.read.read_options import absolute_path, parse_read_options
 from exactlog.pipeline.read.row_layout import ColumnPlan, RowLayout
 from exactlog.pipeline.read.source import Extent, Slice
@@ -132,22 +132,7 @@ class BaseStreamReader(DataSourceStreamReader):
                     self._report(topic_partition, LostRange(*topic_partition, found.start, found.end))
                 else:
                     pieces.append(self._readable(topic_partition, found, last, extents[topic_partition]))
-            # If counting rows fetches them, do not split and count them again.
-            is_whole = self._counts_rows and not self._opened().counts_from_headers(pieces)
-            tasks = plan_tasks(
-                self._guarded(),
-                pieces,
-                bytes_max=None if is_whole else self._options.bytes_per_partition_max,
-                tasks_min=self._options.tasks_min,
-                offsets_max=self._options.offsets_per_task_max,
-            )
-            if self._options.tasks_min == 1:
-                tasks = share_tasks(
-                    tasks,
-                    bytes_max=self._options.bytes_per_partition_max,
-                    offsets_max=self._options.offsets_per_task_max,
-                )
-            return [self._task(task, first) for task in tasks]
+            return [self._task(task, first) for task in self._plan_tasks(pieces)]
 
     def read(self, partition: InputPartition) -> "Iterator[pa.RecordBatch]":
         warn_of_zoneless_options(self._options.zoneless_times)
@@ -201,6 +186,24 @@ class BaseStreamReader(DataSourceStreamReader):
         if position.offset <= history.end_offset:  # The epoch of a future offset is unknown.
             position = position.moved_to(history.begin(position.offset))
         return replace(position, rows=0) if self._counts_rows else position
+
+    def _plan_tasks(self, pieces: Sequence[Slice]) -> list[tuple[Slice, ...]]:
+        options = self._options
+        bytes_max, offsets_max = options.bytes_per_partition_max, options.offsets_per_task_max
+        # If counting rows fetches them, do not split and count them again.
+        can_split = options.splits_by_size and (not self._counts_rows or self._opened().counts_from_headers(pieces))
+        tasks = plan_tasks(
+            self._guarded(),
+            pieces,
+            bytes_max=bytes_max if can_split else None,
+            tasks_min=options.tasks_min,
+            offsets_max=offsets_max,
+        )
+        if options.tasks_min == 1:
+            tasks = share_tasks(tasks, bytes_max=bytes_max, offsets_max=offsets_max)
+        if options.keeps_partitions_whole:
+            require_whole_partitions(tasks)
+        return tasks
 
     def _task(self, pieces: Sequence[Slice], start: StreamOffset) -> StreamTask:
         reads = {}
