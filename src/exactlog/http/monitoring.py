@@ -152,15 +152,27 @@ def _add_cluster(scrape: Scrape, membership: Membership) -> None:
     for role in ("leader", "follower"):
         scrape.gauge("exactlog_cluster_role", "1 for the role of this member.", role == own_role, role=role)
     for name, description, value in (
-        ("has_leader", "1 if this member hears the leader, or leads and holds its lease.", status.leader is not None),
-        ("epoch", "The epoch, which rises with every takeover.", status.epoch),
-        ("members", "Registered members.", len(status.members)),
-        ("in_sync_members", "Members of the in-sync set.", sum(member.in_sync for member in status.members)),
-        ("hint_bytes", "The size of this member's hints.", status.hint_bytes),
-        ("etcd_available", "1 if this member can read and write etcd.", status.etcd_problem is None),
-        ("differing_settings", "Settings that are not the same on all members.", len(status.differing_settings)),
+        (
+            "exactlog_cluster_has_leader",
+            "1 if this member hears the leader, or leads and holds its lease.",
+            status.leader is not None,
+        ),
+        ("exactlog_cluster_epoch", "The epoch, which rises with every takeover.", status.epoch),
+        ("exactlog_cluster_members", "Registered members.", len(status.members)),
+        (
+            "exactlog_cluster_in_sync_members",
+            "Members of the in-sync set.",
+            sum(member.in_sync for member in status.members),
+        ),
+        ("exactlog_cluster_hint_bytes", "The size of this member's hints.", status.hint_bytes),
+        ("exactlog_cluster_etcd_available", "1 if this member can read and write etcd.", status.etcd_problem is None),
+        (
+            "exactlog_cluster_differing_settings",
+            "Settings that are not the same on all members.",
+            len(status.differing_settings),
+        ),
     ):
-        scrape.gauge(f"exactlog_cluster_{name}", description, value)
+        scrape.gauge(name, description, value)
     scrape.counter("exactlog_cluster_failovers_total", "Takeovers since this member started.", status.failovers)
     scrape.counter("exactlog_cluster_damage_total", "Times that this member has found damage.", status.damage_count)
     for member in status.members:
@@ -200,10 +212,11 @@ def _add_partitions(scrape: Scrape, caller: Caller) -> None:
             ("exactlog_partition_version", "The newest delta version.", log.table.version),
         ):
             scrape.gauge(name, description, value, topic=topic, partition=str(partition))
-    prefix = "kafka_server_brokertopicmetrics"
     for topic, count in records.items():
-        scrape.counter(f"{prefix}_messagesin_total", "Records and markers appended.", count, topic=topic)
-        scrape.counter(f"{prefix}_bytesin_total", "Bytes appended.", sizes[topic], topic=topic)
+        scrape.counter(
+            "kafka_server_brokertopicmetrics_messagesin_total", "Records and markers appended.", count, topic=topic
+        )
+        scrape.counter("kafka_server_brokertopicmetrics_bytesin_total", "Bytes appended.", sizes[topic], topic=topic)
 
 
 def _offline_count(services: BrokerServices) -> int:
