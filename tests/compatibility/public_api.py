@@ -15,6 +15,7 @@ from exactlog.core.config.broker_keys import BROKER_CONFIG_KEYS
 from exactlog.core.config.group_configs import GroupConfig
 from exactlog.core.config.inert_keys import INERT_BROKER_KEYS
 from exactlog.core.config.topic_configs import TopicConfig
+from tests.compatibility.public_identifiers import identifier_entries
 
 MODULES = """
     exactlog exactlog.client exactlog.core.model.errors exactlog.eos exactlog.journal exactlog.journal.eventsourcing
@@ -80,4 +81,4 @@ def setting_entries():
 
 
 if __name__ == "__main__":
-    print(*sorted({*python_entries(), *command_entries(), *setting_entries()}), sep="\n")
+    print(*sorted({*python_entries(), *command_entries(), *setting_entries(), *identifier_entries()}), sep="\n")

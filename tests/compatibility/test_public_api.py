@@ -1,12 +1,14 @@
 """Programs keep working: everything in `released_api.txt` still exists and accepts the calls that it accepted."""
 
 import pkgutil
+import re
 from pathlib import Path
 
 import pytest
 
 from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION
 from tests.compatibility.public_api import STORED_SETTINGS, command_entries, setting_entries, signature_of
+from tests.compatibility.public_identifiers import identifier_entries, metric_sources
 
 RELEASED = Path(__file__).with_name("released_api.txt").read_text().splitlines()
 RELEASED_CLUSTER_FORMAT = 4
@@ -35,10 +37,16 @@ def rejects_an_old_call(old, new):
     return False
 
 
-def test_released_commands_flags_and_settings_exist():
-    current = {*command_entries(), *setting_entries()}
+def test_released_commands_settings_codes_routes_metrics_and_spark_options_exist():
+    current = {*command_entries(), *setting_entries(), *identifier_entries()}
 
     assert [line for line in RELEASED if not line.startswith("python ") and line not in current] == []
+
+
+def test_metric_names_are_written_out_so_that_a_release_records_them():
+    composed = re.compile(r'(?:counter|gauge|histogram|MetricFamily)\(\s*f".*')
+
+    assert [call for text in metric_sources() for call in composed.findall(text)] == []
 
 
 @pytest.mark.parametrize("kind", STORED_SETTINGS)
