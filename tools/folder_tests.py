@@ -16,16 +16,29 @@ _TRANSACTIONS: Final = """
     conformance/protocol/*transaction* property/*transaction* compatibility/*transaction*
     durability/*transaction* durability/*coordinator*
 """
-_JOURNAL: Final = """
+_LIBRARY: Final = """
+    contract/arguments contract/*entry_points* contract/routes compatibility/*public_api*
+    unit/test_errors* unit/test_discoverability*
+"""
+"""The rules that all libraries share."""
+_HANDLES: Final = "contract/outages contract/*abandoned* contract/*write_safeguards*"
+_JOURNAL: Final = f"""
+    {_LIBRARY} {_HANDLES} contract/*raw_reads* simulation/test_sizes* unit/test_type_preparation*
+    peers/*cassandra* peers/*event_journal* peers/*eventsourcing* peers/*postgresql*
     simulation/test_commands* simulation/test_feeds* conformance/event_journal contract/*journal* contract/positions
     property/*journal* property/*event_classes* property/*erasure* property/*replicators* property/*request_faults*
     compatibility/*applications* compatibility/*erased* compatibility/*store* compatibility/*projection*
 """
-_WAL: Final = "simulation/test_wal* contract/*wal* contract/positions property/*wal* compatibility/*stored_data*"
+_WAL: Final = f"""
+    {_LIBRARY} {_HANDLES} contract/*raw_reads* contract/*wal* contract/positions
+    simulation/test_wal* property/*wal* compatibility/*stored_data* peers/*wal*
+"""
 
 ELSEWHERE: Final = {
-    "backup": "unit/cli/*backup* compatibility/*backup* contract/*object_stores*",
-    "broker": "conformance/protocol bad_input",
+    "backup": f"unit/cli/*backup* compatibility/*backup* contract/*object_stores* {_LIBRARY}",
+    "broker": """
+        conformance/protocol bad_input conformance/clients conformance/differential contract/*write_safeguards* scale
+    """,
     "broker/apis": "security/*every_api* architecture/*api_table*",
     "broker/coordinator": f"{_GROUPS} {_TRANSACTIONS}",
     "broker/faults": "unit/testing",
@@ -33,38 +46,55 @@ ELSEWHERE: Final = {
     "broker/security": "security",
     "broker/shares": "durability/*share* compatibility/*dead_letters* security/*dead_letter*",
     "broker/state": "http/*fetch_budget* property/*fetch_session* property/*first_sequences*",
-    "cli": "architecture/*flags* compatibility/*public_api* registry/*command* security/*commands*",
-    "client": "conformance/wire contract/positions property/*request_faults* security/*client* unit/cli/*group*",
+    "cli": """
+        architecture/*flags* compatibility/*public_api* registry/*command* security/*commands* contract/arguments
+        contract/*entry_points* contract/*raw_reads* contract/routes peers/*copy_settings* unit/tools/*cli_page*
+    """,
+    "client": f"""
+        conformance/wire contract/positions property/*request_faults* security/*client* unit/cli/*group* {_LIBRARY}
+        {_HANDLES} peers/*copy_settings* peers/*redrive*
+    """,
     "clouds": "contract/*object_stores* security/*secrets*",
     "cluster": "compatibility/*cluster*",
     "core/backup": "backup compatibility/*backup*",
     "core/cluster": "cluster compatibility/*cluster*",
-    "core/codec": "property/*wire* bad_input/*decoder*",
+    "core/codec": "property/*wire* bad_input/*decoder* fuzz",
     "core/config": "conformance/protocol/*config* conformance/protocol/*settings* compatibility/*public_api*",
-    "core/deltalog": "unit/storage/deltalog property/*deltalog* bad_input/*delta* compatibility",
+    "core/deltalog": "unit/storage/deltalog property/*deltalog* bad_input/*delta* compatibility fuzz",
     "core/group": _GROUPS,
     "core/journal": f"unit/journal {_JOURNAL}",
     "core/log": "unit/storage/partition conformance/protocol contract/positions property",
-    "core/protocol": "conformance/protocol conformance/wire property/*wire* property/*produce_success*",
-    "core/record": "conformance/records property/*record* bad_input/*batches*",
+    "core/model": _LIBRARY,
+    "core/protocol": "conformance/protocol conformance/wire property/*wire* property/*produce_success* fuzz",
+    "core/record": "conformance/records property/*record* bad_input/*batches* fuzz",
     "core/schemas": "registry compatibility/*schemas*",
     "core/security": "security conformance/protocol/*authorization*",
     "core/text": "unit/cli/*input_formats* property/*file_loads*",
     "core/transaction": _TRANSACTIONS,
     "core/wal": f"unit/wal {_WAL}",
     "demo": "packaging",
-    "eos": "contract/positions simulation/test_processor*",
+    "eos": f"contract/positions simulation/test_processor* {_LIBRARY} contract/*raw_reads* contract/test_send*",
     "eos/processing": "contract/sql compatibility/*processor*",
-    "http": "registry security/*http*",
+    "http": "registry security/*http* compatibility/*public_api* contract/routes",
     "inputs": "unit/cli/*input_formats* unit/cli/*produce* unit/pipeline/jobs/*load* property/*file_loads*",
     "journal": _JOURNAL,
     "journal/commit": "conformance/eventsourcing",
     "journal/eventsourcing": "conformance/eventsourcing",
-    "journal/projections": "contract/sql",
-    "log": "property/*table_model* property/*time_travel* contract/positions compatibility/*stored_data*",
-    "network": "bad_input conformance/protocol/*request_order* security/*listeners* security/*certificates*",
-    "node": "durability conformance/protocol/*restart* unit/cli/*serve*",
-    "pipeline": "contract/positions compatibility/*pipeline*",
+    "journal/projections": "contract/sql contract/test_send*",
+    "log": f"""
+        property/*table_model* property/*time_travel* contract/positions compatibility/*stored_data* {_LIBRARY}
+        contract/*write_safeguards*
+    """,
+    "network": "bad_input conformance/protocol/*request_order* security/*listeners* security/*certificates* scale",
+    "node": """
+        durability conformance/protocol/*restart* unit/cli/*serve* contract/*entry_points* contract/*write_safeguards*
+        deploy
+    """,
+    "pipeline": f"""
+        contract/positions compatibility/*pipeline* {_LIBRARY} contract/*raw_reads* simulation/test_spark*
+        simulation/test_sizes*
+        unit/test_extras*
+    """,
     "pipeline/export": "compatibility/*export* simulation/test_exports*",
     "pipeline/load": "property/*file_loads*",
     "pipeline/typed": "unit/pipeline/read unit/pipeline/export",
@@ -82,6 +112,9 @@ ELSEWHERE: Final = {
     "wal": _WAL,
 }
 """Patterns below `tests/` for each folder of the package. An entry also applies to its subfolders and its parents."""
+
+GLOBAL: Final = "architecture unit/bench unit/tools peers/test_apache_kafka.py peers/test_go_programs.py"
+"""The tests of the whole project and of its tools. Every other test file belongs to at least one package."""
 
 
 def suites_of(folder: Path) -> list[Path]:

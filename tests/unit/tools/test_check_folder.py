@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tools.check_folder import main
-from tools.folder_tests import ELSEWHERE, PACKAGE, PROJECT, suites_matching, suites_of
+from tools.folder_tests import ELSEWHERE, GLOBAL, PACKAGE, PROJECT, TESTS, suites_matching, suites_of
 
 
 @pytest.mark.parametrize(
@@ -13,6 +13,7 @@ from tools.folder_tests import ELSEWHERE, PACKAGE, PROJECT, suites_matching, sui
     [
         ("src/exactlog/core/codec", "tests/unit/core/codec"),
         ("src/exactlog/wal/region.py", "tests/unit/wal"),
+        ("src/exactlog/wal", "tests/contract/outages"),
         ("src/exactlog/http/console", "tests/http"),
         ("src/exactlog/eos/processing", "tests/conformance/eos"),
         ("src/exactlog/broker/apis", "tests/conformance/protocol"),
@@ -44,6 +45,16 @@ def test_table_has_every_package_and_no_entry_that_matches_nothing():
     assert {source.partition("/")[0] for source in ELSEWHERE} == packages
     assert [source for source in ELSEWHERE if not (PROJECT / PACKAGE / source).is_dir()] == []
     assert [pattern for pattern in set(" ".join(ELSEWHERE.values()).split()) if not suites_matching(pattern)] == []
+
+
+def test_every_test_file_is_selected_by_a_package_or_listed_as_global():
+    packages = {source.partition("/")[0] for source in ELSEWHERE}
+    suites = {suite for package in packages for suite in suites_of(PACKAGE / package)}
+    suites |= {TESTS / name for name in GLOBAL.split()}
+    files = [path.relative_to(PROJECT) for path in (PROJECT / TESTS).rglob("test_*.py")]
+
+    assert [str(file) for file in files if suites.isdisjoint([file, *file.parents])] == []
+    assert [name for name in GLOBAL.split() if not suites_matching(name)] == []
 
 
 @pytest.mark.parametrize("name", ["", "src/missing", ".."])
