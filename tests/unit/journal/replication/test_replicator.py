@@ -124,8 +124,8 @@ async def test_full_fetch_is_followed_without_lingering(journals, log_url, store
     assert await stored(store, topic, "a") == (4, [1, 2, 3, 4])
 
 
-def first_append(offset, key_id, value=None):
-    action = new_append([NewEvent(TextPayload("1"))], last_seq_nr=0)
+def append_record(offset, key_id, value=None, *, last_seq_nr=0):
+    action = new_append([NewEvent(TextPayload("1"))], last_seq_nr=last_seq_nr)
     record = encode_action(JournalKey("orders", key_id), action, timestamp_ms=1)
     return Record(offset, 1, record.key, value or record.value, record.headers)
 
@@ -136,13 +136,26 @@ async def test_poll_is_one_sqlite_job_and_a_bad_payload_quarantines_only_its_jou
     async with SqliteJournalStore(tmp_path / "store.db") as store:
         metrics = ReplicationMetrics()
         applier = ActionApplier(TopicPartition("orders", 0), store.topic("orders").partition(0), SystemClock(), metrics)
-        await applier.apply([first_append(offset, f"e{offset}") for offset in range(100)])
+        await applier.apply([append_record(offset, f"e{offset}") for offset in range(100)])
         assert len(jobs) == 1
 
-        await applier.apply([first_append(100, "a"), first_append(101, "bad", b"?"), first_append(102, "b")])
+        await applier.apply([append_record(100, "a"), append_record(101, "bad", b"?"), append_record(102, "b")])
         assert [(record.key_id, record.offset) for record in applier.quarantine.records] == [("bad", 101)]
         assert await is_stored(store, "orders", {"e0": 1, "e99": 1, "a": 1, "bad": 0, "b": 1})
         assert metrics.actions.value == 102
+
+
+async def test_actions_after_a_quarantined_one_in_the_same_poll_wait(tmp_path):
+    async with SqliteJournalStore(tmp_path / "store.db") as store:
+        metrics = ReplicationMetrics()
+        applier = ActionApplier(TopicPartition("orders", 0), store.topic("orders").partition(0), SystemClock(), metrics)
+        malformed = append_record(1, "a", b"?", last_seq_nr=1)
+
+        await applier.apply([append_record(0, "a"), malformed, append_record(2, "a", last_seq_nr=2)])
+
+        assert [(record.key_id, record.offset) for record in applier.quarantine.records] == [("a", 1)]
+        assert await stored(store, "orders", "a") == (1, [1])
+        assert metrics.actions.value == 1
 
 
 async def test_record_can_be_skipped_at_startup(journals, log_url, store, topic):
