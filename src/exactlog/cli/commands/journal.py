@@ -17,6 +17,7 @@ from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import Row, RowPrinter, cell, write_object, write_rows
 from exactlog.cli.formats.records import encode_bytes
 from exactlog.cli.settings import Group, Settings, split_assignment
+from exactlog.client.denials import Visibility
 from exactlog.client.ports import LATEST, Client, ClientSettings
 from exactlog.client.tasks import stop_task
 from exactlog.core.journal.errors import EventIdReused, JournalInputError
@@ -34,7 +35,7 @@ from exactlog.journal.event_record import Envelope, EventRecord
 from exactlog.journal.journals import Journals
 from exactlog.journal.log.brokers import open_brokers
 from exactlog.journal.log.closing import closing
-from exactlog.journal.log.store_binding import checked_topic
+from exactlog.journal.log.store_binding import checked_topic, visibility_of
 from exactlog.journal.maintenance import retirement
 from exactlog.journal.replication.quarantine import SkippedRecord
 from exactlog.journal.replication.replicator import Replicator
@@ -572,11 +573,16 @@ def lag(settings: Settings, /, *, store: str, prefixes: tuple[str, ...]) -> None
         async with journal_store(store) as opened:
             rows: list[Row] = []
             replicated = await opened.topics()
-            for topic in await client.list_topics():
-                is_wanted = topic.name.startswith(prefixes) if prefixes else topic.name in replicated
-                if not is_wanted:
+            listed = {topic.name for topic in await client.list_topics()}
+            wanted = {name for name in listed | replicated if name.startswith(prefixes)} if prefixes else replicated
+            for name, visibility in (await visibility_of(client, opened, wanted - listed)).items():
+                if visibility.is_denied:
+                    settings.say(f"{visibility.explain(name)}, so its lag is not shown")
+                elif visibility is Visibility.VISIBLE:
+                    listed.add(name)
+            for name in sorted(wanted & listed):
+                if (topic := await checked_topic(client, opened, name)) is None:
                     continue
-                await checked_topic(client, opened, topic.name)
                 pointers = await opened.pointers(topic.name)
                 partitions = [TopicPartition(topic.name, partition) for partition in range(topic.partition_count)]
                 ends = await client.list_offsets(dict.fromkeys(partitions, LATEST))

@@ -5,11 +5,13 @@ from an older backup, the same offsets name other records, and readers and repli
 already replicated. `store_positions` has the check; this module runs it against a broker.
 """
 
+from collections.abc import Iterable
 from uuid import UUID
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from exactlog.client.denials import Visibility
 from exactlog.client.ports import Client
 from exactlog.core.journal.errors import StoreMismatch
 from exactlog.core.model.errors import NotFoundError
@@ -96,6 +98,12 @@ async def checked_topic(client: Client, store: JournalStore, topic: str, *, reco
     if record:
         await positions.record(store, histories)
     return replace(found, histories=histories)
+
+
+async def visibility_of(client: Client, store: JournalStore, topics: Iterable[str]) -> dict[str, Visibility]:
+    """Return whether each of these topics of the store, which a listing has omitted, is hidden or deleted."""
+    topic_ids = {topic: (await StorePositions.read(store, topic)).topic_id for topic in sorted(topics)}
+    return await client.find_visibility(topic_ids)
 
 
 def store_ahead(topic_partition: TopicPartition, offset: int, end: int) -> StoreMismatch:

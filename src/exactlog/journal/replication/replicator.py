@@ -43,7 +43,7 @@ from exactlog.core.record.record_format import Record
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.brokers import Connect
 from exactlog.journal.log.commit_markers import CommitMarkers
-from exactlog.journal.log.store_binding import checked_topic
+from exactlog.journal.log.store_binding import checked_topic, visibility_of
 from exactlog.journal.log.store_positions import record_applied_end
 from exactlog.journal.log.trim_retry import store_lacks_records
 from exactlog.journal.metrics import JournalMetrics, timed
@@ -140,6 +140,7 @@ class Replicator:
         )
         self._topics: dict[str, _TopicReplicator] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._has_checked_store = False
 
     @property
     def quarantined(self) -> tuple[QuarantinedRecord, ...]:
@@ -195,7 +196,10 @@ class Replicator:
                 raise
             _log.warning("cannot list topics, and will try again: %s", error)
             return []
-        for name in self._topics.keys() - {topic.name for topic in listed}:
+        names = {topic.name for topic in listed}
+        if not self._has_checked_store:
+            await self._warn_of_hidden_topics(client, names)
+        for name in self._topics.keys() - names:
             await self._stop_if_retired(name)
         return [
             topic.name
@@ -205,6 +209,20 @@ class Replicator:
             and topic.name.startswith(self._topic_prefixes)
             and not topic.name.startswith(TOPIC_PREFIX)  # compaction of its positions would look like lost events
         ]
+
+    async def _warn_of_hidden_topics(self, client: Client, listed: set[str]) -> None:
+        """Name the store's topics that are hidden from the start. A running topic reports its own denial."""
+        store = self._shared.store
+        try:
+            unlisted = [name for name in await store.topics() - listed if name.startswith(self._topic_prefixes)]
+            found = await visibility_of(client, store, unlisted)
+        except Exception as error:  # noqa: BLE001  the listed topics must start
+            _log.info("cannot check the store for hidden topics, and will try again: %s", error)
+            return
+        self._has_checked_store = True
+        for name, visibility in found.items():
+            if visibility.is_denied:
+                _log.warning("%s, so it is not replicated", visibility.explain(name))
 
     async def _stop_if_retired(self, name: str) -> None:
         """Forget a deleted topic, unless the store still has it, which stays a failure."""
