@@ -194,8 +194,7 @@ class OpenJournals:
         check_flags(erase=erase, allow_remnants=allow_remnants)
         cutoff_ms = expiry_cutoff_ms(today, now_ms=self.parts.clock.now_ms())
         if topics is None:
-            existing = {topic.name for topic in await self.parts.client.list_topics()}  # a used one may be retired
-            names = sorted(await self.parts.store.topics() | (self.parts.topics.names & existing))
+            names = sorted(await self.parts.store.topics() | await self.parts.topics.remaining_names())
             if not names:
                 _log.warning("no journal was purged, because the store is empty; name the topics to search the log")
         else:

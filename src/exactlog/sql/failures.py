@@ -8,7 +8,7 @@ several causes, so a handler's error is tested in this order:
 2. The handler has exceeded a limit of time or size: its input fails. This precedes the test for an outage, because the
    server enforces some limits by closing the connection.
 3. The database is unavailable: the worker waits.
-4. A privilege is missing: the worker stops.
+4. A privilege is missing, in the database or on the broker: the worker stops.
 5. Otherwise the input fails.
 """
 
@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
+from exactlog.client.denials import is_denial
 from exactlog.client.ports import AuthenticationError
 from exactlog.client.transactions import TransactionFailedError
 from exactlog.core.journal.errors import Retriable
@@ -84,7 +85,7 @@ def blaming_handler(database: Database) -> Iterator[None]:
         check_not_interrupted(database, error)
         if exceeded_limit(database, error):
             raise RejectedError(error, is_limit=True) from error
-        if is_outage(error) or database.is_outage(error) or database.is_denied(error):
+        if is_outage(error) or is_denial(error) or database.is_outage(error) or database.is_denied(error):
             raise
         if database.dialect == "postgresql":
             # The server may have closed the connection of a slow handler. A statement lets the guard see why. Otherwise

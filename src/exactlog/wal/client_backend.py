@@ -1,9 +1,11 @@
 """The WAL backend for exactlog, Apache Kafka and other Kafka-compatible brokers."""
 
 import contextlib
+import logging
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Final, Self
 
+from exactlog.client.denials import warn_of_hidden_settings
 from exactlog.client.direct_appends import DirectWriter
 from exactlog.client.ports import EARLIEST, LATEST, Client, ClientSettings, DamagedBatchError, IsolationLevel
 from exactlog.client.replication import check_replicas, check_replication_factor
@@ -30,6 +32,8 @@ from exactlog.wal.ports import (
     WriterFencedError,
     WriterRenewedError,
 )
+
+_log = logging.getLogger(__name__)
 
 _TRANSACTION_TIMEOUT_MS_MAX: Final = 900_000  # Kafka's transaction.max.timeout.ms
 
@@ -90,6 +94,8 @@ class ClientBackend:
         if topic not in self._replicas_checked:
             await check_replicas(self._client, topic)
             self._replicas_checked.add(topic)
+        if not described.configs:
+            warn_of_hidden_settings(_log, topic, "check that no retention or compaction deletes WAL entries")
         return {config.name: config.value for config in described.configs}
 
     async def bounds(self, topic: str) -> TopicBounds:

@@ -72,6 +72,7 @@ class Region(Generic[Payload]):
         self._unfinished_drops: set[int] = set()
         self._applier = Applier(topics.region)
         self._flushed = opened.flushed
+        self._settings_check = opened.settings_check
         if opened.writer is not None:
             self._writer = RegionWriter(
                 backend, topics, opened.writer, opened.meta, self._log_check, meta_end=opened.meta_end
@@ -328,6 +329,7 @@ class Region(Generic[Payload]):
             RegionFenced: another owner has the region. Nothing was deleted.
         """
         writer = self._owner()
+        await self._settings_check.repeat_if_skipped()
         cleaning = await self.plan_clean()
         is_due = snapshot_is_due(
             replayed_since=writer.replayed_since,

@@ -40,12 +40,11 @@ from exactlog.core.wal.region_snapshot_format import RegionSnapshot, decode_meta
 from exactlog.core.wal.region_topics import (
     DATA_TOPIC_CONFIGS,
     META_TOPIC_CONFIGS,
-    TOPIC_CONFIGS,
     RegionTopics,
-    endangering_settings,
 )
 from exactlog.wal.ports import DamagedRecordsError, LogWriter, StoredRecord, TopicBounds, WalBackend, history_of
 from exactlog.wal.readable_records import readable_records, reject_unless_skipped
+from exactlog.wal.settings_check import SettingsCheck
 
 _log = logging.getLogger(__name__)
 
@@ -100,6 +99,7 @@ class OpenedRegion(Struct, frozen=True):
     meta_end: int
     epoch: int | None
     flushed: Mapping[int, int]
+    settings_check: SettingsCheck
 
 
 class RegionOpening:
@@ -126,7 +126,8 @@ class RegionOpening:
             UnreadableRecordError: a snapshot or an entry cannot be read.
         """
         is_meta_new = await self._find_topics()
-        await self._check_topic_configs()
+        settings_check = SettingsCheck(self._backend, self._topics)
+        self._findings += await settings_check.run()
         # Fence the previous owner before reading, so that it cannot append during recovery.
         writer = None if self._options.is_read_only else await self._backend.writer(self._topics.transactional_id)
         try:
@@ -153,6 +154,7 @@ class RegionOpening:
             meta_end,
             history.epoch_before(recovery.meta.high_watermark),
             flushed,
+            settings_check,
         )
 
     async def _read_topics(
@@ -184,10 +186,12 @@ class RegionOpening:
         """Ensure that both topics exist, and return whether the data topic existed without the meta topic."""
         topics, options = self._topics, self._options
         existing = set(await self._backend.list_topics())
+        for topic in (topics.meta, topics.data):
+            if topic not in existing:  # a listing also omits a hidden topic, and this request reports the denial
+                with suppress(NotFoundError):
+                    await self._backend.topic_configs(topic)
+                    existing.add(topic)
         missing = [topic for topic in (topics.meta, topics.data) if topic not in existing]
-        for topic in missing:  # a listing also omits a topic that the user may not see, and this reports the denial
-            with suppress(NotFoundError):
-                await self._backend.topic_configs(topic)
         # A single missing topic means that the creation was interrupted, so the owner completes it.
         may_create = not options.is_read_only and (options.is_created or len(missing) == 1)
         if missing and not may_create:
@@ -199,15 +203,6 @@ class RegionOpening:
         for topic in missing:  # the meta topic first, so that data never exists without it
             await self._backend.create_topic(topic, META_TOPIC_CONFIGS if topic == topics.meta else DATA_TOPIC_CONFIGS)
         return missing == [topics.meta]
-
-    async def _check_topic_configs(self) -> None:
-        for topic in (self._topics.data, self._topics.meta):
-            endangering = endangering_settings(await self._backend.topic_configs(topic))
-            for name, value in endangering.items():
-                self._findings.append(
-                    f"topic {topic} has {name}={value}: the broker may delete entries that are not flushed; "
-                    f"run `exactlog topic alter {topic} -c {name}={TOPIC_CONFIGS[name]}`"
-                )
 
     # --- snapshot --------------------------------------------------------------------------------------------
 

@@ -12,6 +12,7 @@ from confluent_kafka import ConsumerGroupTopicPartitions, KafkaException, TopicC
 from confluent_kafka.admin import AdminClient, ConfigResource, OffsetSpec  # type: ignore[attr-defined]
 from confluent_kafka.cimpl import NewTopic
 
+from exactlog.client.denials import SkippedCheck, warn_of_hidden_settings
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.protocol.messages.list_offsets import DELETED_RECORDS_END
 from exactlog.eos.consumer_state import PartitionKey
@@ -35,6 +36,7 @@ class TopicAdmin:
     def __init__(self, settings: Mapping[str, Any]) -> None:
         self._settings = settings
         self._client: Any = None
+        self.retention_check = SkippedCheck()
 
     def prepare_dead_letter_topic(self, topic: str) -> None:
         """Create the topic with unlimited retention, or warn if its letters can expire."""
@@ -52,7 +54,12 @@ class TopicAdmin:
             else:
                 _logger.info("The processor created the dead-letter topic %s with unlimited retention.", topic)
                 return
-        configs = self.configs(topic)
+        self.check_dead_letter_retention(topic)
+
+    def check_dead_letter_retention(self, topic: str) -> None:
+        """Warn if the topic's letters can expire. Call it again when `retention_check` is due."""
+        configs = self.configs(topic, purpose="check that the processor's dead letters never expire")
+        self.retention_check.note(is_skipped=not configs)
         if limits := [key for key, kept in _KEEP_EVERYTHING.items() if configs.get(key, kept) != kept]:
             _logger.warning(
                 "The dead-letter topic %s has limited retention (%s). To keep its letters, run "
@@ -61,13 +68,16 @@ class TopicAdmin:
                 *(topic, " ".join(f"-c {key}={_KEEP_EVERYTHING[key]}" for key in limits)),
             )
 
-    def configs(self, topic: str) -> dict[str, str]:
-        """Return a topic's settings, or none if they cannot be read. A processor does not need that permission."""
+    def configs(self, topic: str, *, purpose: str) -> dict[str, str]:
+        """Return a topic's settings, or none if they cannot be read. The warning of a denial names the purpose."""
         resource = ConfigResource("topic", topic)
         try:
             entries = self._result(self._connected().describe_configs([resource], request_timeout=TIMEOUT_S)[resource])
         except KafkaException as error:
-            _logger.info("The processor cannot read the settings of topic %s: %s", topic, error.args[0].str())
+            if error.args[0].name() == "TOPIC_AUTHORIZATION_FAILED":
+                warn_of_hidden_settings(_logger, topic, purpose)
+            else:
+                _logger.info("The processor cannot read the settings of topic %s: %s", topic, error.args[0].str())
             return {}
         return {name: entry.value for name, entry in entries.items()}
 

@@ -25,7 +25,8 @@ class InitialBacklog:
         for wanted in topics:
             names = [name for name in existing if selects(wanted, name)]
             if not names:
-                raise ConfigError(f"there is no topic {wanted}", hint="Check its name and your permissions.")
+                hint = f"Check its name. With ACLs, the user needs read on the topic {wanted}."
+                raise ConfigError(f"there is no topic {wanted}, or it is hidden from this user", hint=hint)
             for partition in ((name, index) for name in names for index in existing[name].partitions):
                 _, end = consumer.get_watermark_offsets(TopicPartition(*partition), _REQUEST_TIMEOUT_S)
                 if end > 0:  # also if all records are deleted, because the group may not have read them

@@ -38,6 +38,8 @@ class HistoryFetcher:
         self._loop = BlockingLoop("exactlog-processor-checks", closed=RuntimeError)
         self._client: Client | None = None
         self._has_login = True
+        self._has_logged_in = False
+        self._has_warned = False
 
     def fetch(self, partitions: Collection[PartitionKey]) -> _Results:
         """Return each partition's history, or the reason why it is unavailable. A stop ends the wait."""
@@ -50,8 +52,9 @@ class HistoryFetcher:
             try:
                 return request.result()
             except (ConfigError, ClientUrlError, AuthenticationError, UnsupportedError) as error:
-                self._has_login = False
-                _logger.info("The processor checks only the ids and offset ranges of its topics: %s", error)
+                # A login that has never worked is not repeated, because that could lock the account.
+                self._has_login = self._has_logged_in
+                self._warn_of_login(error)
         try:
             return self._admin.ranges(partitions)
         except KafkaException as error:
@@ -62,6 +65,16 @@ class HistoryFetcher:
         if self._client is not None:
             self._loop.wait(self._client.close())
         self._loop.close()
+
+    def _warn_of_login(self, error: Exception) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            until = "its login works again" if self._has_login else "it restarts with a login that exactlog can use"
+            _logger.warning(
+                "The processor checks only the ids and offset ranges of its topics, and can miss a restore of the "
+                "log, until %s: %s",
+                *(until, error),
+            )
 
     async def _describe(self, partitions: list[PartitionKey]) -> _Results:
         if self._client is None:
@@ -74,6 +87,8 @@ class HistoryFetcher:
             # One offline partition must not stop the others.
             parts = await asyncio.gather(*(self._describe([each]) for each in partitions))
             return {partition: result for part in parts for partition, result in part.items()}
+        self._has_logged_in = True
+        self._has_warned = False
         return {(topic, index): history for (topic, index), history in found.items()}
 
 

@@ -89,7 +89,7 @@ class OutputValidator:
             partition_count = len(self._admin.describe(topic).partitions)
         except KafkaException:  # the producer creates the topic, or reports the error
             return _TopicLimits(2**31, _UNLIMITED, False, _UNLIMITED, _UNLIMITED, expires_at=0.0)  # noqa: FBT003
-        configs = self._admin.configs(topic)
+        configs = self._admin.configs(topic, purpose="check the processor's output before its rows are committed")
         times = {} if configs.get("message.timestamp.type") == "LogAppendTime" else configs
         return _TopicLimits(
             partition_count,

@@ -175,6 +175,8 @@ class PositionTracker:
 
     def check_all(self, assignment: Assignment) -> None:
         """Check the assigned partitions, and report an outage or a missing topic even if none is assigned."""
+        if self._admin.retention_check.is_due and self._job.dead_letter_topic is not None:
+            self._admin.check_dead_letter_retention(self._job.dead_letter_topic)
         began = monotonic()
         started = [each.key for each in assignment if each.history is not None]
         assigned = {topic for topic, _ in started}

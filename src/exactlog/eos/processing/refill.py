@@ -152,12 +152,12 @@ class DatabaseRefill:
 
     def _intact_from(self, partition: PartitionKey, history: PartitionHistory) -> int:
         """Return the offset from which no record was deleted or compacted."""
-        is_compacted = "compact" in self._admin.configs(partition[0]).get("cleanup.policy", "")
         # exactlog reports how far it has compacted, in the same response as the leader epochs. With another broker, or
         # without that response, any record of a compacted topic may be missing.
-        if is_compacted and not (history.epochs and self._admin.is_exactlog(partition)):
-            return history.end_offset
-        return history.intact_from
+        if history.epochs and self._admin.is_exactlog(partition):
+            return history.intact_from
+        configs = self._admin.configs(partition[0], purpose="check that compaction has kept the records of a refill")
+        return history.end_offset if "compact" in configs.get("cleanup.policy", "") else history.intact_from
 
     def _check_unchanged(
         self, gaps: Mapping[PartitionKey, RowGap], planned: Mapping[PartitionKey, PartitionHistory]

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
+from exactlog.client.denials import Visibility, warn_of_hidden_settings
 from exactlog.client.outage_lock import OutageLock
 from exactlog.client.ports import Client
 from exactlog.client.replication import check_replicas, check_replication_factor
@@ -75,10 +76,11 @@ class TopicGuard:
         self._is_closed = False
         self._overdue_probes: dict[asyncio.Task[None], TopicPartition] = {}
 
-    @property
-    def names(self) -> frozenset[str]:
-        """The topics that this process has used."""
-        return frozenset(self._topics)
+    async def remaining_names(self) -> set[str]:
+        """Return the topics that this process has used, except those that were deleted since. A hidden one remains."""
+        ids = {name: str(topic.info.topic_id or "") for name, topic in self._topics.items()}
+        found = await self._client.find_visibility(ids)
+        return {name for name, visibility in found.items() if visibility is not Visibility.DELETED}
 
     async def close(self) -> None:
         """Reject all further reads and writes, which would otherwise retry on a closed client until their deadline."""
@@ -247,6 +249,7 @@ class TopicGuard:
             self._check_seen(topic.info, seen, info)
             topic.info, topic.checked_at, topic.is_recorded = info, time.monotonic(), False
             self._note_starts(info, requested_at)
+            self._warn_of_retention(topic)
             return
         if info is not None:
             topic = _Topic(info, is_journal=await self._log.holds_actions(name, info.partition_count))
@@ -261,8 +264,7 @@ class TopicGuard:
         self._topics[name] = topic
         self._note_starts(topic.info, requested_at)
         self.ids.pin(name, topic.info.topic_id)
-        if topic.is_journal:
-            self._warn_of_retention(topic)
+        self._warn_of_retention(topic)
 
     def _note_starts(self, info: TopicInfo, requested_at: float) -> None:
         for partition, history in info.histories.items():
@@ -277,7 +279,11 @@ class TopicGuard:
                 raise self._replaced.setdefault(now.name, mismatch(TopicPartition(now.name, partition), change))
 
     def _warn_of_retention(self, topic: _Topic) -> None:
-        if not topic.has_warned:
+        if not topic.is_journal:
+            return
+        if not topic.info.configs:
+            warn_of_hidden_settings(_log, topic.info.name, "check that no retention or compaction deletes events")
+        elif not topic.has_warned:
             topic.has_warned = True
             warn_of_retention(topic.info)
 

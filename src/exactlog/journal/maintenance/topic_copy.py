@@ -6,6 +6,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from exactlog.client.denials import warn_of_hidden_settings
 from exactlog.client.ports import Client
 from exactlog.client.replication import check_replication_factor
 from exactlog.client.settings_copy import copy_own_settings
@@ -90,6 +91,8 @@ async def _copy_settings(old: Client, source: str, new: Client, target: str) -> 
     Retention would delete those records before a store has replicated them, so it stays unlimited.
     """
     found = await old.describe_topic(source, configs="optional")
+    if not found.configs:
+        warn_of_hidden_settings(_log, source, f"copy the settings to topic {target}")
     rejected = await copy_own_settings(found, new, target, omitted={*NEVER_EXPIRE, "max.message.bytes"})
     for name, reason in rejected.items():
         _log.warning("topic %s lacks the setting %s of %s: %s", target, name, source, reason)

@@ -63,6 +63,16 @@ def positions_lost(name: str, positions_topic: str) -> CursorMismatch:
     )
 
 
+def positions_expired(name: str, positions_topic: str) -> CursorMismatch:
+    """Build the error for a projection whose position topic has lost its oldest records."""
+    return CursorMismatch(
+        f"projection {name} has run before, but its positions in topic {positions_topic} have expired or were "
+        "deleted, so it would write its output again",
+        hint=f"run `exactlog topic alter {positions_topic} --config cleanup.policy=compact`; then call rebuild() to "
+        'write everything again, or call delete() and run it with start="latest" to skip the existing events',
+    )
+
+
 def table_lost(name: str, database: str) -> CursorMismatch:
     """Build the error for a projection that has run in a database which no longer has its positions."""
     return CursorMismatch(

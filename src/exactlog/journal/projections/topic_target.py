@@ -5,13 +5,21 @@ previous worker and settles its open transaction. The positions are not consumer
 while a projection is stopped, and it would then write everything again.
 
 The header is written before any transactional id is taken. So an id without a header shows that the topic was deleted.
+
+A topic that an administrator has created may have retention, and this user may be unable to read its settings. The ids
+expire too, but the topic's start offset remains, and compaction never moves it. So in a topic that starts above 0, a
+missing header or position has expired. The exception is a topic that still has the entry of a deliberate fresh start,
+because every position since then is newer than that entry.
 """
 
+import logging
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
+from exactlog.client.denials import SkippedCheck, is_denial, warn_of_hidden_settings
 from exactlog.client.ports import EARLIEST, Client
 from exactlog.client.replication import check_replication_factor
 from exactlog.client.transactions import CAUSED_BY_ONE_RECORD
@@ -41,7 +49,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.journal.commit.transactor import Transaction, Transactor
 from exactlog.journal.parts import Parts
-from exactlog.journal.projections.log_changes import deleted, positions_lost
+from exactlog.journal.projections.log_changes import deleted, positions_expired, positions_lost
 from exactlog.journal.projections.projection_transaction import ProjectionTransaction
 from exactlog.journal.projections.sent_records import by_request
 from exactlog.journal.projections.target import Call, Handler, checked_header
@@ -49,6 +57,8 @@ from exactlog.journal.scans.event_feed import SubscribedEvent
 from exactlog.sql.errors import RejectedError
 from exactlog.sql.failures import is_outage
 from exactlog.sql.runner import HandlerThread
+
+_log = logging.getLogger(__name__)
 
 _BAD_RECORD: Final = CAUSED_BY_ONE_RECORD | {ErrorCode.INVALID_TOPIC_EXCEPTION}
 """A missing topic or permission is not listed. It stops the projection, which would otherwise set every event aside."""
@@ -69,10 +79,12 @@ class TopicTarget:
         self._positions = TopicPartition(TOPIC_PREFIX + name, 0)
         self._thread = HandlerThread(f"projection-{name}")
         self._retrying: _TopicClaim | None = None
+        self._settings_check = SkippedCheck()
 
     async def open(self, new: Header, update: Callable[[Header], Header]) -> None:
         """See `Target`."""
         entries = await self.entries()
+        await self._check_not_expired(HEADER_KEY, entries)
         if entries.keys().isdisjoint({HEADER_KEY, DELETED_KEY}) and await self._claimed_partitions(new.topic):
             entries = await self.entries()  # another worker may have just started the projection
             if HEADER_KEY not in entries:
@@ -84,6 +96,12 @@ class TopicTarget:
         stored = checked_header(entries[HEADER_KEY], name=self._name, topic=new.topic)
         if update(stored) != stored:
             await self._write_header(update(stored))
+
+    async def repeat_skipped_check(self) -> None:
+        """Check the topic's settings again from time to time, for as long as they are unreadable."""
+        if self._settings_check.is_due:
+            with suppress(NotFoundError):  # the next claim reports the loss
+                await self._check_settings()
 
     async def group(self) -> str:
         """See `Target`."""
@@ -102,6 +120,7 @@ class TopicTarget:
             raise deleted(self._name)
         if claim is None or HEADER_KEY not in claim.entries:
             raise positions_lost(self._name, self._positions.topic)
+        await self._check_not_expired(position_key(partition), claim.entries)  # an updated header outlives positions
         return claim
 
     async def resolve(self, failed: FailedEvent, apply: Callable[[Call], None]) -> None:
@@ -124,6 +143,8 @@ class TopicTarget:
             stored = decode_header(entries[HEADER_KEY])
             if stored.starts:  # first, or a running worker would return to them
                 await self._write_header(replace(stored, starts=()))
+        if await self._start_offset():
+            await self._write({DELETED_KEY: "true"})
         await self._clear_all(new.topic, entries)
         await self._write_header(new)
 
@@ -174,6 +195,14 @@ class TopicTarget:
         except NotFoundError:
             return 0
 
+    async def _start_offset(self) -> int:
+        return (await self._client.list_offsets({self._positions: EARLIEST}))[self._positions].offset or 0
+
+    async def _check_not_expired(self, key: str, entries: Mapping[str, str]) -> None:
+        """Raise `CursorMismatch` if an entry is missing, and retention may have deleted it."""
+        if entries.keys().isdisjoint({key, DELETED_KEY}) and await self._exists() and await self._start_offset():
+            raise positions_expired(self._name, self._positions.topic)
+
     async def _claimed_partitions(self, topic: str) -> list[int]:
         """Return the partitions whose transactional id a worker has taken, unless it has expired since."""
         partitions = range(max(1, await self._partition_count(topic)))
@@ -205,7 +234,7 @@ class TopicTarget:
     async def _prepare_topic(self) -> None:
         name = self._positions.topic
         try:
-            found = await self._client.describe_topic(name, configs="optional")
+            await self._check_settings()
         except NotFoundError:
             replicas = check_replication_factor(self._parts.settings.replication_factor)
             try:
@@ -214,7 +243,13 @@ class TopicTarget:
                 if error.error_code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                     raise
                 await self._client.partition_count(name)  # waits until the broker's metadata lists it
-            return
+
+    async def _check_settings(self) -> None:
+        name = self._positions.topic
+        found = await self._client.describe_topic(name, configs="optional")
+        self._settings_check.note(is_skipped=not found.configs)
+        if not found.configs:
+            warn_of_hidden_settings(_log, name, "check that cleanup.policy=compact keeps the projection's positions")
         if any(entry.name == "cleanup.policy" and entry.value != "compact" for entry in found.configs):
             raise JournalInputError(
                 f"projection {self._name} cannot keep its positions in topic {name}, because they would expire",
@@ -229,7 +264,7 @@ class TopicTarget:
             await client.produce(self._positions.topic, _records_of(entries), partition=0)
 
     async def _read(self, end: int) -> dict[str, str]:
-        start = (await self._client.list_offsets({self._positions: EARLIEST}))[self._positions].offset or 0
+        start = await self._start_offset()
         values = {
             record.key: record.value
             async for record in self._parts.log.records(self._positions, OffsetRange(start, end))
@@ -278,7 +313,7 @@ class _TopicClaim:
             try:
                 return apply(call)
             except Exception as error:
-                if is_outage(error):
+                if is_outage(error) or is_denial(error):
                     raise
                 raise RejectedError(error) from error
             finally:

@@ -199,6 +199,8 @@ class Worker:
         name, topic = self._definition.name, self._definition.topic
         is_repeated, self._was_out_of_range = self._was_out_of_range, False
         self._group = self._group or await self._open()
+        if isinstance(self._target, TopicTarget):
+            await self._target.repeat_skipped_check()
         if not await self._parts.topics.exists(topic):
             await self._wait_for_topic()
             return False

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing
 from functools import partial
 
+from exactlog.client.denials import warn_of_hidden_settings
 from exactlog.client.ports import Client
 from exactlog.client.settings_copy import copied_settings, create_for_move, final_changes
 from exactlog.core.model.error_code import ErrorCode
@@ -80,7 +81,7 @@ class TargetCreator:
         with ClientThread(self._read.connection, CONTACT_SETTINGS) as thread:
             described = thread.run(lambda client: client.describe_topic(partition.topic, configs="optional"))
         if not described.configs:
-            _log.warning("the settings of topic %s are not copied, because this user may not read them", described.name)
+            warn_of_hidden_settings(_log, described.name, "copy the source's settings")
         return copied_settings(described)
 
     async def _create(self, client: Client, *, name: str, partition_count: int, settings: Mapping[str, str]) -> None:
