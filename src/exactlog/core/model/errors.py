@@ -44,6 +44,16 @@ class ExactlogError(Exception):
         self.__notes__ = notes
         self._hint = hint
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Pickle the attributes. By default, Python passes the message to `__init__`, which may need other values."""
+        return _without_init, (type(self), self.args), vars(self)
+
+
+def _without_init(kind: type[ExactlogError], arguments: tuple[object, ...]) -> ExactlogError:
+    error = kind.__new__(kind)
+    error.args = arguments
+    return error
+
 
 class OutcomeUnknownError(ExactlogError):
     """The base class for a write that may or may not have taken effect. Repeating it blindly may duplicate it."""
