@@ -5,7 +5,6 @@ driver, and a second attempt of a task can start while the first still runs. Eac
 and checks before each publication that its driver is still the directory's owner.
 """
 
-import fcntl
 import os
 from types import TracebackType
 from typing import Self
@@ -14,6 +13,7 @@ from msgspec import Struct
 
 from exactlog.core.model.errors import UnavailableError
 from exactlog.storage.fs.directory_lock import read_owner
+from exactlog.storage.fs.file_lock import FileLock
 
 
 class DirectoryHolder(Struct, frozen=True):
@@ -46,11 +46,9 @@ class PartitionHold:
     def __init__(self, root: str, name: str, holder: DirectoryHolder) -> None:
         self._root = root
         self._holder = holder
-        self._descriptor = os.open(f"{root}/{name}", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            self._lock = FileLock(f"{root}/{name}", os.O_RDONLY | os.O_DIRECTORY)
         except BlockingIOError:
-            os.close(self._descriptor)
             raise UnavailableError(
                 f"{root}/{name} is locked by another process", hint="retry when that process has finished"
             ) from None
@@ -73,4 +71,4 @@ class PartitionHold:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        os.close(self._descriptor)
+        self._lock.release()

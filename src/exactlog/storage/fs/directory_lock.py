@@ -1,16 +1,15 @@
 """The exclusive lock on a data directory. The operating system releases it when the owning process dies."""
 
-import fcntl
 import json
 import os
 import socket
 from pathlib import Path
 from types import TracebackType
 from typing import Self
-from weakref import WeakSet
 
 from exactlog.core.deltalog.log_path import BACKUP_LABEL_NAME
 from exactlog.core.model.errors import ConfigError, DirectoryLockedError
+from exactlog.storage.fs.file_lock import FileLock
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.fs.partition_links import outside_links
 from exactlog.storage.fs.sync_failure import LOCK_NAME as LOCK_NAME  # noqa: PLC0414  exported
@@ -25,8 +24,6 @@ RESTORING_DIRECTORY = ".restoring"
 class DirectoryLock:
     """Holds a directory's `lock` file from construction until `release` or garbage collection.
 
-    A forked child closes its copy of the descriptor immediately, so that it cannot keep the lock alive.
-
     Args:
         allow_member: whether the directory may belong to a cluster member. Only replicated changes may be made there.
         is_restoring: whether the caller is a restore, which may replace an unfinished one.
@@ -39,7 +36,6 @@ class DirectoryLock:
     """
 
     def __init__(self, directory: str, *, allow_member: bool = False, is_restoring: bool = False) -> None:
-        self._descriptor = -1
         if os.path.exists(f"{directory}/{BACKUP_LABEL_NAME}"):
             raise ConfigError(
                 f"{directory} holds a backup, which is not a data directory",
@@ -51,33 +47,23 @@ class DirectoryLock:
                 hint=f"Use {links[0].resolve().parent}, or remove the link.",
             )
         os.makedirs(directory, exist_ok=True)
-        path = f"{directory}/{LOCK_NAME}"
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            self._lock = FileLock(f"{directory}/{LOCK_NAME}", os.O_RDWR | os.O_CREAT)
         except BlockingIOError:
-            owner = _read_owner(descriptor)
-            os.close(descriptor)
+            owner = read_owner(directory)
             raise DirectoryLockedError(directory, owner_pid=owner.get("pid"), owner_host=owner.get("host")) from None
         try:
             _check_writable(directory, allow_member=allow_member, is_restoring=is_restoring)
+            os.ftruncate(self._lock.descriptor, 0)
+            owner_text = json.dumps({"pid": os.getpid(), "host": socket.gethostname()}) + "\n"
+            os.pwrite(self._lock.descriptor, owner_text.encode(), 0)
         except BaseException:
-            os.close(descriptor)
+            self.release()
             raise
-        self._descriptor = descriptor
-        _held.add(self)
-        os.ftruncate(descriptor, 0)
-        owner_text = json.dumps({"pid": os.getpid(), "host": socket.gethostname()}) + "\n"
-        os.pwrite(descriptor, owner_text.encode(), 0)
 
     def release(self) -> None:
         """Release the lock. Idempotent. The file stays, because removing it would race with the next owner."""
-        if self._descriptor >= 0:
-            os.close(self._descriptor)
-            self._descriptor = -1
-
-    def __del__(self) -> None:
-        self.release()
+        self._lock.release()
 
     def __enter__(self) -> Self:
         return self
@@ -100,17 +86,6 @@ def _check_writable(directory: str, *, allow_member: bool, is_restoring: bool) -
             hint="Empty the directory, and run `exactlog backup restore` again.",
         )
     check_no_sync_failure(OsFilesystem(), directory)
-
-
-_held: WeakSet[DirectoryLock] = WeakSet()
-
-
-def _release_in_child() -> None:
-    for lock in list(_held):
-        lock.release()
-
-
-os.register_at_fork(after_in_child=_release_in_child)
 
 
 def read_owner(directory: str) -> dict[str, object]:
