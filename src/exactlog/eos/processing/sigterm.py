@@ -4,7 +4,7 @@ import logging
 import os
 import signal
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Final
@@ -75,6 +75,19 @@ def stopping_on_sigterm(stop: Callable[[], None], *, is_guest: bool) -> Iterator
         del handler.runs[stop]
 
 
+class _CtrlCHandler:
+    def __init__(self, stop: Callable[[], None]) -> None:
+        self.previous = signal.default_int_handler
+        self.is_interrupted = False
+        self._stop = stop
+
+    def __call__(self, number: int, frame: FrameType | None) -> None:
+        if self.is_interrupted:
+            self.previous(number, frame)
+        self.is_interrupted = True
+        self._stop()
+
+
 @contextmanager
 def stopping_on_ctrl_c(stop: Callable[[], None]) -> Iterator[None]:
     """Call `stop` on the first Ctrl-C, and raise its `KeyboardInterrupt` after the block. A second one interrupts.
@@ -86,19 +99,43 @@ def stopping_on_ctrl_c(stop: Callable[[], None]) -> Iterator[None]:
     if not is_main or signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
         yield
         return
-    is_interrupted = False
-
-    def on_signal(number: int, frame: FrameType | None) -> None:
-        nonlocal is_interrupted
-        if is_interrupted:
-            signal.default_int_handler(number, frame)
-        is_interrupted = True
-        stop()
-
-    signal.signal(signal.SIGINT, on_signal)
+    handler = _CtrlCHandler(stop)
+    signal.signal(signal.SIGINT, handler)
     try:
         yield
     finally:
-        signal.signal(signal.SIGINT, signal.default_int_handler)
-    if is_interrupted:
+        signal.signal(signal.SIGINT, handler.previous)
+    if handler.is_interrupted:
         raise KeyboardInterrupt
+
+
+class _Fork(threading.local):
+    """Gives a forked child the application's own handlers, because the child has no run to stop.
+
+    Python discards a handled signal that reaches a child before its first instruction, as an early `terminate` does.
+    So the forking thread blocks our signals, and the child unblocks them once it has replaced the handlers.
+    """
+
+    _blocked: Collection[int] = ()
+
+    def block(self) -> None:
+        numbers = set(_own_handlers())
+        self._blocked = numbers - signal.pthread_sigmask(signal.SIG_BLOCK, numbers) if numbers else ()
+
+    def unblock(self) -> None:
+        if self._blocked:
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, self._blocked)
+
+    def restore_handlers(self) -> None:
+        for number, handler in _own_handlers().items():
+            signal.signal(number, handler.previous)
+        self.unblock()
+
+
+def _own_handlers() -> dict[int, _SigtermHandler | _CtrlCHandler]:
+    installed = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT)}
+    return {number: each for number, each in installed.items() if isinstance(each, _SigtermHandler | _CtrlCHandler)}
+
+
+_fork: Final = _Fork()
+os.register_at_fork(before=_fork.block, after_in_parent=_fork.unblock, after_in_child=_fork.restore_handlers)
