@@ -10,6 +10,7 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from exactlog.client.arguments import check_collection, check_number
+from exactlog.client.cancellation import note_possible_commit, wait_for_end
 from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.aiokafka_client import AiokafkaClient
@@ -215,6 +216,10 @@ class Transaction(_Block):
     ) -> None:
         try:
             await uninterrupted(self._steps.end(error))
+        except asyncio.CancelledError as cancellation:
+            if error is None:
+                note_possible_commit(cancellation)
+            raise
         finally:
             self._turn.end()
 
@@ -286,18 +291,12 @@ def retry_pause_s(attempt: int) -> float:
 async def uninterrupted(steps: Awaitable[None], *, on_cancel: Callable[[], None] = lambda: None) -> None:
     """Finish the steps even if the caller is cancelled, so that no transaction is left half ended."""
     task = asyncio.ensure_future(steps)
-    is_cancelled = False
-    while not task.done():
-        try:
-            await asyncio.wait({task})
-        except asyncio.CancelledError:
-            is_cancelled = True
-            on_cancel()
+    cancellation = await wait_for_end(task, on_cancel=on_cancel)
     try:
         task.result()
     except TransactionError as error:
-        if is_cancelled and error.retryable:  # otherwise a cancelled caller would retry
-            raise asyncio.CancelledError from error
+        if cancellation is not None and error.retryable:  # otherwise a cancelled caller would retry
+            raise cancellation from error
         raise
-    if is_cancelled:
-        raise asyncio.CancelledError
+    if cancellation is not None:
+        raise cancellation
