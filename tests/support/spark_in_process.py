@@ -21,4 +21,4 @@ class SparkInProcess:
             rows = [row for result in LocalTasks().run(task, range(start, end, step)) for row in result]
             return SimpleNamespace(collect=lambda: rows)
 
-        return SimpleNamespace(mapInArrow=map_in_arrow)
+        return SimpleNamespace(columns=["id"], mapInArrow=map_in_arrow)

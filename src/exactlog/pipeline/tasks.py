@@ -98,10 +98,21 @@ def collect_results(rows: "DataFrame", work: "Callable[[Iterator[pa.RecordBatch]
     from pyspark.sql.types import StructType  # noqa: PLC0415  optional dependency
 
     try:
-        results = rows.mapInArrow(partial(_run_task, work=work), StructType().add("result", "binary")).collect()
+        results = map_in_arrow(rows, partial(_run_task, work=work), StructType().add("result", "binary")).collect()
     except Exception as error:
         raise explain(error) from error
     return [pickle.loads(row["result"]) for row in results]  # noqa: S301  our own tasks' results
+
+
+def map_in_arrow(
+    rows: "DataFrame", function: "Callable[[Iterable[pa.RecordBatch]], Iterable[pa.RecordBatch]]", schema: "StructType"
+) -> "DataFrame":
+    """Call `mapInArrow` on columns of any name. PySpark parses their names, and takes `Sepal.Length` for a field."""
+    names = rows.columns
+    if all(name.isidentifier() for name in names):
+        return rows.mapInArrow(function, schema)
+    numbered = rows.toDF(*(f"column_{number}" for number in range(len(names))))
+    return numbered.mapInArrow(lambda batches: function(each.rename_columns(names) for each in batches), schema)
 
 
 def is_worth_retrying(error: ExactlogError) -> bool:
