@@ -12,12 +12,17 @@ _SYNCED_KAFKA: Final = "Kafka, set to sync"
 _CONNECTOR: Final = "Spark's Kafka connector"
 
 HEADLINES: Final = {
-    "txn-interpreted": Caption("Transactions of 200 clients, **plain installation**", _KAFKA),
-    "txn-many-2-default": Caption("The same transactions, **compiled**", _KAFKA),
-    "txn-fake-synced": Caption("The same transactions, compiled", "kfake, a test broker in Go, set to sync"),
+    "txn-interpreted": Caption(
+        "Transactions of 200 Go clients with quick retries, **plain installation**",
+        f"{_KAFKA}, in its best round. Its rate varies threefold between runs",
+    ),
+    "txn-many-2-default": Caption("The same transactions, **compiled**", "The same round of Kafka"),
+    "txn-fake-synced": Caption("The same transactions, compiled", "kfake, a test broker in Go, set to sync each write"),
     "txn-commit-p99": Caption("Time within which 99% of those commits finish, compiled", _KAFKA),
     "produce-default": Caption("Writes of 1 KiB records by one client, compiled", _KAFKA),
-    "spark-typed": Caption("Reads of JSON into columns in Spark, compiled", _CONNECTOR),
+    "spark-typed": Caption(
+        "Reads of JSON into columns in Spark, compiled", f"{_CONNECTOR}, on the same exactlog broker"
+    ),
 }
 """The rows that the README repeats, if they have a published figure."""
 
