@@ -180,7 +180,7 @@ compile: $(VENV)/.run ## compile the hot modules again if their source has chang
 	@$(BIN)/python tools/compile.py
 
 .PHONY: compile-broker
-compile-broker: compile ## also compile the request path of `exactlog serve`; about a minute (needs a C compiler)
+compile-broker: compile ## also compile the request path of `exactlog serve`; a few minutes (needs a C compiler)
 	@$(BIN)/python tools/compile.py --broker --required
 
 # auditwheel checks which system libraries the extensions need, and gives the wheel the widest manylinux tag that fits.

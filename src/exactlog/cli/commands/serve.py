@@ -76,7 +76,8 @@ class CannotStartError(ExactlogError):
 @click.option("--port", type=int, help="Port to listen on; 0 picks a free one. Default: 9092.")
 @click.option("--http-port", type=int, help="Serve the HTTP API, metrics and console on this port; 0 picks a free one.")
 @click.option(
-    "--http-host", help="Address for HTTP. Default: 127.0.0.1. Any other network requires users or http.token."
+    "--http-host",
+    help="Address for HTTP. Default: 127.0.0.1. Any other network requires users, http.token or http.allowed.hosts.",
 )
 @click.option("--advertised", metavar="HOST:PORT", help="Address that the broker advertises to clients.")
 @click.option("--node-id", type=int, help="Broker id. Default: 1.")
