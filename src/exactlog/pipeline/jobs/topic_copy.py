@@ -8,17 +8,17 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
 
-from exactlog.core.group.share.dead_letter_format import GROUP_HEADER
 from exactlog.core.journal.errors import COPY_HINT
-from exactlog.core.journal.event_journal_format import ACTION_HEADER
 from exactlog.core.model.errors import ExactlogError, UnsupportedError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.lag import HasOffsetLag
+from exactlog.core.topic_kinds import FORWARDED_HINT
 from exactlog.pipeline.capabilities import is_connect
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import explain, preserve_hints
 from exactlog.pipeline.exactly_once import exactly_once_sink
 from exactlog.pipeline.jobs.copy_creation import TargetCreator
+from exactlog.pipeline.jobs.copy_headers import is_plain_sql, moved_headers_sql
 from exactlog.pipeline.jobs.copy_target import check_target, record_target
 from exactlog.pipeline.jobs.kafka_source_positions import checked_batch
 from exactlog.pipeline.read.kafka_connector import KAFKA, Connector, require_broker, stream_of
@@ -51,12 +51,6 @@ _COPIED: Final = ("key", "value", "headers", "timestamp", CODEC.name)
 _READ: Final = [column for column in (*COLUMNS, CODEC) if column.name in {*_COPIED, "topic", "partition"}]
 _SAMPLED_OFFSETS: Final = 100
 _HAS_JOURNALS: Final = "a topic holds event journals, which would lose events at other offsets"
-_IS_PLAIN: Final = (
-    f"headers IS NULL OR NOT array_contains(headers.name, '{ACTION_HEADER}') "
-    f"OR array_contains(headers.name, '{GROUP_HEADER}')"
-)
-"""The rule of `topic_kinds.kind_of` in SQL, because the rows of Spark's Kafka source never reach Python's reader."""
-_REJECT_JOURNALS: Final = f"assert_true({_IS_PLAIN}, '{_HAS_JOURNALS}') IS NULL"
 _POLL_INTERVAL_S: Final = 0.2
 
 
@@ -159,9 +153,11 @@ def copy_topics(
     try:
         check_target(_files(spark, str(checkpoint)), target_topic)
         targets.create_missing()
-        rows = _stream(spark, read, found, connector, bytes_per_batch).where(_REJECT_JOURNALS)
+        rows = _stream(spark, read, found, connector, bytes_per_batch)
+        rows = rows.where(f"assert_true({is_plain_sql(target_topic)}, '{_HAS_JOURNALS}') IS NULL")
         columns = [*_COPIED, *(["partition"] if keep_partitions else []), *(["topic"] if target_topic is None else [])]
-        writer = rows.select(*columns).writeStream.foreachBatch(write).option("checkpointLocation", str(checkpoint))
+        rows = rows.selectExpr(*(moved_headers_sql(target_topic) if name == "headers" else name for name in columns))
+        writer = rows.writeStream.foreachBatch(write).option("checkpointLocation", str(checkpoint))
         trigger = {"processingTime": "0 seconds"} if follow else {"availableNow": True}
         return _Run(writer.trigger(**trigger).start, progress).wait(is_stopping, follow=follow)
     except ExactlogError:
@@ -169,7 +165,8 @@ def copy_topics(
     except Exception as error:
         # A query's error also quotes its plan, which has the message without the error class.
         if f"[USER_RAISED_EXCEPTION] {_HAS_JOURNALS}" in str(error):
-            raise UnsupportedError(f"cannot copy: {_HAS_JOURNALS}", hint=f"For that topic, {COPY_HINT}.") from error
+            hint = f"For that topic, {COPY_HINT}. {FORWARDED_HINT}"
+            raise UnsupportedError(f"cannot copy: {_HAS_JOURNALS}", hint=hint) from error
         raise explain(error) from error
 
 
