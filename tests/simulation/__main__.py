@@ -29,11 +29,14 @@ def parse_options():
     processor.add_argument("--jobs", type=int, default=8, help="the number of seeds that run at a time (default: 8)")
     kinds = ["database", "serial", "concurrent", "blocks"]
     processor.add_argument("--only", nargs="+", choices=kinds, help="skip the seeds of all other kinds")
+    processor.add_argument("--mixed", action="store_true", help="skip the seeds whose group has only one protocol")
     spark = parser.add_argument_group("the spark workload, which always runs in real time")
     spark.add_argument("--job", nargs="+", choices=JOBS, default=JOBS, help="skip the seeds of all other jobs")
     spark.add_argument("--fault", nargs="+", choices=FAULTS, default=FAULTS, help="skip the seeds of all other faults")
     spark.add_argument("--no-comparison", action="store_true", help="disable Spark's comparison of rerun stages")
     options = parser.parse_args()
+    if options.mixed and options.only == ["blocks"]:
+        parser.error("no seed of blocks mixes the protocols")
     if not any(fault in JOBS[job] for job in options.job for fault in options.fault):
         parser.error("no job of --job has a fault of --fault")
     if options.jobs < 1:

@@ -20,3 +20,8 @@ def test_fixed_seeds_without_a_database_pass():
     kinds = ["serial", "concurrent", "blocks"]
     output = simulate("processor", "--seed", 0, "--seeds", 8, "--only", *kinds)
     assert all(f"{kind} seeds" in output for kind in kinds)
+
+
+def test_fixed_seeds_with_both_protocols_pass():
+    output = simulate("processor", "--seed", 100, "--seeds", 3, "--mixed", "--only", "serial", "concurrent")
+    assert output.count(" and consumer") == 3

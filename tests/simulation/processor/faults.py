@@ -26,6 +26,8 @@ class Faults:
         self._random = Random(f"faults {service.plan.seed}")
         self._backups = [service.checked_snapshot()]
         group_apis = ("ConsumerGroupHeartbeat",) if self._plan.protocol == "consumer" else ("JoinGroup", "SyncGroup")
+        if self._plan.is_mixed:
+            group_apis += ("ConsumerGroupHeartbeat",)
         self._join_api = group_apis[0]
         self._apis = (*_COMMIT_APIS, *_COMMIT_APIS, "EndTxn", *_OTHER_APIS, *group_apis)
 
@@ -167,6 +169,8 @@ class Faults:
         shared.is_work_held = True
         self._orders.place_one_in_each_partition()
         service.wait_at_most(TIMEOUT_S, lambda: shared.has_held_work)
+        if self._plan.is_mixed and self._random.random() < 0.5:
+            self.grow()  # the growth and the new member can then share one generation
         self._workers.start_all()
         service.wait_at_most(TIMEOUT_S, service.has_all_members)
         self._workers.watch(1)  # the first worker learns of the rebalance from its next heartbeat

@@ -1,6 +1,6 @@
 """The settings that a seed chooses, and the names that all seeds share."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 
 GROUP = "billing"
@@ -19,6 +19,7 @@ BROKER_CONFIG = {
 # A plain scheme stands for a URL, and one with a driver for a SQLAlchemy engine.
 _ASYNC_DATABASES = ("sqlite+aiosqlite", "postgresql+asyncpg", "postgresql+psycopg_async")
 _DATABASES = ("sqlite", "sqlite+pysqlite", "postgresql", "postgresql+psycopg", *_ASYNC_DATABASES)
+_MIXED_SHARES = {"eager": 0.15, "cooperative": 0.6, "consumer": 0}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -27,6 +28,7 @@ class Plan:
 
     Attributes:
         kind: "blocks" is a loop of transaction blocks. "database", "serial" and "concurrent" are processors.
+        is_mixed: whether each start of a worker chooses between `protocol` and the consumer protocol.
         keeps_refill: whether a restarted worker always gets `refill=True`, or only after it has asked for that.
     """
 
@@ -42,10 +44,20 @@ class Plan:
     is_named: bool
     has_pattern: bool
     keeps_refill: bool
+    is_mixed: bool
 
     @property
     def subscription(self):
         return ["^orders.*" if self.has_pattern else "orders"]
+
+    @property
+    def protocols(self):
+        return [self.protocol, "consumer"] if self.is_mixed else [self.protocol]
+
+    def using(self, protocol):
+        """Return the plan of a worker with this protocol."""
+        # With the consumer protocol, a named processor takes a transaction timeout for a successor, and stops.
+        return replace(self, protocol=protocol, is_named=self.is_named and protocol != "consumer")
 
     def client_settings(self, servers, name):
         """Return confluent-kafka's settings for a worker's producer, and those for its consumer."""
@@ -74,8 +86,9 @@ def plan_of(seed):
         database=database,
         is_serializable=database.startswith("postgresql") and random.random() < 0.3,
         is_async=database in _ASYNC_DATABASES if database else random.random() < 0.5,
-        # With the consumer protocol, a named processor takes a transaction timeout for a successor, and stops.
         is_named=protocol != "consumer" and random.random() < 0.5,
         has_pattern=random.random() < 0.4,
         keeps_refill=random.random() < 0.5,
+        # A loop of blocks relies on the broker's ownership check, which a group of both protocols does not have.
+        is_mixed=kind != "blocks" and random.random() < _MIXED_SHARES[protocol],
     )

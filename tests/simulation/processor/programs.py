@@ -19,7 +19,8 @@ NEEDS_REFILL = 3
 NEEDS_NEW_CLIENTS = 4
 
 
-def run_processor(plan, shared, *, servers, name, url, refill):
+def run_processor(plan, shared, *, servers, name, url, refill, protocol):
+    plan = plan.using(protocol)
     billing = Billing(plan, shared)
     producer_settings, consumer_settings = plan.client_settings(servers, name)
     processor = Processor(

@@ -63,6 +63,7 @@ def search(options):
 
 def _plans(options):
     plans = (plan for plan in map(plan_of, itertools.count(options.seed)) if plan.kind in (options.only or [plan.kind]))
+    plans = (plan for plan in plans if plan.is_mixed or not options.mixed)
     if options.seeds is not None:
         return itertools.islice(plans, options.seeds)
     end = time.monotonic() + 60 * options.minutes
@@ -102,7 +103,8 @@ class _Seed:
         if prints_log:
             print(log)
         seconds = time.monotonic() - self._began
-        print(f"seed {plan.seed} ({plan.database or plan.kind}, {plan.protocol}, {seconds:.0f} s) {result}", flush=True)
+        protocols = " and ".join(plan.protocols)
+        print(f"seed {plan.seed} ({plan.database or plan.kind}, {protocols}, {seconds:.0f} s) {result}", flush=True)
         return has_passed
 
     def close(self):

@@ -39,6 +39,8 @@ class Supervisor:
         self._stopped = set()
         self._thaw_at = {}
         self._exit_codes = {}
+        self._random = random.Random(f"protocols {plan.seed}")
+        self._protocols = {}
 
     def start_all(self, *, refill=False):
         """Start the workers that are not running."""
@@ -110,8 +112,18 @@ class Supervisor:
 
     def _start(self, name, *, refill):
         options = {"servers": self._servers, "name": name}
+        protocol = self._protocols[name] = self._next_protocol()
         if self._plan.kind == "blocks":
             self.running[name] = self._launcher.start(programs.run_blocks, **options)
         else:
-            self.running[name] = self._launcher.start(programs.run_processor, url=self._url, refill=refill, **options)
-        _logger.info("Worker %s is process %d, with refill=%s.", name, self.running[name], refill)
+            options |= {"url": self._url, "refill": refill, "protocol": protocol}
+            self.running[name] = self._launcher.start(programs.run_processor, **options)
+        _logger.info("Worker %s is process %d, with %s and refill=%s.", name, self.running[name], protocol, refill)
+
+    def _next_protocol(self):
+        """Prefer a protocol that no running worker has, so that the group is usually mixed."""
+        used = {self._protocols[name] for name in self.running}
+        [protocol] = self._random.choices(
+            self._plan.protocols, [1 if each in used else 5 for each in self._plan.protocols]
+        )
+        return protocol

@@ -6,7 +6,8 @@ from contextlib import closing
 import pytest
 from confluent_kafka import Consumer
 
-from exactlog.eos.processing.membership import CooperativeGuard, _generation_of
+from exactlog.eos.processing import membership
+from exactlog.eos.processing.membership import CooperativeGuard, GroupPhase, _generation_of
 
 
 class ScriptedConsumer:
@@ -26,10 +27,26 @@ class ScriptedConsumer:
         return self.partitions
 
 
+class ScriptedGroup:
+    def __init__(self):
+        self.phase = GroupPhase.CLASSIC_STABLE
+        self.has_grown = False
+
+    def group_phase(self):
+        return self.phase
+
+    def has_input_changed(self):
+        return self.has_grown
+
+
+PHASES = {"mixed": GroupPhase.MIXED, "rebalancing": GroupPhase.CLASSIC_REBALANCING}
+
+
 def outcome(script, prefix=b"CGMDv2:"):
     """Run the steps after a first assignment in generation 5. A number joins that generation."""
     consumer = ScriptedConsumer(prefix)
-    guard = CooperativeGuard(consumer)
+    group = ScriptedGroup()
+    guard = CooperativeGuard(consumer, group)
     for step in ["5", "assign", *script.split()]:
         match step:
             case "assign":
@@ -41,11 +58,16 @@ def outcome(script, prefix=b"CGMDv2:"):
                 guard.note_polled()
             case "expelled":
                 consumer.member_id = ""
+            case "grown":
+                group.has_grown = True
+            case "mixed" | "rebalancing":
+                group.phase = PHASES[step]
             case _:
                 consumer.generation = int(step)
+    may_commit = guard.for_commit() is not None and guard.has_kept_partitions()
     if guard.restart_reason is not None:
         return "restarts"
-    return "aborts" if guard.for_commit() is None else "commits"
+    return "commits" if may_commit else "aborts"
 
 
 @pytest.mark.parametrize(
@@ -82,6 +104,32 @@ def test_commit_needs_a_generation_in_which_no_partition_can_have_moved(script, 
 )
 def test_metadata_of_an_unknown_form_commits_only_as_it_was_assigned(script, expected):
     assert outcome(script, prefix=b"CGMDv3:") == expected
+
+
+@pytest.mark.parametrize(
+    ("script", "expected"),
+    [
+        ("mixed revoke", "commits"),
+        ("polled mixed revoke assign 6 assign polled", "commits"),
+        ("polled mixed 6", "aborts"),
+        ("polled mixed 6 assign revoke", "aborts"),
+        ("polled mixed revoke 6 assign", "restarts"),
+        ("polled mixed revoke grown", "restarts"),
+        ("polled grown 6 revoke assign", "commits"),
+        ("polled rebalancing 6 revoke assign", "commits"),
+        ("polled rebalancing grown 6", "aborts"),
+        ("polled rebalancing grown 6 revoke assign", "restarts"),
+    ],
+)
+def test_generation_is_not_enough_in_a_group_that_may_have_both_protocols(script, expected):
+    assert outcome(script) == expected
+
+
+@pytest.mark.parametrize(("call_s", "expected"), [(0.1, "commits"), (1, "restarts")])
+def test_commit_in_the_assigned_generation_is_checked_only_after_a_slow_call(monkeypatch, call_s, expected):
+    monkeypatch.setattr(membership, "monotonic", iter([0, call_s]).__next__)
+
+    assert outcome("polled mixed grown") == expected
 
 
 def test_metadata_of_the_installed_client_has_the_known_form():

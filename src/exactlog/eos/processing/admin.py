@@ -17,6 +17,7 @@ from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.protocol.messages.list_offsets import DELETED_RECORDS_END
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.interruptions import RestartNeededError
+from exactlog.eos.processing.membership import GroupPhase
 from exactlog.eos.processing.settings import RECORD_BYTES_MAX
 
 # ruff: noqa: ANN401  the client's results are not typed
@@ -86,22 +87,26 @@ class TopicAdmin:
         return self._result(requests[topic])
 
     def group_offsets(self, group: str) -> list[TopicPartition]:
-        """Return all of a group's committed offsets, without waiting for open transactions.
-
-        librdkafka aborts the process if it finds the coordinator after this request has timed out. So the request gets
-        the longest timeout, and a slow one is ended by closing the client.
-        """
+        """Return all of a group's committed offsets, without waiting for open transactions."""
         wanted = [ConsumerGroupTopicPartitions(group)]
         request = self._connected().list_consumer_group_offsets(wanted, request_timeout=_TIMEOUT_S_MAX)[group]
-        try:
-            offsets: list[TopicPartition] = self._result(request, TIMEOUT_S).topic_partitions or []
-        except TimeoutError:
-            self.close()
-            raise RestartNeededError(f"the group's coordinator did not respond within {TIMEOUT_S:g} s") from None
+        offsets: list[TopicPartition] = self._coordinator_result(request).topic_partitions or []
         for each in offsets:
             if each.error is not None:
                 raise KafkaException(each.error)
         return offsets
+
+    def group_phase(self, group: str) -> GroupPhase:
+        request = self._connected().describe_consumer_groups([group], request_timeout=_TIMEOUT_S_MAX)[group]
+        try:
+            found = self._coordinator_result(request)
+        except KafkaException as error:  # a mixed group is denied if another member reads a hidden topic
+            _logger.info("The processor cannot describe group %s: %s", group, error.args[0].str())
+            return GroupPhase.MIXED
+        # An old librdkafka reports no type, and sees no members in a group of the consumer protocol.
+        if not found.members or (hasattr(found, "type") and found.type.name == "CONSUMER"):
+            return GroupPhase.MIXED
+        return GroupPhase.CLASSIC_STABLE if found.state.name == "STABLE" else GroupPhase.CLASSIC_REBALANCING
 
     def ranges(self, partitions: Collection[PartitionKey]) -> dict[PartitionKey, PartitionHistory]:
         """Return histories that have only the topic's id and the range of offsets."""
@@ -151,6 +156,18 @@ class TopicAdmin:
         if self._client is None:
             self._client = AdminClient(dict(self._settings))
         return self._client
+
+    def _coordinator_result(self, request: Future[Any]) -> Any:
+        """Wait for a request to the group's coordinator.
+
+        librdkafka aborts the process if it finds the coordinator after such a request has timed out. So the request
+        must have the longest timeout, and a slow one is ended by closing the client.
+        """
+        try:
+            return self._result(request, TIMEOUT_S)
+        except TimeoutError:
+            self.close()
+            raise RestartNeededError(f"the group's coordinator did not respond within {TIMEOUT_S:g} s") from None
 
     def _result(self, request: Future[Any], timeout_s: float = inf) -> Any:
         deadline = monotonic() + timeout_s

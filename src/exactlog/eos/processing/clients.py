@@ -21,10 +21,17 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Produ
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.confluent_client import MASKS_OF_FATAL_ERRORS, reported_error
 from exactlog.eos.errors import FatalError, FencedError, RetriableError, code_of
+from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.batch import Output, output_bytes
 from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError, RestartNeededError
-from exactlog.eos.processing.membership import CooperativeGuard, EagerGuard, IncrementalGuard
-from exactlog.eos.processing.settings import ProcessorJob, uses_classic_protocol
+from exactlog.eos.processing.membership import (
+    CooperativeGuard,
+    EagerGuard,
+    GroupPhase,
+    IncrementalGuard,
+    MembershipGuard,
+)
+from exactlog.eos.processing.settings import ProcessorJob, selects, uses_classic_protocol
 
 _logger = logging.getLogger("exactlog.eos")
 
@@ -58,8 +65,9 @@ _PERMANENT: Final = frozenset(
 class ClientPair:
     """A producer and a consumer. After a `KafkaException`, only the group's offsets show which input is committed."""
 
-    def __init__(self, job: ProcessorJob) -> None:
+    def __init__(self, job: ProcessorJob, admin: TopicAdmin) -> None:
         self._job = job
+        self._admin = admin
         self._settings = settings = job.settings
         self.is_classic = uses_classic_protocol(settings.consumer)
         strategies = str(settings.consumer.get("partition.assignment.strategy", ""))
@@ -77,8 +85,30 @@ class ClientPair:
             self.consumer: Any = Consumer(settings.consumer)
         except KafkaException as error:
             raise ConfigError(f"confluent-kafka rejects the settings: {error.args[0].str()}") from error
-        classic_guard = EagerGuard if self.is_eager else CooperativeGuard
-        self.membership = (classic_guard if self.is_classic else IncrementalGuard)(self.consumer)
+        self.membership = self._new_guard()
+        self._first_input: dict[str, int] | None = None
+
+    def _new_guard(self) -> MembershipGuard:
+        if not self.is_classic:
+            return IncrementalGuard(self.consumer)
+        return EagerGuard(self.consumer) if self.is_eager else CooperativeGuard(self.consumer, self)
+
+    def subscribe(self, **callbacks: Callable[..., None]) -> None:
+        if isinstance(self.membership, CooperativeGuard):
+            self._first_input = self._partition_counts()
+        self.consumer.subscribe(list(self._job.topics), **callbacks)
+
+    def group_phase(self) -> GroupPhase:
+        return self._admin.group_phase(self._job.group)
+
+    def has_input_changed(self) -> bool:
+        return self._partition_counts() != self._first_input
+
+    def _partition_counts(self) -> dict[str, int]:
+        """List the subscribed topics. The consumer must not do that, because a change would make it join."""
+        listed = self._producer.list_topics(timeout=self._timeout_s).topics
+        wanted = self._job.topics
+        return {name: len(listed[name].partitions) for name in listed if any(selects(each, name) for each in wanted)}
 
     def initialize(self, *, is_first: bool) -> bool:
         """Fence the previous producer and end its transaction. Return False if the processor was stopped first.
@@ -164,6 +194,9 @@ class ClientPair:
                 raise  # the call timed out and is still in progress, so librdkafka would reject an abort
             self._producer.abort_transaction(self._timeout_s)
             raise self._reason_for_abort(error.args[0], outputs) from error
+        if not self.membership.has_kept_partitions():
+            self._producer.abort_transaction(self._timeout_s)
+            raise AbortedError("the consumer has yet to serve a rebalance, which may have moved a partition")
         # No error of the commit is taken as an abort, because an earlier attempt of it may have succeeded.
         self._producer.commit_transaction(self._timeout_s)
 

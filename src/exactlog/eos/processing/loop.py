@@ -83,8 +83,7 @@ class ProcessingLoop:
         self._database_retry_at = 0.0
 
     def run(self) -> None:
-        self._clients.consumer.subscribe(
-            list(self._job.topics),
+        self._clients.subscribe(
             on_assign=partial(self._run_callback, self._on_assign),
             on_revoke=partial(self._run_callback, self._on_revoke),
             on_lost=partial(self._run_callback, self._on_lost),

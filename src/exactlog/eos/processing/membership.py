@@ -9,13 +9,36 @@ Each rebalance protocol needs its own rule against that, so each has a class her
 """
 
 import struct
-from typing import Any, Final
+from enum import Enum, auto
+from math import inf
+from time import monotonic
+from typing import Any, Final, Protocol
 
 # ruff: noqa: ANN401  confluent-kafka's objects
 
 _METADATA_PREFIX: Final = b"CGMDv2:"
 _GENERATION: Final = struct.Struct("=i")
 """It follows the prefix in librdkafka's group metadata. confluent-kafka has no accessor for it."""
+_UNPOLLED_S_MAX: Final = 0.3
+"""A move within one generation takes two changes of the group, one of a topic, and two joins, all after the last poll.
+A commit that follows its poll this closely is not checked for that, so a quick handler causes no further request."""
+
+
+class GroupPhase(Enum):
+    CLASSIC_STABLE = auto()
+    CLASSIC_REBALANCING = auto()
+    MIXED = auto()
+    """The group has a member of the consumer protocol, or cannot be described."""
+
+
+class GroupProbe(Protocol):
+    """Requests the facts that a consumer's callbacks do not show."""
+
+    def group_phase(self) -> GroupPhase:
+        """Describe the group as it is now."""
+
+    def has_input_changed(self) -> bool:
+        """Return whether the subscribed topics or their partitions have changed since the consumer was created."""
 
 
 class MembershipGuard:
@@ -41,6 +64,10 @@ class MembershipGuard:
     def for_commit(self) -> object:
         """Return the group metadata to commit with, or None if the consumer may have lost a partition."""
         return self._current()
+
+    def has_kept_partitions(self) -> bool:
+        """Return whether a transaction may commit. Call this after its offsets were sent, which blocks later owners."""
+        return True
 
     def _current(self) -> object:
         """Return the group metadata, or None if the consumer is not a member.
@@ -97,6 +124,11 @@ class CooperativeGuard(IncrementalGuard):
     all rebalances, and even its removal from the group, so the consumer is replaced. A rebalance that was interrupted
     just before the revocation also skips a generation, and cannot be told apart.
 
+    Generations prove less while the group has a member of the consumer protocol. A join then releases the revoked
+    partitions immediately: in 6, or still in 5 if the member must revoke more. So if a revocation can be under way,
+    `has_kept_partitions` describes the group. A stable classic group is safe. A rebalancing one may have been mixed a
+    moment ago. It is safe if no subscribed topic has changed, because librdkafka then had no reason to join early.
+
     If the metadata has an unknown form, only the membership of the last assignment commits. Replacing the consumer at
     each revocation would cause rebalances without end, so it is then replaced once the group has removed it.
     """
@@ -106,17 +138,23 @@ class CooperativeGuard(IncrementalGuard):
     _safe_generation = -1
     _is_revoking = False  # from `on_revoke` until the `on_assign` that completes it
     _has_unchecked_revocation = False
+    _polled_at = -inf
+
+    def __init__(self, consumer: Any, probe: GroupProbe) -> None:
+        super().__init__(consumer)
+        self._probe = probe
 
     def note_assignment(self) -> None:
         self._assigned = self._consumer.consumer_group_metadata()
         generation = _generation_of(self._assigned)
         if generation is None:
             self._has_unchecked_revocation |= self._is_revoking
-        elif self._is_revoking and self.for_commit() is None:
+        elif self._is_revoking and not self.has_kept_partitions():
             self.restart_reason = "the group has rebalanced again during a revocation"
         elif self._consumer.assignment():
             self._safe_generation = min(self._safe_generation, generation) + 1
         else:  # no call has delayed this callback
+            self._confirmed = self._assigned
             self._safe_generation = generation + 1
         self._is_revoking = False
         super().note_assignment()
@@ -129,6 +167,7 @@ class CooperativeGuard(IncrementalGuard):
             self.restart_reason = "the consumer was removed from its group, and may never rejoin"
         if self._is_revoking:
             return
+        self._polled_at = monotonic()
         self._confirmed = self._assigned
         if (generation := _generation_of(self._assigned)) is not None:
             self._safe_generation = generation + 1
@@ -138,6 +177,18 @@ class CooperativeGuard(IncrementalGuard):
         generation = _generation_of(metadata)
         is_safe = metadata == self._confirmed if generation is None else 0 <= generation <= self._safe_generation
         return metadata if is_safe else None
+
+    def has_kept_partitions(self) -> bool:
+        has_rejoined = self._consumer.consumer_group_metadata() != self._confirmed
+        if not (has_rejoined or self._is_revoking or monotonic() > self._polled_at + _UNPOLLED_S_MAX):
+            return True
+        phase = self._probe.group_phase()
+        if phase is not GroupPhase.CLASSIC_STABLE and self._probe.has_input_changed():
+            if phase is GroupPhase.MIXED:  # otherwise every slow commit would abort for as long as the group is mixed
+                self.restart_reason = "a topic has changed while the group has members of both protocols"
+            return False
+        metadata = self.for_commit()  # it is read last, because the consumer can join during those requests
+        return metadata is not None and (phase is not GroupPhase.MIXED or metadata == self._confirmed)
 
 
 def _generation_of(metadata: object) -> int | None:

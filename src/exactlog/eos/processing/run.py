@@ -62,7 +62,7 @@ def _run_loops(state: RunState, admin: TopicAdmin, refill: DatabaseRefill | None
     has_connected = False  # then the settings work, so a later failure to connect is an outage
     claim = _NameClaim()
     while not job.is_stopping:
-        with claim.defended(), closing(ClientPair(job)) as clients:
+        with claim.defended(), closing(ClientPair(job, admin)) as clients:
             try:
                 if not clients.initialize(is_first=not has_connected):
                     return
