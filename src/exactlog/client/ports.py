@@ -296,8 +296,10 @@ class Admin(Protocol):
     async def describe_members(self) -> tuple[str, bytes]:
         """Return the id of an exactlog cluster, and its leader's status as JSON. Other brokers have no status."""
 
-    async def list_topics(self, *, include_internal: bool = False) -> tuple[TopicListing, ...]:
-        """Return the topics that the user may describe, sorted by name."""
+    async def list_topics(
+        self, *, include_internal: bool = False, names: Collection[str] | None = None
+    ) -> tuple[TopicListing, ...]:
+        """Return the topics that the user may describe, sorted by name. With `names`, look only for those."""
 
     async def find_visibility(self, topic_ids: Mapping[str, str | None]) -> dict[str, Visibility]:
         """Return whether each topic is hidden or deleted, given its name and any known id. This is internal."""

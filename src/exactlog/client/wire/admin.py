@@ -1,13 +1,13 @@
 """Admin requests: topics, configs, log directories, offset lookups and record deletion."""
 
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Final, TypeVar
 from uuid import UUID
 
 from msgspec.structs import replace
 
-from exactlog.client.arguments import check_new_topic, check_number, check_offsets, either
+from exactlog.client.arguments import check_names, check_new_topic, check_number, check_offsets, either
 from exactlog.client.denials import Visibility
 from exactlog.client.doubtful_arguments import warn_of_other_unit
 from exactlog.client.ports import (
@@ -97,6 +97,10 @@ _BACKUP_SINCE: Final = 3
 _SET: Final = 0
 _DELETE: Final = 1
 _CONSUMER_REPLICA_ID: Final = -1
+_UNLISTED: Final = frozenset(
+    {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.INVALID_TOPIC_EXCEPTION}
+)
+"""The errors of a named topic that a listing of all topics would not contain."""
 
 
 class WireAdmin:
@@ -155,14 +159,17 @@ class WireAdmin:
 
         return await self._retry("describe the cluster's members", attempt)
 
-    async def list_topics(self, *, include_internal: bool = False) -> tuple[TopicListing, ...]:
+    async def list_topics(
+        self, *, include_internal: bool = False, names: Collection[str] | None = None
+    ) -> tuple[TopicListing, ...]:
         """See `Admin`."""
         check_flags(include_internal=include_internal)
-        response = await self._retry("list topics", lambda: self._cluster.metadata(None))
+        wanted = None if names is None else sorted(set(check_names("names", names)))
+        response = await self._retry("list topics", lambda: self._cluster.metadata(wanted))
         listings = (
             TopicListing(topic.name or "", _id_or_none(topic.topic_id), len(topic.partitions), topic.is_internal)
             for topic in response.topics
-            if include_internal or not topic.is_internal
+            if topic.error_code not in _UNLISTED and (include_internal or not topic.is_internal)
         )
         return tuple(sorted(listings, key=lambda listing: listing.name))
 

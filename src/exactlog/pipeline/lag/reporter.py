@@ -129,13 +129,15 @@ class LagReporter:
 
     async def _commit(self, sources: Sequence[SourceOffsets]) -> None:
         cluster = await self._client.describe_cluster()
-        topics = await self._client.list_topics(include_internal=True)
+        of_cluster = [source for source in sources if not _differ(source.cluster_id, cluster.cluster_id)]
+        names = {name.topic for source in of_cluster for name in source.positions}
+        topics = await self._client.list_topics(names=names, include_internal=True)
         topic_ids = {
             TopicPartition(topic.name, number): None if topic.topic_id is None else str(topic.topic_id)
             for topic in topics
             for number in range(topic.partition_count)
         }
-        if positions := _positions_in(sources, cluster.cluster_id, topic_ids):
+        if positions := _positions_in(of_cluster, topic_ids):
             histories = await self._client.describe_histories(positions.keys())
             offsets = {name: _first_unread(position, histories[name]) for name, position in positions.items()}
             await self._client.commit_offsets(self._group.group_id, offsets)
@@ -147,7 +149,7 @@ class LagReporter:
 
 
 def _positions_in(
-    sources: Sequence[SourceOffsets], cluster_id: str | None, topic_ids: Mapping[TopicPartition, str | None]
+    sources: Sequence[SourceOffsets], topic_ids: Mapping[TopicPartition, str | None]
 ) -> dict[TopicPartition, ReadPosition]:
     """Select the positions that belong to a broker's topics. If two sources read a partition, take the slower one's.
 
@@ -155,8 +157,6 @@ def _positions_in(
     """
     selected: dict[TopicPartition, ReadPosition] = {}
     for source in sources:
-        if _differ(source.cluster_id, cluster_id):
-            continue
         for name, position in source.positions.items():
             if name in topic_ids and not _differ(source.topic_ids.get(name.topic), topic_ids[name]):
                 selected[name] = min(position, selected.get(name, position), key=lambda each: each.offset)

@@ -113,7 +113,7 @@ class TargetPositions:
 
 async def _histories(client: Client, topics: Collection[str]) -> dict[TopicPartition, PartitionHistory]:
     """Return the histories of those topics that exist."""
-    listed = [topic for topic in await client.list_topics() if topic.name in topics] if topics else []
+    listed = await client.list_topics(names=topics) if topics else ()
     return await client.describe_histories(
         [TopicPartition(topic.name, partition) for topic in listed for partition in range(topic.partition_count)]
     )

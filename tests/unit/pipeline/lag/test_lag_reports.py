@@ -256,3 +256,22 @@ def test_earlier_run_cannot_overwrite_the_report_of_a_later_one(broker):
     wait_for_last_reports()
 
     assert reported(broker) == [3, 0]
+
+
+def test_report_describes_only_the_topics_that_were_read(broker):
+    query = Query(end_of(broker))
+    requests = []
+
+    with broker.faults.delay("Metadata", 1, when=requests.append):
+        report_lag(query, bootstrap=broker.bootstrap_servers, lag_group="sales")
+        wait_for_last_reports()
+
+    assert None not in [request.topics for request in requests]
+    assert {topic.name for request in requests for topic in request.topics} == {"orders"}
+    assert reported(broker) == [2, 0]
+
+
+def test_listing_by_name_omits_a_missing_topic_and_does_not_create_it(broker):
+    for names in (["orders", "missing", "not a name"], None):
+        listed = with_client(broker.bootstrap_servers, lambda client, names=names: client.list_topics(names=names))
+        assert [(topic.name, topic.partition_count) for topic in listed] == [("orders", 2)]
