@@ -17,6 +17,7 @@ from exactlog.pipeline.errors import (
     SparkRefusedError,
     WorkerFailedError,
 )
+from exactlog.pipeline.spark.memory import ARROW_BYTES
 from exactlog.pipeline.spark.spark_session import SETTINGS, SessionRunningError, _configuration
 from tests.peers.gate import skip_without_peer
 from tests.peers.toolchain import require_tools
@@ -78,6 +79,42 @@ def test_session_prints_nothing_while_it_starts_runs_fails_and_stops():
     )
 
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+
+
+def test_memory_settings_in_sparks_own_file_override_the_defaults(tmp_path):
+    (tmp_path / "spark-defaults.conf").write_text(f"spark.driver.memory 600m\n{ARROW_BYTES} 9m\n")
+    done = run_program(
+        f"""
+        from exactlog.pipeline import session
+
+        with session("local[1]") as spark:
+            assert spark._jvm.Runtime.getRuntime().maxMemory() <= 600 * 2**20
+            assert spark.conf.get({ARROW_BYTES!r}) == "9m"
+        """,
+        SPARK_CONF_DIR=str(tmp_path),
+    )
+
+    assert done.returncode == 0, done.stderr
+
+
+def test_write_that_exhausts_the_heap_names_the_setting():
+    done = run_program(
+        """
+        from exactlog.errors import ExactlogError
+        from exactlog.pipeline import session, write_exactly_once
+        from exactlog.testing import Broker
+
+        spark = session("local[2]", config={"spark.driver.memory": "500m"})
+        rows = spark.range(2).selectExpr("repeat(string(id), 900000000) AS value")
+        with Broker() as broker:
+            try:
+                write_exactly_once(rows, bootstrap=broker.bootstrap_servers, topic="t", txn_app_id="t", txn_version=1)
+            except ExactlogError as error:
+                print(error, error.hint)
+        """
+    )
+
+    assert "spark.driver.memory" in done.stdout, done.stderr
 
 
 @pytest.mark.parametrize(

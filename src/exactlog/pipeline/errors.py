@@ -20,6 +20,8 @@ from exactlog.secret_text import without_secrets
 
 JARS_HINT: Final = "In a clone of exactlog, make spark-jars fetches the connectors. Load them with session(jars=...)."
 VIEW_HINT: Final = "Use CREATE TEMPORARY VIEW NAME USING exactlog OPTIONS (...), which takes the same options."
+EXECUTOR_MEMORY_HINT: Final = "If an executor ran out of memory, raise spark.executor.memory."
+_DRIVER_MEMORY: Final = "spark.driver.memory before Spark starts, for example with the variable SPARK_DRIVER_MEMORY=8g"
 _UPDATE_HINT: Final = (
     'Replace format("exactlog") with `sink = exactlog.pipeline.exactly_once_sink(bootstrap=..., topic=..., '
     'txn_app_id=...)` and `df.writeStream.outputMode("update").foreachBatch(sink)`.'
@@ -67,6 +69,7 @@ _STAGE_FAILED: Final = re.compile(
     r"Task \S+ in stage \S+ failed (?P<times>\d+) times.*?(?:executor [^)]*\): )(?P<why>.*)$"
 )
 _EXECUTOR_LOST: Final = re.compile(r"ExecutorLostFailure \([^)]*\)(?: Reason: (?P<why>.*))?")
+_OUT_OF_MEMORY: Final = re.compile(r"\b(?:java|org|io)\.[\w.]*OutOf(?:Direct)?Memory(?:Error|Exception)\b.*")
 _CHANGED_SHUFFLE: Final = re.compile(r"(?:stage|Task) with indeterminate (?:output|results)|[Rr]ollback failed due to")
 _CHANGED_STATE: Final = re.compile(
     r"STATE_STORE_(?:KEY|VALUE)_SCHEMA_NOT_COMPATIBLE|STREAMING_STATEFUL_OPERATOR_NOT_MATCH_IN_STATE_METADATA"
@@ -252,8 +255,8 @@ def _known(error: BaseException, text: str) -> ExactlogError | None:
     if _is_jvm_gone(error):
         return SparkGoneError(
             "the JVM of this Spark session has exited",
-            hint="Start the program again. The JVM may have run out of memory, or got a signal that was sent to the "
-            "whole process group.",
+            hint="Start the program again. The JVM may have got a signal that was sent to the whole process group. "
+            f"If it ran out of memory, raise {_DRIVER_MEMORY}.",
         )
     if missing := _MISSING_MODULE.search(text):
         return PackageMissingError(
@@ -266,6 +269,10 @@ def _known(error: BaseException, text: str) -> ExactlogError | None:
     for words, (message, hint) in _SPARK_LIMITS.items():
         if words in text:
             return SparkRefusedError(message, hint=hint)
+    return _of_failed_process(text)
+
+
+def _of_failed_process(text: str) -> ExactlogError | None:
     if "Python worker failed to connect back" in text:
         return SparkFailedError(
             "a Python worker did not connect to Spark within Spark's limit of ten seconds",
@@ -273,12 +280,20 @@ def _known(error: BaseException, text: str) -> ExactlogError | None:
         )
     if "Python worker exited unexpectedly" in text:
         return ExecutorLostError(
-            "the Python of a Spark worker ended unexpectedly", hint="It may have been killed because memory ran out."
+            "the Python of a Spark worker ended unexpectedly",
+            hint="It may have been killed because memory ran out. Use fewer cores, as in local[4], or raise "
+            "spark.executor.memoryOverhead on a cluster.",
         )
     if _CHANGED_SHUFFLE.search(text):
         return changed_rows_error()
     if lost := _EXECUTOR_LOST.search(text):
-        return ExecutorLostError(f"a Spark executor was lost: {_shortened(lost['why'] or 'no reason given')}")
+        reason = _shortened(lost["why"] or "no reason given")
+        return ExecutorLostError(f"a Spark executor was lost: {reason}", hint=EXECUTOR_MEMORY_HINT)
+    if exhausted := _OUT_OF_MEMORY.search(text):
+        return SparkFailedError(
+            f"Spark ran out of memory: {java_message(exhausted[0])}",
+            hint=f"Raise {_DRIVER_MEMORY}. For a task on a cluster, raise spark.executor.memory.",
+        )
     return None
 
 

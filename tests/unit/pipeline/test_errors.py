@@ -69,6 +69,20 @@ def test_worker_error_keeps_its_class_and_hint(error):
     assert (found.code, found.hint) == ("version-expired", "ask for version 7 or a later one")
 
 
+@pytest.mark.parametrize(
+    ("cause", "setting"),
+    [
+        ("java.lang.OutOfMemoryError: Java heap space", "spark.driver.memory"),
+        ("org.apache.arrow.memory.OutOfMemoryException: Failure allocating buffer.", "spark.driver.memory"),
+        ("org.apache.spark.memory.SparkOutOfMemoryError: [UNABLE_TO_ACQUIRE_MEMORY]", "spark.executor.memory"),
+        ("ExecutorLostFailure (executor 1 exited) Reason: Command exited with code 52", "spark.executor.memory"),
+        ("org.apache.spark.SparkException: Python worker exited unexpectedly", "spark.executor.memoryOverhead"),
+    ],
+)
+def test_lack_of_memory_names_the_setting_to_raise(cause, setting):
+    assert setting in explain(JavaError(LOST_TASK.format(cause))).hint
+
+
 def test_last_error_of_a_chain_is_returned():
     text = (
         IN_A_WORKER

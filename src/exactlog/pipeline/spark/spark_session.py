@@ -9,12 +9,14 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.pipeline.capabilities import checkpoint_package, is_connect
 from exactlog.pipeline.errors import explain, java_message
+from exactlog.pipeline.spark.memory import default_heap, limit_arrow_batches
 from exactlog.pipeline.spark.rerun_comparison import COMPARISON, compare_reruns
 from exactlog.pipeline.spark.spark_requirements import (
     require_cluster,
@@ -91,6 +93,7 @@ def session(
     Workers use this Python unless `PYSPARK_PYTHON` is set. A local driver listens on loopback unless `SPARK_LOCAL_IP`
     is set. Times are in UTC. Spark logs nothing unless `config` has `spark.log.level`. `SETTINGS` lists the other
     defaults. Spark's comparison of rerun shuffles is turned on, even if `config` turns it off.
+    Unless you set `spark.driver.memory`, a local JVM's heap is a quarter of the memory, from 1 to 4 GiB.
 
     Args:
         master: `local[N]` or a cluster URL. The default is the master of `spark-submit` or
@@ -217,6 +220,7 @@ def _start(master: str | None, app_name: str, wanted: dict[str, str], jars: Sequ
         raise SparkStartError(f"Spark failed to start: {explained}", hint=explained.hint) from error
     if is_submitted() and context.getConf().get(LOG_LEVEL) is None:
         context.setLogLevel("OFF")
+    limit_arrow_batches(spark)
     compare_reruns(spark)
     register(spark)
     return spark
@@ -305,7 +309,8 @@ def _launch(conf: "SparkConf", wanted: Mapping[str, str]) -> "JavaGateway":
     options = wanted.get(_DRIVER_OPTIONS, "")
     # The launcher is a JVM that only prints the driver's command line.
     os.environ.setdefault("SPARK_LAUNCHER_OPTS", _BASELINE_COMPILER_ONLY)
-    if (conf.get("spark.master") or "").startswith("local") and (os.cpu_count() or 1) <= _FEW_CORES:
+    is_local = (conf.get("spark.master") or "").startswith("local")
+    if is_local and (os.cpu_count() or 1) <= _FEW_CORES:
         options = f"{_BASELINE_COMPILER_ONLY} {options}"  # The caller's options come later, so they override it.
     log_settings = Path(__file__).with_name("log4j2.properties")
     if "log4j2.configurationFile" not in options and log_settings.is_file():
@@ -314,7 +319,8 @@ def _launch(conf: "SparkConf", wanted: Mapping[str, str]) -> "JavaGateway":
     output = JvmOutput()
     try:
         try:
-            return launch_gateway(conf, {} if LOG_LEVEL in wanted else {"stderr": output.descriptor})  # type: ignore[no-untyped-call]
+            with default_heap() if is_local else nullcontext():
+                return launch_gateway(conf, {} if LOG_LEVEL in wanted else {"stderr": output.descriptor})  # type: ignore[no-untyped-call]
         finally:
             output.release()
     except PySparkRuntimeError as error:
