@@ -15,7 +15,7 @@ from confluent_kafka import TIMESTAMP_NOT_AVAILABLE, Consumer
 from confluent_kafka import TopicPartition as ConfluentPlace
 from msgspec.structs import replace
 from py4j.protocol import Py4JJavaError
-from pyspark import cloudpickle
+from pyspark import TaskContext, cloudpickle
 from pyspark.sql import functions as F  # noqa: N812  as everybody calls it
 
 from exactlog.client.ports import ClientSettings
@@ -24,6 +24,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableError
 from exactlog.pipeline import exactly_once, exactly_once_sink, explain, register, write_exactly_once
 from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.pipeline.spark.memory import ARROW_BYTES
 from exactlog.pipeline.typed.encode import UnencodableTypeError
 from exactlog.pipeline.write import checkpoint_files
 from exactlog.pipeline.write.batch_record import InputChangedError, TwoQueriesError
@@ -550,6 +551,43 @@ def test_type_without_a_json_value_is_rejected_by_name(spark, broker, name, valu
     target = {"bootstrap": broker.bootstrap_servers, "topic": name, "txn_app_id": name, "txn_version": 0}
     with pytest.raises(UnencodableTypeError, match="column odd "):
         write_exactly_once(spark.sql(f"SELECT {value} AS odd"), **target, value_format="json")
+
+
+@pytest.mark.quick
+def test_rows_that_are_equal_in_order_by_keep_their_order(spark, broker, name):
+    broker.create_topic(name, 1)
+    target = {"bootstrap": broker.bootstrap_servers, "topic": name, "txn_app_id": name, "txn_version": 0}
+
+    write_exactly_once(spark.range(30).selectExpr("id", "id % 3 AS day"), **target, key_column="day", order_by=["day"])
+
+    assert [json.loads(each.value)["id"] for each in broker.records(name, 30)] == sorted(range(30), key=lambda n: n % 3)
+
+
+@pytest.mark.parametrize("own", [None, "32m"])
+def test_write_limits_arrow_batches_only_while_it_runs_and_only_by_default(spark, broker, name, own):
+    plain = spark.newSession()
+    if own is not None:
+        plain.conf.set(ARROW_BYTES, own)
+    in_task = F.udf(lambda: TaskContext.get().getLocalProperty(ARROW_BYTES), "string", useArrow=False)
+
+    rows = plain.range(1).select(in_task().alias("value"))
+    write_exactly_once(rows, bootstrap=broker.bootstrap_servers, topic=name, txn_app_id=name, txn_version=0)
+
+    assert committed_values(broker.bootstrap_servers, name) == [(own or "4m").encode()]
+    assert plain.conf.get(ARROW_BYTES, None) == own
+
+
+def test_stream_with_a_topic_column_lists_all_topics_only_in_its_first_batch(spark, broker, name, tmp_path):
+    write_files(tmp_path / "in", 3)
+    rows = in_lines(tmp_path / "in", spark).selectExpr("value", f"concat('{name}-', int(value) div 30) AS topic")
+    sink = exactly_once_sink(bootstrap=broker.bootstrap_servers, txn_app_id=name)
+    requests = []
+
+    with broker.faults.delay("Metadata", 1, when=requests.append):
+        run_available(rows.writeStream.foreachBatch(sink).option("checkpointLocation", str(tmp_path / "checkpoint")))
+
+    assert [request.topics for request in requests].count(None) == 1
+    assert [len(committed_values(broker.bootstrap_servers, f"{name}-{number}")) for number in (0, 1)] == [30, 30]
 
 
 def test_sink_can_be_pickled():

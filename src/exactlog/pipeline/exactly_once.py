@@ -24,6 +24,7 @@ from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.capabilities import parallelism
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import ExecutorLostError, InvalidOptionError, explain
+from exactlog.pipeline.spark.memory import limited_arrow_batches
 from exactlog.pipeline.spark.rerun_comparison import compare_reruns, compare_reruns_before_stream, warn_if_uncompared
 from exactlog.pipeline.spark.spark_requirements import require_version
 from exactlog.pipeline.tasks import collect_results
@@ -41,6 +42,7 @@ from exactlog.pipeline.write.calling_stream import identify_batch, turn_in_strea
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.job_turns import pause, wait_for_turn
 from exactlog.pipeline.write.micro_batch_frames import claim_topics
+from exactlog.pipeline.write.recent_batches import recent_batches
 from exactlog.pipeline.write.record_input import check_input_schema, with_registered_schema
 from exactlog.pipeline.write.sink_transaction import (
     CONTACT_SETTINGS,
@@ -114,8 +116,8 @@ def write_exactly_once(
             DataFrame without rows does not use up its number.
         transaction_timeout_ms: the time limit of the write, at most the broker's `transaction.max.timeout.ms`.
         compression: none, gzip, snappy, lz4 or zstd.
-        order_by: columns that sort the rows of each partition. Without them, rows from one input task keep their order
-            and rows from different tasks interleave.
+        order_by: columns that sort the rows of each partition. Without them, and among rows that are equal in them, a
+            partition gets its rows in the DataFrame's order.
         tasks_max: the maximum number of writing tasks. The default is one for each core, or for each partition if there
             are fewer.
         value_format: `json` or `avro` encodes each row, with any columns, as one value.
@@ -266,7 +268,7 @@ class _Writer(Struct, frozen=True):
                 warn_if_uncompared(spark, batch.run)
             compare_reruns(spark)
             with turn_in_stream(self.txn_app_id, batch), driver_client(options, CONTACT_SETTINGS) as thread:
-                counts, progress = thread.run(partial(_look_up, options=options))
+                counts, progress = thread.run(partial(_look_up, options=options, batch=batch))
                 if checkpoint is None and gets_every_batch:  # Only a gap can then reveal a restored target.
                     options = replace(options, is_consecutive=True)
                 target = None if checkpoint is None else TargetPositions(checkpoint, options)
@@ -276,7 +278,8 @@ class _Writer(Struct, frozen=True):
                     return False
                 options = with_registered_schema(df.schema, options)
                 routing = Routing(options, counts, tasks_max=tasks_max or parallelism(spark), order_by=order_by)
-                is_written = _Attempts(thread, df, routing, options, batch).write(progress)
+                with limited_arrow_batches(spark):
+                    is_written = _Attempts(thread, df, routing, options, batch).write(progress)
                 if target is not None:
                     target.record(thread)
         except ExactlogError as error:
@@ -329,12 +332,12 @@ class _Attempts:
         self._routing = routing
         self._options = options
         self._batch = batch
+        self._recent = recent_batches(options, batch)
         self._is_computed = False
 
     def write(self, checked: Mapping[str, Recorded]) -> bool:
         """Write the batch, which the `checked` progress lacks. Return False if another run has written it since."""
-        # A batch job always shuffles, which keeps its computation out of the transaction.
-        is_shuffled = not self._batch.is_streamed or self._routing.needs_shuffle(self._df)
+        one_task = self._in_one_task()
         losses = fencings = 0
         try:
             while True:
@@ -342,7 +345,7 @@ class _Attempts:
                     if fencings:
                         self._compute()
                         pause(fencings)
-                    return self._attempt(checked, is_shuffled=is_shuffled)
+                    return self._attempt(checked, one_task)
                 except (FencedError, TransactionEndedError) as error:  # Halfway, a takeover looks like an abort.
                     fencings += 1
                     if self._batch.is_streamed or fencings > _FENCED_REPEATS_MAX:
@@ -350,13 +353,21 @@ class _Attempts:
                     self._log_repeat(error)
                 except (*_LOST_TASK, TransactionTimedOutError) as error:
                     losses += 1
-                    if losses > _REPEATS_MAX or (is_shuffled and isinstance(error, TransactionTimedOutError)):
+                    if losses > _REPEATS_MAX or (one_task is None and isinstance(error, TransactionTimedOutError)):
                         raise
                     self._log_repeat(error)
-                    is_shuffled = True  # Spark can retry the stage before a shuffle, and reports its real error.
+                    one_task = None  # Spark can retry the stage before a shuffle, and reports its real error.
                     self._drop_cache()  # It may now hold parts of two computations.
         finally:
             self._drop_cache()
+
+    def _in_one_task(self) -> "DataFrame | None":
+        """Return the input of a single writer, or None if the rows must be shuffled to several."""
+        if not self._batch.is_streamed:  # The shuffle keeps the computation of a batch job out of its transaction.
+            return None
+        if not self._routing.needs_shuffle(self._df):
+            return self._df
+        return self._routing.gathered(self._df) if self._recent.expects_small() else None
 
     @cached_property
     def _shuffled(self) -> "DataFrame":
@@ -378,10 +389,10 @@ class _Attempts:
             self._is_computed = False
             self._shuffled.unpersist()
 
-    def _attempt(self, checked: Mapping[str, Recorded], *, is_shuffled: bool) -> bool:
+    def _attempt(self, checked: Mapping[str, Recorded], one_task: "DataFrame | None") -> bool:
         options, batch = self._options, self._batch
         assert options.group_id is not None, "txnVersion requires txnAppId"
-        rows, unshuffled = (self._shuffled, None) if is_shuffled else (self._df, self._routing)
+        rows, unshuffled = (self._shuffled, None) if one_task is None else (one_task, self._routing)
         if not batch.is_streamed:
             wait_for_turn(self._thread, options, _log.warning, prepare=self._compute)
         transaction = begin(options, options.group_id, self._thread)
@@ -396,6 +407,7 @@ class _Attempts:
         except BaseException:
             abort(options, transaction)
             raise
+        self._recent.add([end for end in ends if isinstance(end, TaskOutcome)])
         claim_topics(self._df, options, batch, topics)
         return True
 
@@ -422,7 +434,7 @@ def _write_task(
     batch: BatchId,
     routing: "Routing | None",
 ) -> _WriterReport:
-    """Write a task's rows. `routing` is None if they have crossed the shuffle."""
+    """Write a task's rows. `routing` is None if they were routed before a shuffle."""
     from exactlog.pipeline.write.batch_writer import running_task  # noqa: PLC0415  these need Spark
     from exactlog.pipeline.write.computations import Stamps  # noqa: PLC0415
     from exactlog.pipeline.write.routing import records_of  # noqa: PLC0415
@@ -461,11 +473,18 @@ def _skip_if_written(df: "DataFrame", options: WriteOptions, batch: BatchId, pro
     return True
 
 
-async def _look_up(client: Client, *, options: WriteOptions) -> tuple[dict[str, int], dict[str, Recorded]]:
-    """Fetch the partition count of each possible target topic, and the sink's progress in each topic."""
-    if options.topic is not None:
-        counts = {options.topic: await open_target(client, options.topic, options)}
-    else:
-        counts = {listed.name: listed.partition_count for listed in await client.list_topics()}
+async def _look_up(
+    client: Client, *, options: WriteOptions, batch: BatchId
+) -> tuple[dict[str, int], dict[str, Recorded]]:
+    """Fetch the partition count of each likely target topic, and the sink's progress in each topic.
+
+    Rows with a `topic` column can name any topic, but listing all takes long on a large broker. So after its first
+    batch, a stream describes only the topics that it has written to. `Routing` gives any other topic to one task.
+    """
     assert options.group_id is not None, "txnVersion requires txnAppId"
-    return counts, parse_records(await client.list_committed_offsets(options.group_id))
+    counts = None if options.topic is None else {options.topic: await open_target(client, options.topic, options)}
+    progress = parse_records(await client.list_committed_offsets(options.group_id))
+    if counts is None:
+        names = progress.keys() if progress and recent_batches(options, batch).has_written else None
+        counts = {listed.name: listed.partition_count for listed in await client.list_topics(names=names)}
+    return counts, progress

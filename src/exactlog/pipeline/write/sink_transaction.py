@@ -148,6 +148,7 @@ class TaskOutcome(msgspec.Struct, frozen=True):
         written: the partitions that it wrote to.
         skipped: the topics whose rows it skipped because they already have the batch.
         expired: the written rows that are already past their topic's retention.
+        size_bytes: the approximate size of the written records, before compression.
     """
 
     transaction: SinkTransaction
@@ -155,6 +156,7 @@ class TaskOutcome(msgspec.Struct, frozen=True):
     written: tuple[WrittenPartition, ...]
     skipped: tuple[str, ...] = ()
     expired: tuple[ExpiredRows, ...] = ()
+    size_bytes: int = 0
 
 
 class TaskFailure(msgspec.Struct, frozen=True):

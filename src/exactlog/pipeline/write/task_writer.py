@@ -24,6 +24,7 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.sequences import add_to_sequence
+from exactlog.pipeline.errors import EXECUTOR_MEMORY_HINT
 from exactlog.pipeline.tasks import freeze_modules
 from exactlog.pipeline.worker_warnings import warn_from_worker
 from exactlog.pipeline.write.batch_record import BatchId, is_recorded
@@ -31,6 +32,7 @@ from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.encode import InvalidRowError, RecordRows, build_batch_of_rows, concatenate
 from exactlog.pipeline.write.expired_rows import ExpiredRowCounter
 from exactlog.pipeline.write.partitioner import PartitionedRows
+from exactlog.pipeline.write.pieces import joined
 from exactlog.pipeline.write.shared_partitions import SharedPartitions
 from exactlog.pipeline.write.sink_transaction import (
     SINK_SETTINGS,
@@ -63,7 +65,7 @@ IN_FLIGHT_BYTES_MAX: Final = 8 * 1024 * 1024
 
 RETRIED_HINT: Final = (
     "Run the batch again. Spark's log shows why the first attempt failed. write_exactly_once and exactly_once_sink "
-    "repeat a batch a few times themselves."
+    f"repeat a batch a few times themselves. {EXECUTOR_MEMORY_HINT}"
 )
 _TIGHT_LEVELS: Final = {Compression.GZIP: 9, Compression.LZ4: 12, Compression.ZSTD: 19}
 """For a record that is too large at the usual level. The source of a copy may have used a higher one."""
@@ -196,7 +198,7 @@ def write_rows(
             now_ms=time.time_ns() // 1_000_000,
         )
         writer = _TransactionWriter(thread, options, transaction, shares_as)
-        for arrow_batch in rows:
+        for arrow_batch in joined(rows, writer.partition_count):
             for topic_partition, partition_rows in partitioned.cut(arrow_batch):
                 if is_recorded(options, batch, transaction.recorded.get(topic_partition.topic)):
                     skipped.add(topic_partition.topic)
@@ -205,7 +207,7 @@ def write_rows(
                     writer.add(topic_partition, partition_rows)
         written = writer.finish()
     freeze_modules()
-    return TaskOutcome(transaction, batch, written, tuple(sorted(skipped)), expired.result())
+    return TaskOutcome(transaction, batch, written, tuple(sorted(skipped)), expired.result(), writer.added_bytes)
 
 
 class _PartitionBuffer:
@@ -232,6 +234,7 @@ class _TransactionWriter:
     def __init__(
         self, thread: ClientThread, options: WriteOptions, transaction: SinkTransaction, shares_as: int | None
     ) -> None:
+        self.added_bytes = 0
         self._thread = thread
         self._options = options
         self._transaction = transaction
@@ -249,6 +252,10 @@ class _TransactionWriter:
         self._rows_max = BATCH_ROWS_MAX - random.randrange(BATCH_ROWS_MAX // 8)  # noqa: S311  not for security
         self._bytes_max = BATCH_BYTES_MAX - random.randrange(BATCH_BYTES_MAX // 8)  # noqa: S311
 
+    def partition_count(self) -> int:
+        """Return the number of partitions that have had rows so far."""
+        return len(self._buffers)
+
     def add(self, topic_partition: TopicPartition, rows: RecordRows) -> None:
         """Buffer rows, and send them when there are enough. Raise the error of any earlier send."""
         buffer = self._buffers.get(topic_partition)
@@ -258,6 +265,7 @@ class _TransactionWriter:
         buffer.pending.append(rows)
         buffer.pending_bytes += size
         self._pending_bytes += size
+        self.added_bytes += size
         if buffer.pending_bytes >= self._bytes_max:
             self._cut(buffer, is_last=False)
         if self._pending_bytes >= PENDING_BYTES_MAX:

@@ -14,7 +14,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord, build_batch
-from exactlog.pipeline.write import sink_transaction, task_writer
+from exactlog.pipeline.write import pieces, sink_transaction, task_writer
 from exactlog.pipeline.write.batch_record import BatchId, Recorded, TwoQueriesError
 from exactlog.pipeline.write.encode import InvalidRowError
 from exactlog.pipeline.write.sink_transaction import (
@@ -135,6 +135,7 @@ def test_many_rows_are_sent_in_ordered_bounded_batches(options):
 
 
 def test_buffered_rows_are_bounded_across_partitions(broker, options, monkeypatch):
+    monkeypatch.setattr(pieces, "JOINED_BYTES_MAX", 5_000)
     monkeypatch.setattr(task_writer, "PENDING_BYTES_MAX", 20_000)
     monkeypatch.setattr(task_writer, "IN_FLIGHT_BYTES_MAX", 5_000)
     batches = [rows([b"%0100d" % number] * 3, partition=number % 3) for number in range(200)]
