@@ -117,10 +117,14 @@ class Checkpointer:
 
     def prepare(self, producers: KnownProducers, segments: Sequence[Segment]) -> "PreparedCheckpoint":
         """Capture the current producer state, segment details and unwritten index rows."""
+        new_rows: list[NewRows] = []
+        for segment in segments:
+            if segment.has_new_rows:  # A sealed segment has some after a rebuild, and must keep its trailers.
+                new_rows += segment.take_new_rows(is_last=segment is not segments[-1])
         return PreparedCheckpoint(
             producers.snapshot(),
             {segment.name: segment.details() for segment in segments},
-            [rows for segment in segments if segment.has_new_rows for rows in segment.take_new_rows()],
+            new_rows,
             {segment.path: segment.size for segment in segments},
         )
 

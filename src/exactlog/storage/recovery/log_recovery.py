@@ -123,6 +123,7 @@ def recover(
         recovery.repeat_last_publication()
         recovery.adopt_tail()
         recovery.repair_aborted_indexes()
+        recovery.repair_indexes()
         recovery.remove_uncommitted()
         recovery.sync_delta_log()
     except DamageError as error:
@@ -430,6 +431,18 @@ class _Recovery:
                 _logger.warning("%s: rebuilt the index of aborted transactions", segment.path)
             segment.aborted.rewrite_file(self._filesystem, is_sealed=segment is not segments[-1])
 
+    def repair_indexes(self) -> None:
+        """Rebuild the offset and time indexes that are lost, so that no read has to do that on the event loop."""
+        for segment in self.log.segments:
+            try:
+                segment.check_index()
+                self._save_index(segment)
+            except (DamageError, OSError) as error:  # Reads need no saved index, and report a corrupt segment.
+                _logger.warning("%s: cannot repair the index files: %s", segment.path, error)
+
+    def _save_index(self, segment: Segment) -> None:
+        segment.save_rebuilt_index(is_sealed=segment.is_rewritten or segment is not self.log.segments[-1])
+
     def remove_uncommitted(self) -> None:
         """Remove torn or unacknowledged bytes after the end, segments of no version, and temporary files."""
         segments = self.log.segments
@@ -509,6 +522,7 @@ class PublishedLog(_Recovery):
         self.replay_commits()
         segments = self.log.segments
         rebuild_aborted(segments, [each for each in segments if each in self._rewritten or not each.aborted.is_good()])
+        self.repair_indexes()
 
     def read_new(self, *, versions_max: int) -> NewVersions | None:
         """Read the next versions for `apply`. This changes nothing that readers use, so any thread may call it.
@@ -540,3 +554,6 @@ class PublishedLog(_Recovery):
 
     def _seal(self, segment: Segment) -> None:
         """Do nothing, because the writer completes the index files."""
+
+    def _save_index(self, segment: Segment) -> None:
+        """Do nothing, because only the writer may change the files."""

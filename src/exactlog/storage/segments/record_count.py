@@ -6,15 +6,13 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import islice
 from operator import attrgetter
-from typing import Final
 
 from exactlog.core.log.aborted_index_format import AbortedTransaction
 from exactlog.core.model.steps import Steps
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.record_format import decode_records
 from exactlog.storage.segments.segment import Segment
-
-_HEADERS_PER_STEP: Final = 1_000
+from exactlog.storage.segments.time_lookup import HEADERS_PER_STEP
 
 
 def count_records(segments: Sequence[Segment], offsets: range, aborted: Iterable[AbortedTransaction]) -> Steps[int]:
@@ -33,7 +31,7 @@ def count_records(segments: Sequence[Segment], offsets: range, aborted: Iterable
         position = segment.locate(offsets.start)[0] if offsets.start > segment.base_offset else 0
         while position < segment.size:
             # Each step starts a new scan, because the file cache may close the segment's file during a pause.
-            for at, header in list(islice(segment.headers_from(position), _HEADERS_PER_STEP)):
+            for at, header in list(islice(segment.headers_from(position), HEADERS_PER_STEP)):
                 if header.base_offset >= offsets.stop:
                     return count
                 if not header.is_control and not _is_aborted(header, by_producer.get(header.producer_id, ())):

@@ -5,7 +5,9 @@ takes O(log n) time. Rows added since the segment was opened are in memory; olde
 at a time.
 
 A row is trusted only if the batch that it points to has the expected offset. A corrupt index therefore causes a
-rebuild, never a wrong result.
+rebuild, never a wrong result. A rebuild scans the whole segment, so `check_index` looks for lost rows while the
+partition is opened, off the event loop. A long scan alone is no reason for a rebuild, because the rows may have been
+written with a larger `index.interval.bytes`.
 """
 
 import logging
@@ -46,7 +48,7 @@ T = TypeVar("T")
 
 _RECENT_APPENDS_MAX = 8
 _STRIDES_MAX = 8
-"""If a lookup scans more than this many index intervals, the index lacks rows and is rebuilt."""
+"""If a lookup scans more than this many index intervals, the index may lack rows."""
 
 
 class SegmentFiles:
@@ -121,6 +123,7 @@ class Segment:
     __slots__ = (
         "_files",
         "_indexed_position",
+        "_is_index_rebuilt",
         "_lacks_timestamps",
         "_newest_batch",
         "_recent_positions",
@@ -151,6 +154,7 @@ class Segment:
         self._newest_batch: BatchHeader | None = None  # the batch with `data_max_timestamp`, if it has been seen
         self._lacks_timestamps: bool | None = False  # None until an attached segment has been read
         self._indexed_position: int | None = None  # the position in the last index row; None until it is read
+        self._is_index_rebuilt = False
         # The positions of the latest appends by their first offset, which save a consumer at the end two index reads.
         # None until the segment is read.
         self._recent_positions: dict[int, int] | None = None
@@ -273,9 +277,12 @@ class Segment:
             DamageError: the segment is corrupt.
         """
         start = self._query_index(lambda: self._floor(offset))
+        nearest = start  # No row leads to the batch after a gap, so the step to that one does not count.
         for position, header in self.headers_from(start):
+            if header.base_offset <= offset:
+                nearest = position
             if header.next_offset > offset:
-                if position - start > _STRIDES_MAX * self._files.index_interval_bytes:
+                if nearest - start > _STRIDES_MAX * self._files.index_interval_bytes:
                     self._complete_index(start)
                 return position, header
         raise DamageError(f"{self.path}: no batch holds offset {offset}, though the segment ends at {self.next_offset}")
@@ -368,6 +375,25 @@ class Segment:
         for rows in self.take_new_rows(is_last=True):
             rows.write(self._files.filesystem)
         self.drop_memory()
+
+    def check_index(self) -> None:
+        """Rebuild the index in memory if its files are missing, are too short, or end with a wrong row. Blocks.
+
+        Raises:
+            DamageError, OSError: the segment itself cannot be read.
+        """
+        self._query_index(self._check_last_stored_rows)
+
+    def save_rebuilt_index(self, *, is_sealed: bool) -> None:
+        """Write the index if it was rebuilt. Only the partition's writer may call this, before any append. Blocks.
+
+        Raises:
+            OSError: the rows could not be written. They stay in memory, and the next checkpoint writes them.
+        """
+        if self._is_index_rebuilt:
+            for rows in self.index.take_new_rows(is_last=is_sealed):
+                rows.write(self._files.filesystem)
+            self.index.drop_memory()
 
     @property
     def has_new_rows(self) -> bool:
@@ -466,6 +492,12 @@ class Segment:
         header = decode_header(self._read_at(BATCH_OVERHEAD, row.position))
         return row.position if header.base_offset == self.base_offset + row.relative_offset else None
 
+    def _check_last_stored_rows(self) -> int | None:
+        row, time_row = self.index.last_stored_rows()
+        if time_row is not None and self.base_offset + time_row.relative_offset >= self.next_offset:
+            return None
+        return self._check(row)
+
     def _last_indexed_position(self) -> int:
         try:
             return self.index.last_position
@@ -474,29 +506,36 @@ class Segment:
             return self.index.last_position
 
     def _complete_index(self, position: int) -> None:
-        """Add the rows that are missing after the indexed batch at `position`.
+        """Add any rows that are missing after the indexed batch at `position`, from which a lookup has scanned far.
 
         A reader has the rows up to the last checkpoint. It indexes only the later batches, so that reading the newest
         records does not cost a scan of the whole segment.
         """
-        if not self._files.is_read_only or position != self._last_indexed_position():
-            self._rebuild_index("it has too few rows")
+        if position != self._last_indexed_position():
+            # The index is only sparse, unless a corrupt row has misled the search.
+            self._query_index(lambda: self._check(self.index.first_after(position)))
             return
         with waiting_for_disk():
             headers = [header for _, header in self.headers_from(position)]
-        self.size = self._indexed_position = position
+        self.size = position
+        self._indexed_position = position + 1  # so that an interval of 0 does not repeat the last row
         self.on_appended(headers, position)
 
     def _rebuild_index(self, reason: str) -> None:
         # A reader next to a running broker expects missing rows, because the newest are still in the broker's memory.
         level = logging.INFO if self._files.is_read_only else logging.WARNING
         _logger.log(level, "%s: the index is being rebuilt: %s", self.path, reason)
+        rebuilt = Segment(self._files, self.directory, self.name, self.base_offset)
         with waiting_for_disk():
-            headers = [header for _, header in self.headers_from(0)]
-        self.index.clear()
-        self.size, self._newest_batch, self._indexed_position = 0, None, None
-        self.max_timestamp = self.data_max_timestamp = NO_TIMESTAMP
-        self.on_appended(headers, 0)
+            for position, header in self.headers_from(0):
+                rebuilt.on_appended((header,), position)
+        self.index = rebuilt.index
+        self.max_timestamp = rebuilt.max_timestamp
+        self.data_max_timestamp = rebuilt.data_max_timestamp
+        self._newest_batch = rebuilt._newest_batch
+        self._lacks_timestamps = rebuilt._lacks_timestamps
+        self._indexed_position = None
+        self._is_index_rebuilt = True
 
 
 def slice_of(content: Buffer, start: int, end: int) -> Buffer:

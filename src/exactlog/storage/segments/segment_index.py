@@ -171,10 +171,6 @@ class SegmentIndex:
             timestamp = newest.timestamp
         self._last = _LastRows(row.position, timestamp)
 
-    def clear(self) -> None:
-        """Forget all rows, including those in the files."""
-        self.attach(rows=0, time_rows=0)
-
     def floor(self, relative_offset: int) -> IndexRow | None:
         """Return the last row at or below an offset."""
         row = self._offsets.floor(relative_offset)
@@ -210,10 +206,22 @@ class SegmentIndex:
                 middle = (low + high) // 2
                 low, high = (middle, high) if rows[middle].position <= position else (low, middle)
             return rows[low]
-        below = count_rows(
-            self._read_row, row_count=self._file_rows, belongs=lambda row: _decode_row(row).position <= position
-        )
+        below = self._count_stored_rows(position)
         return _decode_row(self._read_row(below - 1)) if below else None
+
+    def first_after(self, position: int) -> IndexRow | None:
+        """Return the first row in the file that points after `position`."""
+        below = self._count_stored_rows(position)
+        return _decode_row(self._read_row(below)) if below < self._file_rows else None
+
+    def last_stored_rows(self) -> tuple[IndexRow | None, TimeIndexRow | None]:
+        """Read the last offset row and the last time row that the files should have."""
+        row, time_row = None, None
+        if self._file_rows:
+            row = _decode_row(self._read_row(self._file_rows - 1))
+        if self._file_time_rows:
+            time_row = TimeIndex.decode(self._read_time_row(self._file_time_rows - 1))[0]
+        return row, time_row
 
     @property
     def has_new_rows(self) -> bool:
@@ -244,7 +252,7 @@ class SegmentIndex:
         return taken
 
     def drop_memory(self) -> None:
-        """Drop all rows from memory. The segment must be sealed and its files complete."""
+        """Drop all rows from memory. The files must have all of them."""
         rows, time_rows = self.row_counts
         last = self._last
         self.attach(rows=rows, time_rows=time_rows)
@@ -253,13 +261,15 @@ class SegmentIndex:
     def _last_rows(self) -> "_LastRows":
         """Return the values of the last rows, reading the files if they are not cached."""
         if self._last is None:
-            position, timestamp = 0, _NO_TIME
-            if self._file_rows:
-                position = _decode_row(self._read_row(self._file_rows - 1)).position
-            if self._file_time_rows:
-                timestamp = TimeIndex.decode(self._read_time_row(self._file_time_rows - 1))[0].timestamp
-            self._last = _LastRows(position, timestamp)
+            row, time_row = self.last_stored_rows()
+            self._last = _LastRows(row.position if row else 0, time_row.timestamp if time_row else _NO_TIME)
         return self._last
+
+    def _count_stored_rows(self, position: int) -> int:
+        """Count the rows in the file that point at or before `position`."""
+        return count_rows(
+            self._read_row, row_count=self._file_rows, belongs=lambda row: _decode_row(row).position <= position
+        )
 
     def _read_row(self, row: int) -> bytes:
         return self._read(self._path, row, INDEX_ROW_SIZE)
@@ -268,14 +278,13 @@ class SegmentIndex:
         return self._read(self._time_path, row, TIME_INDEX_ROW_SIZE)
 
     def _read(self, path: str, row: int, size: int) -> bytes:
-        return _whole(read_range(self._files.get(path), path, size, row * size), size)
+        content = read_range(self._files.get(path), path, size, row * size)
+        if len(content) != size:
+            raise DamageError(f"an index row is truncated to {len(content)} of {size} bytes")
+        if row and not any(content):  # Rows ascend, so this one is a hole that a power cut has left.
+            raise DamageError("an index row has only zeros")
+        return content
 
 
 def _decode_row(row: bytes) -> IndexRow:
     return OffsetIndex.decode(row)[0]
-
-
-def _whole(row: bytes, size: int) -> bytes:
-    if len(row) != size:
-        raise DamageError(f"an index row is truncated to {len(row)} of {size} bytes")
-    return row

@@ -6,6 +6,9 @@ deleted; after that, the lookup raises `OSError`.
 
 A batch that lacks its largest timestamp (`BatchHeader.lacks_max_timestamp`) is not in the time index. A segment with
 such batches is therefore searched from its start, and their records are read.
+
+The time index has a row only where the largest timestamp rises. So a lookup still reads every header of a run of
+batches that do not raise it, such as a backfill, if the result may be in that run or just after it.
 """
 
 from collections.abc import Sequence
@@ -21,7 +24,8 @@ from exactlog.core.record.record_format import SLICE_BYTES, decompress_in_steps
 from exactlog.core.record.record_scan import RecordCursor
 from exactlog.storage.segments.segment import Segment
 
-_HEADERS_PER_STEP: Final = 1_000
+HEADERS_PER_STEP: Final = 200
+"""A write takes many turns of the event loop, and waits for one step of every search in each."""
 
 
 class FoundRecord(Struct, frozen=True):
@@ -38,9 +42,9 @@ def find_by_time(
     """Find the first data record in the offset range with a timestamp at or after `timestamp_ms`."""
     for segment in _overlapping(segments, start_offset, end_offset):
         if segment.lacks_timestamps():
-            position = 0
-        elif timestamp_ms <= segment.max_timestamp:
-            position = segment.position_before_time(timestamp_ms)
+            position = _start_position(segment, start_offset)
+        elif timestamp_ms <= segment.data_max_timestamp:
+            position = max(_start_position(segment, start_offset), segment.position_before_time(timestamp_ms))
         else:
             continue
         while batch := (yield from _next_batch(segment, position, timestamp_ms, start_offset, end_offset)):
@@ -61,8 +65,8 @@ def find_latest_in_time(
     latest: int = NO_TIMESTAMP
     for segment in sorted(segments, key=lambda segment: segment.max_timestamp, reverse=True):
         if segment.lacks_timestamps():
-            position = 0
-        elif segment.max_timestamp > latest:
+            position = _start_position(segment, start_offset)
+        elif segment.data_max_timestamp > latest:
             indexed, position = segment.latest_indexed_time(start_offset=start_offset, end_offset=end_offset)
             latest = max(latest, indexed)
         else:
@@ -86,13 +90,19 @@ def _overlapping(segments: Sequence[Segment], start_offset: int, end_offset: int
     return [each for each in segments if max(each.base_offset, start_offset) < min(each.next_offset, end_offset)]
 
 
+def _start_position(segment: Segment, start_offset: int) -> int:
+    return segment.locate(start_offset)[0] if start_offset > segment.base_offset else 0
+
+
 def _next_batch(
     segment: Segment, position: int, timestamp_ms: int, start_offset: int, end_offset: int
 ) -> Steps[tuple[int, BatchHeader] | None]:
     """Find the next data batch in the offset range that may have a record at or after the timestamp."""
+    if timestamp_ms > segment.data_max_timestamp and not segment.lacks_timestamps():
+        return None
     while position < segment.size:
         # Each step starts a new scan, because the file cache may close the segment's file during a pause.
-        for at, header in islice(segment.headers_from(position), _HEADERS_PER_STEP):
+        for at, header in islice(segment.headers_from(position), HEADERS_PER_STEP):
             if header.base_offset >= end_offset:
                 return None
             is_data = header.record_count and not header.is_control and header.last_offset >= start_offset

@@ -46,7 +46,7 @@ def without_fetches(broker):
 def test_count_of_every_range_equals_its_visible_records(broker, monkeypatch, isolation, is_tiny):
     if is_tiny:
         monkeypatch.setattr(record_counts, "_OFFSETS_PER_REQUEST", 4)
-        monkeypatch.setattr(record_count, "_HEADERS_PER_STEP", 1)
+        monkeypatch.setattr(record_count, "HEADERS_PER_STEP", 1)
     options = parse_read_options({"bootstrap": broker.bootstrap_servers, "isolation": isolation})
     with closing(BrokerSource(options)) as source, without_fetches(broker):
         for start, end in combinations(range(12), 2):

@@ -1,5 +1,6 @@
 """Segment lookups. A corrupt index causes a rebuild and never a wrong result."""
 
+import errno
 import random
 
 import pytest
@@ -16,6 +17,10 @@ from exactlog.core.model.errors import DamageError
 from exactlog.core.model.steps import run_steps
 from exactlog.core.record.batch_format import decode_header, iter_headers
 from exactlog.core.record.record_format import decode_records
+from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.recovery.log_recovery import PublishedLog
+from exactlog.storage.segments.segment import SegmentFiles
+from exactlog.storage.segments.segment_index import NewRows
 from exactlog.storage.segments.time_lookup import FoundRecord
 from tests.support.partitions import (
     DIRECTORY,
@@ -333,7 +338,7 @@ def test_log_with_a_corrupt_index_accepts_appends_and_reopens(disk, damage):
 def test_corrupt_index_is_rebuilt_once_with_a_warning(disk, caplog):
     partition = disk.open()
     segment = partition.segments[1]
-    replace_file(disk.filesystem, segment.path.replace(".log", ".index"), b"\xff" * 400)
+    disk.filesystem.open(segment.path.replace(".log", ".index")).write_at((b"\xff" * 400,), 0)
     for offset in range(segment.base_offset, segment.next_offset):
         partition.committed.read(offset, end_offset=segment.next_offset, bytes_max=100, at_least_one_batch=True)
 
@@ -341,18 +346,92 @@ def test_corrupt_index_is_rebuilt_once_with_a_warning(disk, caplog):
     assert segment.path in caplog.text
 
 
-def test_index_with_too_few_rows_is_rebuilt(caplog):
+def test_index_with_too_few_rows_is_completed():
     with DataDirectory(config=CONFIG_OF_ONE_SEGMENT) as disk:
         partition = disk.make()
         fill(disk, partition, 100)
         segment = partition.segments[0]
-        segment.index.clear()
+        segment.index.attach(rows=0, time_rows=0)
 
         partition.committed.read(150, end_offset=151, bytes_max=100, at_least_one_batch=True)
 
-        assert "too few rows" in caplog.text
         assert segment.index.row_counts[0] > 20
         check_every_look_up(partition)
+
+
+def index_files(disk):
+    paths = [f"{DIRECTORY}/{name}" for name in disk.filesystem.list_names(DIRECTORY) if name.endswith("index")]
+    return {path: disk.filesystem.read_file(path) for path in paths}
+
+
+def lose_indexes(disk, damage="removed", kind="index"):
+    for path, content in index_files(disk).items():
+        if path.endswith(f".{kind}"):
+            disk.filesystem.remove(path)
+            if (damaged := DAMAGES[damage](content)) is not None:
+                disk.filesystem.open(path, create=True).write_at((damaged,), 0)
+
+
+@pytest.mark.parametrize("kind", ["index", "timeindex"])
+@pytest.mark.parametrize("damage", ["removed", "cut in the middle", "zeros", "ones"])
+def test_lost_index_is_rebuilt_and_saved_by_the_first_opening(disk, caplog, damage, kind):
+    intact = index_files(disk)
+    lose_indexes(disk, damage, kind)
+
+    for _ in range(2):
+        partition = disk.open()
+        assert caplog.text.count("being rebuilt") == len(partition.segments)
+        assert index_files(disk) == intact
+        disk.restart()
+
+
+def test_rebuilt_index_that_cannot_be_saved_serves_reads_and_is_saved_with_a_checkpoint(disk, caplog, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    lose_indexes(disk)
+    with monkeypatch.context() as patch:
+        patch.setattr(NewRows, "write", fail)
+        partition = disk.open()
+        check_every_look_up(partition)
+    assert caplog.text.count("being rebuilt") == len(partition.segments)
+
+    fill(disk, partition, 20, first=200)
+    check_sealed_files(disk, partition)
+
+
+def test_index_that_a_read_rebuilds_is_saved_with_its_trailer(disk):
+    partition = disk.open()
+    segment = partition.segments[0]
+    disk.filesystem.open(segment.path.replace(".log", ".index")).truncate(0)
+    segment.locate(segment.next_offset - 1)
+
+    fill(disk, partition, 20, first=200)
+
+    check_sealed_files(disk, partition)
+
+
+def test_follower_rebuilds_a_lost_index_while_loading_and_saves_nothing(disk, caplog):
+    lose_indexes(disk)
+    before = index_files(disk)
+    files = SegmentFiles(disk.filesystem, OpenFiles(disk.filesystem, files_max=8))
+
+    published = PublishedLog(disk.filesystem, files, DIRECTORY, name="follower")
+
+    assert caplog.text.count("being rebuilt") == len(published.log.segments)
+    assert index_files(disk) == before
+
+
+@pytest.mark.parametrize("interval_bytes", [0, 5])
+def test_intact_index_is_not_rebuilt_after_its_interval_was_lowered(filled, caplog, interval_bytes):
+    config = TopicConfig(index_interval_bytes=interval_bytes, segment_bytes=6_000)
+    with DataDirectory(copy_of(filled), config=config) as disk:
+        partition = disk.open()
+        check_every_look_up(partition)
+        fill(disk, partition, 20, first=200)
+        check_sealed_files(disk, partition)
+
+    assert "rebuilt" not in caplog.text
 
 
 def test_read_returns_the_batch_that_contains_the_offset(disk):
