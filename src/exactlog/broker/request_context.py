@@ -244,6 +244,21 @@ class RequestContext(Struct, eq=False):
             self._connection.session = {}
         self._connection.session[callback] = None
 
+    def cancel_when_abandoned(self) -> None:
+        """Cancel the calling asynchronous handler if the connection closes.
+
+        The connection is read again, because only that reveals its end. So `REQUEST_ORDER` must make all later
+        requests wait for this one.
+        """
+        task = asyncio.current_task()
+        assert task is not None
+        task.add_done_callback(self._forget_task)
+        self.when_abandoned(task.cancel)
+        self._connection.release()
+
+    def _forget_task(self, task: asyncio.Task[None]) -> None:
+        self.forget_abandoned(task.cancel)
+
     def forget_abandoned(self, callback: Callable[[], object]) -> None:
         """Unregister a `when_abandoned` callback, if it is registered."""
         (self._connection.session or {}).pop(callback, None)

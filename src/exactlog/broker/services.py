@@ -205,6 +205,9 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     first_sequences: FirstSequences = field(default_factory=FirstSequences)
     batch_slices: BatchSlices = field(default_factory=BatchSlices)
     long_work: LongWork = field(default_factory=LongWork)
+    """Validates and decodes single batches."""
+    searches: LongWork = field(default_factory=LongWork)
+    """Runs lookups by time and counts. They can scan whole segments, so they must not take the slots of writes."""
     disk_reserve: DiskReserve = field(default_factory=DiskReserve)
     runtime: Runtime = SYSTEM
     new_topic_id: Callable[[], UUID] = random_topic_id

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple, Protocol, cast
 
 from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.network.frames import FrameReceiver, FrameSizeError, PartialFrames
+from exactlog.network.hangups import has_hung_up
 from exactlog.network.limits import FrameOrder, NetworkLimits
 from exactlog.network.network_metrics import NetworkMetrics
 from exactlog.network.outgoing import Part, write_parts
@@ -408,6 +409,9 @@ class Connection(asyncio.BufferedProtocol):
             return
         if self._is_revoked is not None and self._is_revoked():
             self.close("user-deleted")
+            return
+        if self._pauses & _ORDER and self.session and has_hung_up(self._transport):
+            self.close("closed-by-peer")  # The handler can then cancel the request that the next frame waits for.
             return
         unwritten_bytes = self._transport.get_write_buffer_size()
         is_owed = bool(self._replies) or bool(self._pauses & (_HELD | _SERVER_WIDE))

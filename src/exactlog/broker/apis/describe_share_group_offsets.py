@@ -34,6 +34,8 @@ from exactlog.core.protocol.messages.describe_share_group_offsets import (
 async def handle(
     request: DescribeShareGroupOffsetsRequest, context: RequestContext
 ) -> DescribeShareGroupOffsetsResponse:
+    if request.wants_details:  # The start of a partition that the group has not read may need a lookup by time.
+        context.cancel_when_abandoned()
     return DescribeShareGroupOffsetsResponse(
         groups=tuple(
             [

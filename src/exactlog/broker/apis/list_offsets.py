@@ -64,17 +64,21 @@ def handle(
     )
     times = {part.timestamp for topic in request.topics for part in topic.partitions}
     counts = any(part.count_from >= 0 for topic in request.topics for part in topic.partitions)
-    if closed or counts or MAX_TIMESTAMP in times or max(times, default=LATEST) >= 0:
-        return _handle_slowly(request, context, closed)
+    is_search = counts or MAX_TIMESTAMP in times or max(times, default=LATEST) >= 0
+    if closed or is_search:
+        return _handle_slowly(request, context, closed, is_search=is_search)
     return run_steps(_respond(request, context))
 
 
 async def _handle_slowly(
-    request: ListOffsetsRequest, context: RequestContext, closed: list[TopicPartition]
+    request: ListOffsetsRequest, context: RequestContext, closed: list[TopicPartition], *, is_search: bool
 ) -> ListOffsetsResponse:
     if closed:
         await open_partitions(context.broker.topics, closed)
-    return await context.broker.long_work.run(_respond(request, context))
+    if not is_search:
+        return run_steps(_respond(request, context))
+    context.cancel_when_abandoned()
+    return await context.broker.searches.run(_respond(request, context))
 
 
 def _respond(request: ListOffsetsRequest, context: RequestContext) -> Steps[ListOffsetsResponse]:

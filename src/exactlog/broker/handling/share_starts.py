@@ -47,7 +47,7 @@ async def _reset_offset(shard: ShareShard, log: PartitionLog) -> int:
         return end_offset
     time_ms = max(0, shard.broker.clock.now_ms() - config.reset_age_ms)
     try:
-        found = await shard.broker.long_work.run(log.committed.find_by_time(time_ms, end_offset=end_offset))
+        found = await shard.broker.searches.run(log.committed.find_by_time(time_ms, end_offset=end_offset))
     except (DamageError, DecodeError, OSError) as error:
         reason = f"cannot search {log.topic_partition} by time: {error}"
         raise logged_error("a share group request", ErrorCode.KAFKA_STORAGE_ERROR, reason) from error

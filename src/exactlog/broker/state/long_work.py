@@ -45,3 +45,5 @@ class LongWork:
             except StopIteration as finished:
                 value: T = finished.value
                 return value
+            finally:
+                steps.close()  # A cancelled job frees its batch now.
