@@ -130,6 +130,11 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations: {summary: A failover would change settings. The cluster status names them.}
+      - alert: ExactlogClocksDiffer
+        expr: exactlog_cluster_differing_clocks > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: The clocks of the members differ by over a minute. The cluster status names them.}
       - alert: ExactlogEtcdUnavailable
         expr: exactlog_cluster_etcd_available == 0
         for: 1m

@@ -60,3 +60,5 @@ MESSAGES = [
 ]
 KNOWN_TO_VERSION_1 = 10
 """The number of leading messages whose types version 1 has."""
+MESSAGES_3 = [link.Hello("h", 3, "b", None, 3), link.Heartbeat(1000, link.Health("ok"), 1.5, False, 1_800_000_000_000)]
+"""The values in `cluster_link_3.bin`: the messages that version 3 has changed."""

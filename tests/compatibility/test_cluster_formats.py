@@ -15,7 +15,7 @@ from exactlog.core.cluster.replication_log_format import Truncate, Write, decode
 from exactlog.log import open_partition
 from exactlog.storage.fs.filesystem import OsFilesystem
 from tests.cluster.support import numbered
-from tests.compatibility.cluster_values import CHANGES, KNOWN_TO_VERSION_1, MEMBER, MESSAGES, STATE
+from tests.compatibility.cluster_values import CHANGES, KNOWN_TO_VERSION_1, MEMBER, MESSAGES, MESSAGES_3, STATE
 from tests.support.archives import unpack
 
 HERE = Path(__file__).parent
@@ -68,6 +68,11 @@ def test_state_and_messages_keep_their_bytes():
     assert (decode_state(stored), encode_state(STATE)) == (STATE, stored)
     assert messages_in("cluster_link_2.bin") == MESSAGES
     assert b"".join(map(link.encode_message, MESSAGES)) == (HERE / "cluster_link_2.bin").read_bytes()
+
+
+def test_messages_of_link_version_3_keep_their_bytes():
+    assert messages_in("cluster_link_3.bin") == MESSAGES_3
+    assert b"".join(map(link.encode_message, MESSAGES_3)) == (HERE / "cluster_link_3.bin").read_bytes()
 
 
 @pytest.mark.parametrize("version", range(3, FORMAT_VERSION + 1))

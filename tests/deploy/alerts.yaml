@@ -39,6 +39,7 @@ tests:
       - {series: 'exactlog_limit_usage_ratio{limit="connections"}', values: 0.5x20 0.9x19}
       - {series: 'exactlog_limit_usage_ratio{limit="fetch_sessions"}', values: 1x40}
       - {series: 'exactlog_audit_lines_lost_total{job="exactlog"}', values: 0x20 1+1x19}
+      - {series: 'exactlog_cluster_differing_clocks{job="exactlog"}', values: 0x20 1x19}
       - {series: 'exactlog_cluster_differing_settings{job="exactlog"}', values: 0x20 1x19}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 20m, exp_samples: []}
@@ -68,6 +69,7 @@ tests:
           - {labels: '{alertname="ExactlogInodesNearlyUsedUp"}', value: 1}
           - {labels: '{alertname="ExactlogLimitNearlyReached"}', value: 1}
           - {labels: '{alertname="ExactlogAuditLinesLost"}', value: 1}
+          - {labels: '{alertname="ExactlogClocksDiffer"}', value: 1}
           - {labels: '{alertname="ExactlogSettingsDiffer"}', value: 1}
   # An old backup whose broker restarts, and pruning that fails once or every ten minutes.
   - interval: 1m

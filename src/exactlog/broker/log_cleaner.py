@@ -23,7 +23,7 @@ from exactlog.core.model.errors import DamageError
 from exactlog.core.model.topic_name import is_internal
 from exactlog.storage.fault_points import COMPACTION_AFTER_PUBLISH, COMPACTION_BEFORE_PUBLISH
 from exactlog.storage.fs.atomic_write import SyncFailedError
-from exactlog.storage.guarded_clock import is_in_doubt
+from exactlog.storage.guarded_clock import deletion_time_ms, is_in_doubt
 from exactlog.storage.maintenance.compaction import Compaction, CompactionRules, CompactionSource, compactable_segments
 from exactlog.storage.maintenance.misdated_segments import date_segments
 from exactlog.storage.maintenance.pacing import AbandonedError, Pacer
@@ -152,7 +152,7 @@ class LogCleaner:
         return topic.config
 
     async def _clean(self, partition: PartitionLog, config: TopicConfig) -> None:
-        now_ms = self._clock.now_ms()
+        now_ms = deletion_time_ms(self._clock)
         if is_in_doubt(self._clock):  # A pass both sets and applies the expiry of tombstones, so no time is safe.
             return
         progress = self._progress.get(partition.lifetime)
@@ -161,7 +161,13 @@ class LogCleaner:
         if progress.is_corrupt or partition.storage_error is not None or self._is_disk_short():
             return
         rules = CompactionRules.of(config, now_ms=now_ms, keys_max=self._keys_max)
-        rules = replace(rules, written_ms=date_segments(partition, config, self._clock).in_future)
+        # If a leader is ahead of its followers, either may be right. So a new expiry counts from the later time.
+        ahead_ms = max(0, self._clock.now_ms() - now_ms)
+        rules = replace(
+            rules,
+            delete_retention_ms=rules.delete_retention_ms + ahead_ms,
+            written_ms=date_segments(partition, config, self._clock).in_future,
+        )
         name = partition.topic_partition
         try:
             await self._roll_if_overdue(partition, config, now_ms=now_ms)

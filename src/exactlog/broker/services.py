@@ -113,6 +113,7 @@ class ClusterStatus(Struct, frozen=True, kw_only=True):
         damage_count: how often this member has found damage in its files since it started.
         unrepaired_file: a damaged file of this member for which no reachable member has the right bytes.
         unfit_to_lead: on the leader, why followers cannot take over now, by node id.
+        clock_differences_s: on the leader, how far followers' clocks are ahead, if they differ by over a minute.
     """
 
     epoch: int
@@ -127,6 +128,7 @@ class ClusterStatus(Struct, frozen=True, kw_only=True):
     damage_count: int = 0
     unrepaired_file: str | None = None
     unfit_to_lead: dict[int, str] = {}
+    clock_differences_s: dict[int, int] = {}
 
 
 class Membership(Protocol):

@@ -54,7 +54,7 @@ from exactlog.storage.fs.disk_reserve import DiskReserve
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.fs.permissions import deny_others
 from exactlog.storage.fs.sync_failure import record_sync_failure
-from exactlog.storage.guarded_clock import deletion_time_ms
+from exactlog.storage.guarded_clock import possible_times_ms
 from exactlog.storage.runtime import Runtime
 
 T = TypeVar("T")
@@ -180,7 +180,10 @@ class ClusterNode:
             reserve=DiskReserve(self.config.data_dir, self.config.disk_reserve_bytes),
             file_bytes=self._log_file_bytes,
             may_need_copy=stored.cluster.in_sync != (identity.directory_id,),
-            runtime=Runtime(wall_time=lambda: deletion_time_ms(self._clock) / 1000),
+            runtime=Runtime(
+                wall_time=lambda: min(possible_times_ms(self._clock)) / 1000,
+                system_time=lambda: self._clock.system_ms() / 1000,
+            ),
         )
         self._member = Member(
             self._replica,
@@ -197,6 +200,7 @@ class ClusterNode:
         )
         self._view = MemberView(self._member, self._replica)
         self._member.describe = self._view.describe
+        self._clock.followers_time_ms = self._view.followers_time_ms
         self._forwarder = Forwarder(self._view, self.config)  # it outlives a follower, as its waiting requests do
         self._resources.callback(self._forwarder.close)
         if self.config.has_http:  # it stays open, so connections wait during a change of role instead of failing

@@ -13,6 +13,7 @@ from exactlog.broker.services import ClusterStatus, MemberStatus
 from exactlog.cluster.protocol.link import Link, LinkError
 from exactlog.cluster.protocol.tls import ClusterTls
 from exactlog.core.cluster.cluster_state_format import ClusterState, MemberEntry
+from exactlog.core.cluster.follower_clocks import describe_difference
 from exactlog.core.cluster.link_format import StatusRequest, StatusResponse
 from exactlog.core.config.broker_configs import parse_host_port
 from exactlog.core.model.errors import DecodeError
@@ -74,7 +75,7 @@ def report_of_leader(cluster_id: str, content: bytes) -> Report:
         leader=None if status.leader is None else status.leader.node_id,
         members=status.members,
         problem=status.problem,
-        warnings=(*etcd, *status.differing_settings),
+        warnings=(*etcd, *status.differing_settings, *_follower_warnings(status)),
     )
 
 
@@ -92,6 +93,7 @@ def ask_members(cluster: ClusterState, tls: ClusterTls | None) -> Report:
                 warnings.append(f"node {node_id} cannot use etcd: {response.etcd_problem}")
             if response.unrepaired_file is not None:
                 warnings.append(f"node {node_id} finds no intact copy of {response.unrepaired_file}")
+            warnings += _follower_warnings(response)
     of_leader = "etcd names no leader" if report.leader is None else found[report.leader]
     if isinstance(of_leader, str):
         problem = of_leader if report.leader is None else f"its leader, node {report.leader}, does not respond"
@@ -137,6 +139,11 @@ def why_replaced(cluster: ClusterState, chosen: MemberEntry, other: MemberEntry,
     else:
         cause = "it was not ready when the leader stopped"
     return f"{cause}, so node {other.node_id} takes over instead"
+
+
+def _follower_warnings(status: ClusterStatus) -> list[str]:
+    """Return the problems of followers that only their leader knows."""
+    return [describe_difference(*each) for each in status.clock_differences_s.items()]
 
 
 def _complete(

@@ -173,6 +173,11 @@ def _add_cluster(scrape: Scrape, membership: Membership) -> None:
         ),
     ):
         scrape.gauge(name, description, value)
+    scrape.gauge(
+        "exactlog_cluster_differing_clocks",
+        "Followers whose clocks are over a minute from this leader's.",
+        len(status.clock_differences_s),
+    )
     scrape.counter("exactlog_cluster_failovers_total", "Takeovers since this member started.", status.failovers)
     scrape.counter("exactlog_cluster_damage_total", "Times that this member has found damage.", status.damage_count)
     for member in status.members:

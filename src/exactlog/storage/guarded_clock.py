@@ -10,12 +10,14 @@ keeps three offsets, which are normally equal:
 
 While they differ, any of them may be right. So data expires only by the earliest, and a client's timestamp or token is
 valid by any. The first reading is trusted, because nothing shows how long the broker was stopped.
+
+A cluster's leader can check that reading. If it is far ahead of all its followers, data expires by the latest of them.
 """
 
 from collections.abc import Callable
 from typing import Final
 
-from exactlog.core.deltalog.wrong_times import CLOCK_TOLERANCE_MS, SETTLE_AFTER_MS
+from exactlog.core.deltalog.wrong_times import CLOCK_TOLERANCE_MS, SETTLE_AFTER_MS, is_ahead
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.ids import TimestampMs
 
@@ -37,6 +39,7 @@ class GuardedClock:
         before_step_ms: what `now_ms` would have returned when it last did so.
         doubted_until_ms: while `now_ms` ignores a jump, the time at which it will follow. Otherwise 0.
         resumed_at_ms: the times at which the first and the last pause ended, since the clock was last settled.
+        followers_time_ms: returns the latest time among the followers of this broker, or None if there is none.
     """
 
     def __init__(self, system: Clock, elapsed_ms: Callable[[], int]) -> None:
@@ -51,6 +54,7 @@ class GuardedClock:
         self.before_step_ms = 0
         self.doubted_until_ms = 0
         self.resumed_at_ms: list[int] = []
+        self.followers_time_ms: Callable[[], int | None] = lambda: None
         self._has_stepped_back = False
 
     def now_ms(self) -> TimestampMs:
@@ -65,6 +69,10 @@ class GuardedClock:
     def monotonic_ms(self) -> int:
         """Return a monotonic time in milliseconds."""
         return self._system.monotonic_ms()
+
+    def system_ms(self) -> int:
+        """Return the system time, whether or not it is in doubt."""
+        return self._system.now_ms()
 
     def other_times_ms(self) -> list[int]:
         """Return the system time and the settled time, or nothing if they agreed at the last reading."""
@@ -142,7 +150,9 @@ def is_in_doubt(clock: Clock) -> bool:
 
 def deletion_time_ms(clock: Clock) -> int:
     """Return the time by which stored data expires."""
-    return min(possible_times_ms(clock))
+    own_ms = min(possible_times_ms(clock))
+    followers_ms = clock.followers_time_ms() if isinstance(clock, GuardedClock) else None
+    return followers_ms if followers_ms is not None and is_ahead(own_ms, now_ms=followers_ms) else own_ms
 
 
 def time_left_ms(clock: Clock, expires_ms: int) -> int:

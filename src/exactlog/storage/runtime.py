@@ -30,6 +30,8 @@ class Runtime(Struct, frozen=True, kw_only=True):
 
     monotonic: Callable[[], float] = partial(time.clock_gettime, MONOTONIC_CLOCK)
     wall_time: Callable[[], float] = time.time
+    system_time: Callable[[], float] = time.time
+    """The time that a member shows to the others. Unlike its `wall_time`, this follows a jump immediately."""
     thread_time: Callable[[], float] = time.thread_time
     sleep: Callable[[float], None] = _when_called(time, "sleep")
     random: Random = SystemRandom()

@@ -28,7 +28,7 @@ from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
 from exactlog.storage.group_commit.scheduler import CommitScheduler
-from exactlog.storage.guarded_clock import is_in_doubt
+from exactlog.storage.guarded_clock import deletion_time_ms, is_in_doubt
 
 _logger = logging.getLogger(__name__)
 
@@ -121,7 +121,7 @@ class GroupCoordinator(Shards[GroupShard]):
     def _expire(self, runner: Runner) -> None:
         if runner.is_usable:
             if not is_in_doubt(self._clock):
-                _clean_up(runner, _expire_offsets)
+                _clean_up(runner, partial(_expire_offsets, deletion_time_ms(self._clock)))
             self._expire_regularly(runner)
 
     def _on_any_topic_deleted(self, topic: Topic) -> None:
@@ -145,8 +145,8 @@ class GroupCoordinator(Shards[GroupShard]):
         return sum(runner.machine.group_count for runner in self.runners())
 
 
-def _expire_offsets(shard: GroupShard, group_ids: list[str], now_ms: int) -> Decision:
-    decision = shard.expire_offsets(group_ids, now_ms=now_ms)
+def _expire_offsets(deletion_ms: int, shard: GroupShard, group_ids: list[str], _now_ms: int) -> Decision:
+    decision = shard.expire_offsets(group_ids, now_ms=deletion_ms)
     topics: dict[str, set[str]] = {}
     for record in decision.records:
         if isinstance(record, OffsetCommitRecord):

@@ -47,7 +47,7 @@ from exactlog.core.transaction.shard import TransactionShard
 from exactlog.core.transaction.states import ONGOING
 from exactlog.core.transaction.timer_keys import TimeoutCheck
 from exactlog.storage.group_commit.scheduler import CommitScheduler
-from exactlog.storage.guarded_clock import is_in_doubt
+from exactlog.storage.guarded_clock import deletion_time_ms, is_in_doubt
 from exactlog.storage.partition.waiters import WaitCallback, WaitFunction
 
 _logger = logging.getLogger(__name__)
@@ -324,7 +324,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
     def _expire(self, runner: TransactionRunner) -> None:
         if runner.is_usable:
             if not is_in_doubt(self._clock):
-                runner.decide(lambda shard, now_ms: shard.expire_ids(now_ms=now_ms))
+                runner.decide(lambda shard, _: shard.expire_ids(now_ms=deletion_time_ms(self._clock)))
             self._expire_regularly(runner)
 
     def resign(self) -> None:

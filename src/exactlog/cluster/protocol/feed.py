@@ -125,6 +125,8 @@ class _Feed:
                     progress.responded_at, progress.has_hung_up = sent_at, False
                     progress.lease_until = sent_at + Timing(promised_s, leader.timing.lag_s).lease_s
                     progress.health = response.health
+                    time_ms = response.time_ms if isinstance(response.time_ms, int) else None
+                    leader.clocks.record(self._follower, time_ms, now=self._runtime.monotonic())
                     progress.is_disk_full = self._is_disk_full(response)
                     if response.free_bytes:  # writes that it has not reported yet may use half of that
                         progress.bytes_limit = reported_bytes + response.free_bytes // 2 // COPIES

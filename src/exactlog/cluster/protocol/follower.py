@@ -125,7 +125,9 @@ class Follower:
             self.responded_at = self._runtime.monotonic()
             reserve = self._replica.reserve
             reserve.measure()
-            link.send(Heartbeat(reserve.free_bytes, self._health(), self._takeover_s, reserve.shortage is not None))
+            is_disk_full = reserve.shortage is not None
+            time_ms = int(self._runtime.system_time() * 1000)
+            link.send(Heartbeat(reserve.free_bytes, self._health(), self._takeover_s, is_disk_full, time_ms))
 
     def _receive_entries(self, link: Link) -> None:
         link.set_timeout(TRANSFER_TIMEOUT_S)

@@ -27,6 +27,7 @@ from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.errors import DeposedError
 from exactlog.cluster.protocol.link import Link
 from exactlog.cluster.protocol.state_store import StoredState
+from exactlog.core.cluster.follower_clocks import FollowerClocks
 from exactlog.core.cluster.link_format import Forward, Hello
 from exactlog.core.cluster.member import MemberState
 from exactlog.core.cluster.progress import Progress
@@ -61,6 +62,7 @@ class Leader:
         loop_seen_at: when the broker's event loop last showed that it runs, or None if there is no broker yet.
         serve_forwarded: serves a link on which a follower forwards a request. It is set once there is a broker.
         committed_bytes: the size of the entries that this leader has committed.
+        clocks: the times that the followers have sent. Reading them needs no lock.
     """
 
     def __init__(
@@ -89,6 +91,7 @@ class Leader:
         """The last commit before a member left the set, until etcd has a later one."""
         self._began_at = self.appended_at = self._runtime.monotonic()
         self._had_room_at = self._began_at
+        self.clocks = FollowerClocks(began_at=self._began_at)
         self._busy_since: float | None = None
         """When the leader's own disk began its current write."""
         replica.accept_epoch(stored.cluster.epoch)
@@ -214,6 +217,22 @@ class Leader:
         while not self.is_closed and not self.has_lease:
             self._runtime.sleep(_LEASE_POLL_S)
         return not self.is_closed
+
+    def followers_time_ms(self) -> int | None:
+        """See `FollowerClocks.latest_ms`."""
+        return self.clocks.latest_ms(self._followers(), now=self._runtime.monotonic())
+
+    def clock_differences_s(self) -> dict[int, int]:
+        """Return how far the followers' clocks are ahead, by node id. Those that agree with the leader are left out."""
+        followers = self._followers()
+        own_ms = int(self._runtime.system_time() * 1000)
+        found = self.clocks.differences_s(followers, own_ms=own_ms, now=self._runtime.monotonic())
+        return {followers[each]: ahead_s for each, ahead_s in found.items()}
+
+    def _followers(self) -> dict[str, int]:
+        """Return the node ids of the other members, by directory id."""
+        own = self.replica.member.directory_id
+        return {each.directory_id: each.node_id for each in self.stored.cluster.members if each.directory_id != own}
 
     def when_closed(self, callback: Callable[[], None]) -> None:
         """Call `callback` when the leadership ends, before any `commit` fails. It must not block."""

@@ -40,6 +40,7 @@ from exactlog.cluster.protocol.repairer import Repairer
 from exactlog.cluster.protocol.state_store import StateStore, StoredState
 from exactlog.cluster.protocol.tls import ClusterTls
 from exactlog.core.cluster.cluster_state_format import ClusterState, MemberEntry
+from exactlog.core.cluster.follower_clocks import describe_difference
 from exactlog.core.cluster.link_format import (
     BlockRequest,
     Forward,
@@ -460,6 +461,7 @@ class Member:
             while not leader.is_closed and not self._stopping.is_set():
                 self._maintain_set(leader)
                 leader.check_disks()
+                self._warn_of_clocks(leader)
                 if is_serving and handover.is_due():
                     self._on_handover(leader)
                 if is_serving and leader.has_lost_lease:
@@ -528,6 +530,10 @@ class Member:
         cluster = self.stored.cluster
         if any(each.node_id == self.frozen_leader and each.directory_id in cluster.in_sync for each in cluster.members):
             self.frozen_leader = None
+
+    def _warn_of_clocks(self, leader: Leader) -> None:
+        if differences := [describe_difference(*each) for each in leader.clock_differences_s().items()]:
+            self._warn("%s; see 'Wrong clock' in docs/operations.md", "; ".join(differences))
 
     def _warn_of_small_set(self, leader: Leader, *, is_serving: bool) -> None:
         size, minimum = len(self.stored.cluster.in_sync), self._config.cluster_min_in_sync

@@ -83,6 +83,7 @@ class MemberView:
 
     def status(self) -> ClusterStatus:
         cluster, leader = self.cluster, self.leader
+        leading = self.leading
         return ClusterStatus(
             epoch=cluster.epoch,
             leader=None if leader is None else self._status_of(leader),
@@ -96,7 +97,13 @@ class MemberView:
             damage_count=self.member.health.damage_count,
             unrepaired_file=self.member.unrepaired_file,
             unfit_to_lead=self._unfit_to_lead(),
+            clock_differences_s={} if leading is None else leading.clock_differences_s(),
         )
+
+    def followers_time_ms(self) -> int | None:
+        """Return the latest time among the followers, if this member leads and knows one."""
+        leading = self.leading
+        return None if leading is None else leading.followers_time_ms()
 
     def describe(self) -> bytes:
         """Return `status` as JSON."""

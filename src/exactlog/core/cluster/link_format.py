@@ -13,7 +13,7 @@ from exactlog.core.cluster.replication_log_format import Entry, check_path
 from exactlog.core.model.errors import DecodeError
 from exactlog.type_preparation import prepared
 
-LINK_VERSION: Final = 2
+LINK_VERSION: Final = 3
 MANIFEST_SINCE_VERSION: Final = 2
 
 FRAME: Final = struct.Struct(">II")
@@ -57,6 +57,8 @@ class Heartbeat(Struct, frozen=True, tag="heartbeat"):
     """The follower's own timeout, which is what it promises."""
     is_disk_full: bool | UnsetType = UNSET
     """Whether the follower has only its reserve left. Release 0.2.0 does not send this."""
+    time_ms: int | UnsetType = UNSET
+    """The follower's system time, since version 3."""
 
 
 class Entries(Struct, frozen=True, tag="entries"):

@@ -224,7 +224,7 @@ class TransactionShard:
             case TimeoutCheck():
                 return self._abort_timed_out(now_ms)
             case ExpiryCheck():
-                return self.expire_ids(now_ms=now_ms)
+                return self.expire_ids(now_ms=key.deletion_ms)
             case DeferralTimer():
                 draft = self._draft(now_ms)
                 deferred = self._deferred.pop(key)
@@ -244,7 +244,7 @@ class TransactionShard:
         for entry in expired[:TRANSACTIONS_PER_CHECK_MAX]:
             draft.remove(entry)
         if len(expired) > TRANSACTIONS_PER_CHECK_MAX:
-            draft.set_timer(ExpiryCheck(), 0)
+            draft.set_timer(ExpiryCheck(now_ms), 0)
         return draft.decision()
 
     def fence(self, transactional_id: str, waiter: Waiter | None = None, *, now_ms: int) -> Decision:

@@ -10,6 +10,9 @@ class TimeoutCheck(Struct, frozen=True):
 class ExpiryCheck(Struct, frozen=True):
     """Continues deleting expired transactional ids when one decision could not take them all."""
 
+    deletion_ms: int
+    """The time with which the expiry began. It is earlier than the broker's clock if that is not trusted."""
+
 
 class DeferralTimer(Struct, frozen=True):
     """Fails a deferred request that has waited too long for the previous transaction's markers."""
