@@ -13,6 +13,7 @@ from exactlog.cluster.disk.member_file import MemberFile, read_member_file, writ
 from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.disk.replication_log import create_log
 from exactlog.cluster.serving.replicated_filesystem import ReplicatedFilesystem
+from exactlog.core.cluster.hint_limits import HintLimits, NeededHints
 from exactlog.core.cluster.manifest import Manifest
 from exactlog.core.cluster.replication_log_format import (
     HEADER_BYTES,
@@ -118,7 +119,7 @@ def follow(replica, entries, chance, synced):
         replica.apply_through(replica.state.committed)
         if chance.random() < 0.1:
             replica.applier.settle()
-            replica.log.retire(settled=replica.applier.settled, keep_from=10**9, bytes_max=2000, age_ms_max=10**9)
+            replica.log.retire(settled=replica.applier.settled, limits=HintLimits(bytes_max=2000, age_ms_max=10**9))
     replica.apply_through(replica.log.last)
 
 
@@ -287,16 +288,25 @@ def test_corrupt_entry_before_a_later_write_is_reported_as_damage():
         open_replica(disk)
 
 
-def test_hints_beyond_the_size_limit_are_deleted_oldest_first_unless_pinned():
+@pytest.mark.parametrize(
+    ("limits", "first_kept"),
+    [
+        pytest.param({}, 9, id="size"),
+        pytest.param({"age_ms_max": -(10**9)}, 11, id="age"),
+        pytest.param({"needed": NeededHints(in_sync_from=5), "shortfall_bytes": 10**9}, 5, id="in sync"),
+        pytest.param({"needed": NeededHints(copies=((5, 10**9),)), "age_ms_max": -(10**9)}, 5, id="large copy"),
+        pytest.param({"needed": NeededHints(copies=((5, 100),))}, 8, id="small copy"),
+        pytest.param({"needed": NeededHints(copies=((2, 10**9),)), "shortfall_bytes": 1}, 3, id="disk"),
+    ],
+)
+def test_hints_beyond_their_limits_are_deleted_oldest_first(limits, first_kept):
     replica = open_replica(empty_member(), file_bytes=1)
     for sequence in range(2, 12):
         replica.append([put(sequence, "a")], leader_committed=sequence)
     replica.apply_through(11)
     replica.applier.settle()
-    replica.log.retire(settled=11, keep_from=5, bytes_max=0, age_ms_max=10**9)
-    assert (replica.log.read(4), replica.log.read(5)) == ([], [put(5, "a")])
-    replica.log.retire(settled=11, keep_from=12, bytes_max=250, age_ms_max=10**9)
-    assert [sequence for sequence in range(2, 12) if replica.log.read(sequence)] == [9, 10, 11]
+    replica.log.retire(settled=11, limits=HintLimits(**{"bytes_max": 250, "age_ms_max": 10**9, **limits}))
+    assert [sequence for sequence in range(2, 12) if replica.log.read(sequence)] == list(range(first_kept, 12))
 
 
 @pytest.mark.parametrize("path", ["../x", "/etc/x", "a//b", "cluster/member.json", "lock", "", "a/./b"])

@@ -114,6 +114,7 @@ class ClusterStatus(Struct, frozen=True, kw_only=True):
         unrepaired_file: a damaged file of this member for which no reachable member has the right bytes.
         unfit_to_lead: on the leader, why followers cannot take over now, by node id.
         clock_differences_s: on the leader, how far followers' clocks are ahead, if they differ by over a minute.
+        outrun: on the leader, the node ids of the followers that cannot keep up with the writes.
     """
 
     epoch: int
@@ -129,6 +130,7 @@ class ClusterStatus(Struct, frozen=True, kw_only=True):
     unrepaired_file: str | None = None
     unfit_to_lead: dict[int, str] = {}
     clock_differences_s: dict[int, int] = {}
+    outrun: tuple[int, ...] = ()
 
 
 class Membership(Protocol):

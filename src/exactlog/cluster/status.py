@@ -14,6 +14,7 @@ from exactlog.cluster.protocol.link import Link, LinkError
 from exactlog.cluster.protocol.tls import ClusterTls
 from exactlog.core.cluster.cluster_state_format import ClusterState, MemberEntry
 from exactlog.core.cluster.follower_clocks import describe_difference
+from exactlog.core.cluster.hint_limits import describe_outrun
 from exactlog.core.cluster.link_format import StatusRequest, StatusResponse
 from exactlog.core.config.broker_configs import parse_host_port
 from exactlog.core.model.errors import DecodeError
@@ -143,7 +144,8 @@ def why_replaced(cluster: ClusterState, chosen: MemberEntry, other: MemberEntry,
 
 def _follower_warnings(status: ClusterStatus) -> list[str]:
     """Return the problems of followers that only their leader knows."""
-    return [describe_difference(*each) for each in status.clock_differences_s.items()]
+    clocks = [describe_difference(*each) for each in status.clock_differences_s.items()]
+    return [*clocks, *map(describe_outrun, status.outrun)]
 
 
 def _complete(

@@ -15,6 +15,7 @@ from itertools import pairwise
 from typing import Final
 
 from exactlog.cluster.disk.member_file import CLUSTER_DIRECTORY
+from exactlog.core.cluster.hint_limits import HintLimits
 from exactlog.core.cluster.replication_log_format import (
     HEADER_BYTES,
     RECORD_OVERHEAD_BYTES,
@@ -252,12 +253,8 @@ class ReplicationLog:
             self._indexes.pop(first, None)
         _logger.warning("cannot use the hints from entry %d: %s", first, error)
 
-    def retire(self, *, settled: int, keep_from: int, bytes_max: int, age_ms_max: int) -> None:
-        """Move settled files to the hints, and delete the oldest hints that exceed the limits.
-
-        Args:
-            keep_from: hints that hold this entry or later ones are kept whatever the limits.
-        """
+    def retire(self, *, settled: int, limits: HintLimits) -> None:
+        """Move settled files to the hints, and delete the oldest hints that exceed the limits."""
         with self._lock:
             firsts = sorted(self._paths)
             ended = [(first, after) for first, after in pairwise(firsts) if after <= settled + 1]
@@ -266,20 +263,26 @@ class ReplicationLog:
                     self._filesystem.make_directories(self._hints)
                     self._filesystem.rename(self._paths[first], f"{self._hints}/{print_log_name(first)}")
                     self._paths[first] = f"{self._hints}/{print_log_name(first)}"
-        total, kept, oldest_ms = 0, 0, int(self._runtime.wall_time() * 1000) - age_ms_max
-        for first, after in reversed(ended):
-            path = f"{self._hints}/{print_log_name(first)}"
-            with suppress(FileNotFoundError):  # an operator may delete hints
-                size = self._filesystem.file_size(path)
-                total += size
-                if after > keep_from or (total <= bytes_max and self._created_ms(after) >= oldest_ms):
-                    kept += size
-                    continue
-                self._filesystem.remove(path)
+        sizes = [self._hint_size(first) for first, _ in ended]
+        total = kept = sum(sizes)
+        now_ms = int(self._runtime.wall_time() * 1000)
+        for (first, after), size in zip(ended, sizes, strict=True):
+            age_ms = now_ms - self._created_ms(after)
+            if size and limits.keeps(last=after - 1, age_ms=age_ms, kept_bytes=kept, freed_bytes=total - kept):
+                break
+            with suppress(FileNotFoundError):
+                self._filesystem.remove(f"{self._hints}/{print_log_name(first)}")
             with self._lock:
                 self._paths.pop(first, None)
                 self._indexes.pop(first, None)
+            kept -= size
         self.hint_bytes = kept
+
+    def _hint_size(self, first: int) -> int:
+        try:
+            return self._filesystem.file_size(f"{self._hints}/{print_log_name(first)}")
+        except FileNotFoundError:  # an operator may delete hints
+            return 0
 
     def _created_ms(self, first: int) -> int:
         """Return when a file was started, which is when the previous one ended. An unreadable file counts as old."""

@@ -22,6 +22,7 @@ from typing import Final
 from exactlog.cluster.errors import DeposedError
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Link, LinkError
+from exactlog.core.cluster.hint_limits import describe_outrun
 from exactlog.core.cluster.link_format import (
     MANIFEST_SINCE_VERSION,
     CopyEnd,
@@ -229,7 +230,7 @@ class _Feed:
                 leader.check_open()
                 leader.record_sync(self._follower, synced)
                 progress.knows_committed = notified
-                progress.on_synced(is_at_end=is_at_end or synced == replica.state.last, is_verified=is_verified)
+                progress.on_synced(synced, is_at_end=is_at_end or synced == replica.state.last, is_verified=is_verified)
                 is_open = not is_verified or (self._has_manifest and progress.agrees is None)
                 is_news_due = notified < min(synced, replica.state.committed + 1) or is_open
                 self._wait_for_entry(synced + 1, IDLE_NOTICE_S if is_news_due else leader.timing.takeover_s)
@@ -237,6 +238,9 @@ class _Feed:
                 state, newest = replica.state, leader.newest
             entries = self._entries_from(synced + 1, state.last, newest)
             if entries is None:
+                if notified:  # Otherwise the hints were already deleted when it connected.
+                    progress.is_outrun = True
+                    _logger.warning("%s", describe_outrun(leader.node_id(self._follower)))
                 return
             sent_at = self._runtime.monotonic()
             self._link.send(Entries(entries, state.committed, digest))
@@ -296,6 +300,7 @@ class _Feed:
         with replica.applier.lock:
             sequence, rows = replica.applier.applied, replica.files.manifest.snapshot()
             progress.first_needed = sequence + 1
+            progress.copy_bytes = sum(each.checksums.size for each in replica.files.manifest.files.values())
         epoch = replica.log.epoch_of(sequence)
         if epoch is None:
             raise LinkError(f"the hints no longer hold entry {sequence}")

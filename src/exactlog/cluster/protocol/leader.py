@@ -28,6 +28,7 @@ from exactlog.cluster.errors import DeposedError
 from exactlog.cluster.protocol.link import Link
 from exactlog.cluster.protocol.state_store import StoredState
 from exactlog.core.cluster.follower_clocks import FollowerClocks
+from exactlog.core.cluster.hint_limits import NeededHints
 from exactlog.core.cluster.link_format import Forward, Hello
 from exactlog.core.cluster.member import MemberState
 from exactlog.core.cluster.progress import Progress
@@ -350,10 +351,15 @@ class Leader:
             return is_majority and not against.isdisjoint(self.stored.cluster.in_sync)
 
     @property
-    def first_needed(self) -> float:
-        """The oldest entry that a follower needs after its copy, or infinity."""
+    def needed_hints(self) -> NeededHints:
+        """The entries that the followers still have to receive."""
         with self.changed:
-            return min(each.first_needed for each in self.progress.values())
+            return NeededHints.of(self.progress, self.stored.cluster.in_sync)
+
+    def outrun_followers(self) -> tuple[int, ...]:
+        """Return the node ids of the followers that receive entries more slowly than they are written."""
+        with self.changed:
+            return tuple(node_id for each, node_id in self._followers().items() if self.progress[each].is_outrun)
 
     def describe(self, directory_id: str) -> tuple[Progress, bool, int | None]:
         """Return a member's progress, whether it is reachable, and how many committed entries it lacks, if known."""

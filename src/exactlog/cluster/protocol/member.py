@@ -41,6 +41,7 @@ from exactlog.cluster.protocol.state_store import StateStore, StoredState
 from exactlog.cluster.protocol.tls import ClusterTls
 from exactlog.core.cluster.cluster_state_format import ClusterState, MemberEntry
 from exactlog.core.cluster.follower_clocks import describe_difference
+from exactlog.core.cluster.hint_limits import HintLimits, NeededHints
 from exactlog.core.cluster.link_format import (
     BlockRequest,
     Forward,
@@ -608,9 +609,10 @@ class Member:
                     replica.applier.settle()
                     settled_at = self._runtime.monotonic()
                 settled, leader = replica.applier.settled, self._leader
-                replica.log.retire(
-                    settled=settled,
-                    keep_from=settled + 1 if leader is None else int(min(settled, leader.first_needed - 1)) + 1,
-                    bytes_max=0 if replica.reserve.shortage else self._config.cluster_hints_bytes,
+                limits = HintLimits(
+                    bytes_max=self._config.cluster_hints_bytes,
                     age_ms_max=self._config.cluster_hints_ms,
+                    shortfall_bytes=replica.reserve.shortfall_bytes,
+                    needed=NeededHints() if leader is None else leader.needed_hints,
                 )
+                replica.log.retire(settled=settled, limits=limits)

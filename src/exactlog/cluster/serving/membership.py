@@ -98,6 +98,7 @@ class MemberView:
             unrepaired_file=self.member.unrepaired_file,
             unfit_to_lead=self._unfit_to_lead(),
             clock_differences_s={} if leading is None else leading.clock_differences_s(),
+            outrun=() if leading is None else leading.outrun_followers(),
         )
 
     def followers_time_ms(self) -> int | None:

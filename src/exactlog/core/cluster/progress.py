@@ -53,7 +53,9 @@ class Progress(Struct, kw_only=True):
         bytes_limit: how many bytes the leader may commit in this epoch before it needs a newer report of that disk.
         health: the state of its files, from its last heartbeat. None for a release that does not check them.
         knows_committed: the last commit that it was notified of, or None if it has not connected for entries.
-        first_needed: the hints from this entry on are kept, because it is catching up after a copy.
+        first_needed: the next entry that it needs, while it is connected.
+        copy_bytes: the size of its copy at the start, until that is complete and it has caught up. Otherwise None.
+        is_outrun: whether hints were deleted while it was receiving them, and it has not caught up since.
         agrees: whether its manifest was the leader's at their last comparison, or None if there was none.
         write_s: how long its disk took for the last entry.
         delay_s: the time by which it has recently delayed commits.
@@ -73,6 +75,8 @@ class Progress(Struct, kw_only=True):
     health: Health | None = None
     knows_committed: int | None = None
     first_needed: float = math.inf
+    copy_bytes: int | None = None
+    is_outrun: bool = False
     agrees: bool | None = None
     write_s: float = 0.0
     delay_s: float = 0.0
@@ -92,15 +96,19 @@ class Progress(Struct, kw_only=True):
         if self.state is ProgressState.DIVERGED:
             self.state = ProgressState.PROBING
 
-    def on_synced(self, *, is_at_end: bool, is_verified: bool) -> None:
-        """Record that the follower has synced the entries that it was sent."""
+    def on_synced(self, sequence: int, *, is_at_end: bool, is_verified: bool) -> None:
+        """Record that the follower has synced the entries up to `sequence`."""
         if self.state in _OUTLAST_LINK:  # This is a late response on a link that a newer one has replaced.
             return
-        if is_at_end:
-            self.state = ProgressState.REPLICATING if is_verified else ProgressState.VERIFYING
-            self.first_needed = math.inf
-        else:
+        self.first_needed = sequence + 1
+        if not is_at_end:
             self.state = ProgressState.CATCHING_UP
+        elif not is_verified:
+            self.state = ProgressState.VERIFYING
+        else:
+            self.state = ProgressState.REPLICATING
+            self.copy_bytes = None
+            self.is_outrun = False
 
     def on_manifest_installed(self) -> None:
         """Record that the follower has begun its copy, and receives the entries after it."""
@@ -148,6 +156,6 @@ class Progress(Struct, kw_only=True):
         """One word for operators. See `Health.condition` for the rest."""
         if self.state is ProgressState.DIVERGED or self.agrees is False:
             return "diverged"
-        if self.is_slow:
+        if self.is_slow or self.is_outrun:
             return "slow"
         return "ok" if self.health is None else self.health.condition

@@ -5,6 +5,7 @@ producers had filled completely could never be freed again.
 """
 
 import logging
+import math
 import os
 import shutil
 from collections.abc import Callable
@@ -60,6 +61,14 @@ class DiskReserve:
         if self._free_inodes < self._reserve_inodes // 4:
             return True
         return self.free_bytes is not None and self.free_bytes < self.reserve_bytes // 4
+
+    @property
+    def shortfall_bytes(self) -> float:
+        """How much dispensable data to delete, so that the reserve is not reached before the next such deletion."""
+        if self.shortage is not None:
+            return math.inf
+        margin = min(self.reserve_bytes, _SCALED_BYTES_MAX)
+        return max(0, margin - self._room_bytes)
 
     def admit(self, batch_bytes: int) -> str | None:
         """Count a producer's batch, and return why it must be rejected, or None.
