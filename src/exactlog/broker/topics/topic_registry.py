@@ -121,6 +121,8 @@ class TopicRegistry:
         self._catalog_thread = runtime.thread_pool(1, thread_name_prefix="exactlog-catalog")
         self._opening_threads = runtime.thread_pool(self.opening_thread_count, thread_name_prefix="exactlog-open")
         self._opening_jobs = make_job_runner(self._opening_threads)
+        self._removing_thread = runtime.thread_pool(1, thread_name_prefix="exactlog-remove")
+        """Deletes the files of deleted partitions. On the opening threads, thousands of them would delay requests."""
         self._changing = asyncio.Lock()
         self._on_deleted: list[Callable[[Topic], None]] = []
         self._before_use: list[Callable[[PartitionLog], Awaitable[None]]] = []
@@ -156,7 +158,7 @@ class TopicRegistry:
         """Load the catalog, and complete or roll back interrupted changes. This blocks and runs at startup."""
         self._deleted += [(0, directory) for directory in self._store.prepare()]
         plans = self._catalog.partition_plans()
-        unfinished: list[CatalogTopic] = []
+        unfinished: list[tuple[CatalogTopic, range]] = []
         for entry in self._catalog.topics():
             planned_count = max(entry.partition_count, plans.get(entry.topic_id, 0))
             if entry.state is TopicState.LIVE:
@@ -165,15 +167,23 @@ class TopicRegistry:
                     self._discard_interrupted(entry, range(entry.partition_count, planned_count))
                     self._catalog.drop_plan(entry.topic_id)
             else:
-                self._discard_interrupted(entry, range(planned_count))
-                unfinished.append(entry)
+                unfinished.append((entry, range(planned_count)))
         if unfinished:
-            self._catalog.remove_topics(entry.topic_id for entry in unfinished)
-            names = ", ".join(entry.name for entry in unfinished)
-            _logger.warning("removed these topics, whose creation or deletion was interrupted: %s", names)
+            self._remove_unfinished(unfinished)
+
+    def _remove_unfinished(self, unfinished: Sequence[tuple[CatalogTopic, range]]) -> None:
+        """Remove the topics whose creation or deletion was interrupted. Each has the partitions that may exist."""
+        for entry, indexes in unfinished:
+            self._discard_interrupted(entry, indexes)
+        self._forget_unfinished([entry for entry, _ in unfinished])
+
+    def _forget_unfinished(self, entries: Sequence[CatalogTopic]) -> None:
+        self._catalog.remove_topics(entry.topic_id for entry in entries)
+        names = ", ".join(entry.name for entry in entries)
+        _logger.warning("removed these topics, whose creation or deletion was interrupted: %s", names)
 
     def _discard_interrupted(self, entry: CatalogTopic, indexes: range) -> None:
-        """Remove the partitions that an interrupted change has left. This blocks the startup."""
+        """Remove the partitions that an interrupted change has left. This blocks."""
         self._discard_partitions(entry.name, entry.topic_id, indexes, was_visible=entry.state is TopicState.DELETING)
 
     def close(self) -> None:
@@ -181,6 +191,7 @@ class TopicRegistry:
         for task in self._opening.values():
             task.cancel()
         self._opening_threads.shutdown(wait=True, cancel_futures=True)
+        self._removing_thread.shutdown(wait=True, cancel_futures=True)
         self._catalog_thread.shutdown(wait=True)
 
     def topics(self) -> list[Topic]:
@@ -558,7 +569,7 @@ class TopicRegistry:
         due = [directory for due_ms, directory in self._deleted if due_ms <= now_ms]
         self._deleted = [(due_ms, directory) for due_ms, directory in self._deleted if due_ms > now_ms]
         for directory in due:
-            self._opening_threads.submit(self._remove_deleted, directory)
+            self._removing_thread.submit(self._remove_deleted, directory)
 
     def _remove_deleted(self, directory: str) -> None:
         try:

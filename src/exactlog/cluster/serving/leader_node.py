@@ -17,6 +17,7 @@ from exactlog.cluster.errors import DeposedError
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.serving.engine import ClusterEngine
 from exactlog.cluster.serving.forwarding import ForwardedRequests
+from exactlog.cluster.serving.leader_topics import LeaderTopics
 from exactlog.cluster.serving.membership import MemberView
 from exactlog.cluster.serving.replicated_catalog import ReplicatedCatalog
 from exactlog.cluster.serving.replicated_filesystem import ReplicatedFilesystem
@@ -29,7 +30,7 @@ from exactlog.network import Connection, Reply
 from exactlog.network.connection import FrameHandler
 from exactlog.node.durability import Durability
 from exactlog.node.node import DRAIN_MS, Node
-from exactlog.storage.catalog.catalog import Catalog, CatalogTopic
+from exactlog.storage.catalog.catalog import Catalog
 from exactlog.storage.fs.background import JobRunner
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.group_commit.scheduler import CommitScheduler
@@ -38,24 +39,10 @@ _TICK_MS: Final = 250
 _PREPARE_S_MAX: Final = 3.0
 
 
-class _LeaderTopics(TopicRegistry):
-    damage_hint = "No reachable member has an intact copy. Start the members that are down; it is then opened again."
-    opening_thread_count = 1
-    """A leader's recoveries do not wait for syncs, so more threads would only compete for the interpreter lock."""
-
-    def _discard_interrupted(self, entry: CatalogTopic, indexes: range) -> None:
-        """Delete the files in shared entries, because a rename makes every member sync its directory twice.
-
-        The catalog changes after them, so the next leader continues if this one dies.
-        """
-        for index in indexes:
-            self._store.remove(TopicPartition(entry.name, index), entry.topic_id, in_place=True)
-
-
 class LeaderNode(Node):
     """Serves clients until it is stopped, or killed because the leadership has ended."""
 
-    registry_class = _LeaderTopics
+    registry_class = LeaderTopics
 
     def __init__(self, config: BrokerConfig, leader: Leader, membership: MemberView) -> None:
         self._leader = leader
