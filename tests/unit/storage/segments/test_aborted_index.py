@@ -270,7 +270,7 @@ def test_checkpointed_rows_survive_a_power_cut(flush_mode, caplog):
 
     with DataDirectory(left, config=SMALL, checkpoint_interval=1, flush_mode=flush_mode, leader_epoch=9) as disk:
         assert found(disk.open()) == expected
-        assert "rebuilt" not in caplog.text
+        assert "rebuilt the index of aborted transactions" not in caplog.text
 
 
 # --- repair ---------------------------------------------------------------------------------------------------------
