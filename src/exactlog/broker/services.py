@@ -22,6 +22,7 @@ from exactlog.broker.state.fetch_budget import FetchBudget
 from exactlog.broker.state.fetch_sessions import Sessions
 from exactlog.broker.state.first_sequences import FirstSequences
 from exactlog.broker.state.long_work import LongWork
+from exactlog.broker.state.produce_throttle import ProduceThrottle
 from exactlog.broker.timers import Timers
 from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.config.broker_configs import BrokerConfig
@@ -199,6 +200,8 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     """See `PartitionHistory`."""
     cluster: Membership | None = None
     """None on a single node."""
+    throttle: ProduceThrottle | None = None
+    """Only the leader of a cluster has one."""
     backups: Backups | None = None
     """None without `backup.url`, and on a follower."""
     erasures: Erasures | None = None
@@ -249,6 +252,10 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
             if len(view.in_sync) < (required := min(config.min_insync_replicas, len(view.replicas))):
                 reason = f"min.insync.replicas requires {required} replicas in sync, and there are {len(view.in_sync)}."
                 return InvalidRecords(ErrorCode.NOT_ENOUGH_REPLICAS, reason)
+        if self.throttle is not None and self.throttle.is_overloaded():
+            return InvalidRecords(
+                ErrorCode.NOT_ENOUGH_REPLICAS, "Too many writes wait for replication. Retry the batch."
+            )
         shortage = self.disk_reserve.admit(size_bytes)
         if self.cluster is not None:
             shortage = self.cluster.disk_shortage or shortage

@@ -40,6 +40,7 @@ from exactlog.broker.services import BrokerServices, Membership, allows_format, 
 from exactlog.broker.state.direct_appends import DirectAppends
 from exactlog.broker.state.fetch_budget import FetchBudget
 from exactlog.broker.state.fetch_sessions import Sessions
+from exactlog.broker.state.produce_throttle import ProduceThrottle
 from exactlog.broker.timers import Timers
 from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.config.broker_configs import BrokerConfig
@@ -345,6 +346,11 @@ class Node:
     def make_job_runner(self, executor: Executor) -> JobRunner:
         """Return the object that runs recoveries or background tasks on these threads."""
         return JobRunner(executor)
+
+    def make_throttle(self, scheduler: CommitScheduler) -> ProduceThrottle | None:
+        """Return None, because a single broker only limits its uncommitted bytes."""
+        del scheduler
+        return None
 
     def frame_handler(self, dispatcher: Dispatcher) -> FrameHandler:
         """Return the object that receives the clients' requests."""
@@ -667,6 +673,7 @@ class _Parts:
             api_versions=ADVERTISED_VERSIONS,
             authorizer=self.access.authorizer or node.authorizer,
             cluster=node.membership,
+            throttle=node.make_throttle(self.scheduler),
             backups=self.backup or self._stopped_backup(),
             erasures=None if node.is_follower else self.eraser,
             schemas=self._make_schemas() if config.schema_registry_enable else None,

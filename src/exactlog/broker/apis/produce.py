@@ -45,6 +45,7 @@ from exactlog.broker.handling.transactional_produce import (
     check_transactional_request,
 )
 from exactlog.broker.request_context import RequestContext
+from exactlog.broker.state.produce_throttle import ProduceThrottle
 from exactlog.broker.topics.partition_lookup import OPENING_WAIT_S, find_partition, offline_reason, open_partitions
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.codec.wire_types import Buffer
@@ -102,6 +103,13 @@ def handle(request: ProduceRequest, context: RequestContext) -> Coroutine[None, 
 
     `PendingProduce` sends the response when each partition has a result, which is usually after the next group commit.
     """
+    throttle = context.broker.throttle
+    if throttle is not None and throttle.must_wait():
+        return _handle_throttled(request, context, throttle)
+    return _handle_now(request, context)
+
+
+def _handle_now(request: ProduceRequest, context: RequestContext) -> Coroutine[None, None, None] | None:
     produce = PendingProduce(request, context)
     batch_count = 0
     for data in request.topic_data:
@@ -337,6 +345,19 @@ def _reject(
 # --- requests that take several turns of the event loop -----------------------------------------------------------
 
 
+async def _handle_throttled(request: ProduceRequest, context: RequestContext, throttle: ProduceThrottle) -> None:
+    """Wait until the cluster can replicate more. If too many requests wait already, `admit` rejects the batches."""
+    if not throttle.is_overloaded():
+        await throttle.wait(_size_of(request))
+    rest = _handle_now(request, context)
+    if rest is not None:
+        await rest
+
+
+def _size_of(request: ProduceRequest) -> int:
+    return sum([len(part.records or b"") for data in request.topic_data for part in data.partition_data])
+
+
 async def _handle_slowly(produce: PendingProduce, validation: _Validation, budget: RequestBudget) -> None:
     """Open the closed partitions and validate the long batches, then append the request.
 
@@ -353,6 +374,8 @@ async def _handle_slowly(produce: PendingProduce, validation: _Validation, budge
             steps = validate_in_steps(batch, header, rules, budget)
             frame_bytes = memoryview(memoryview(batch).obj).nbytes  # the batch keeps its whole frame in memory
             verdicts[result_index] = await broker.long_work.run_if_room(steps, held_bytes=frame_bytes) or _OVERLOADED
+        if broker.throttle is not None:  # Other requests may have filled the group commit meanwhile.
+            await broker.throttle.wait(_size_of(produce.request))
         produce = PendingProduce(produce.request, produce.context, produce.then)
         validation = _Validation(broker.clock.now_ms(), budget, verdicts)
         _validate(produce, validation)

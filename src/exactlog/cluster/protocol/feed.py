@@ -266,8 +266,8 @@ class _Feed:
             leader.check_open()
             progress.write_s = write_s
             if progress.is_slow and self._follower not in self._replica.state.awaited:  # no commit compares it
-                own_s = leader.progress[self._replica.state.directory_id].write_s
-                progress.on_write(quickest_s=own_s, lag_s=leader.timing.lag_s, now=self._runtime.monotonic())
+                expected_s = leader.expected_write_s(self._follower)
+                progress.on_write(quickest_s=expected_s, lag_s=leader.timing.lag_s, now=self._runtime.monotonic())
 
     def _wait_for_entry(self, sequence: int, timeout_s: float) -> None:
         leader = self._leader

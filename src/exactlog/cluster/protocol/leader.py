@@ -27,6 +27,7 @@ from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.errors import DeposedError
 from exactlog.cluster.protocol.link import Link
 from exactlog.cluster.protocol.state_store import StoredState
+from exactlog.core.cluster.entry_size import ENTRY_BYTES_MIN, next_entry_bytes
 from exactlog.core.cluster.follower_clocks import FollowerClocks
 from exactlog.core.cluster.hint_limits import NeededHints
 from exactlog.core.cluster.link_format import Forward, Hello
@@ -63,6 +64,7 @@ class Leader:
         loop_seen_at: when the broker's event loop last showed that it runs, or None if there is no broker yet.
         serve_forwarded: serves a link on which a follower forwards a request. It is set once there is a broker.
         committed_bytes: the size of the entries that this leader has committed.
+        entry_bytes_max: the size from which a group commit takes no more records from producers.
         clocks: the times that the followers have sent. Reading them needs no lock.
     """
 
@@ -84,6 +86,7 @@ class Leader:
         self.serve_forwarded: Callable[[Link, Forward], None] | None = None
         self._disk_shortage: str | None = None
         self.committed_bytes = 0
+        self.entry_bytes_max = ENTRY_BYTES_MIN
         self._bytes_limit = math.inf
         self._on_failure = on_failure
         self._on_closed: list[Callable[[], None]] = []
@@ -136,6 +139,7 @@ class Leader:
             ENTRY_BEFORE_WRITE.reach()
             sync_s = self.write(lambda: replica.log.append([entry]))
             ENTRY_AFTER_SYNC.reach()
+            synced_at = self._runtime.monotonic()
             with self.changed:
                 self.check_open()
                 self._own.write_s += sync_s
@@ -143,6 +147,10 @@ class Leader:
                 self.changed.wait_for(lambda: self.is_closed or replica.state.committed >= entry.sequence)
                 self.check_open()
                 self.committed_bytes += len(payload)
+                waited_s = self._runtime.monotonic() - synced_at
+                self.entry_bytes_max = next_entry_bytes(
+                    self.entry_bytes_max, entry_bytes=len(payload), waited_s=waited_s, lag_s=self.timing.lag_s
+                )
                 self._compare_speeds()
                 self._wait_for_position()
             ENTRY_BEFORE_APPLY.reach()
@@ -169,12 +177,22 @@ class Leader:
 
     def _compare_speeds(self) -> None:
         awaited, now = {each: self.progress[each] for each in self.replica.state.awaited}, self._runtime.monotonic()
-        quickest_s = min(progress.write_s for progress in awaited.values())
         for directory_id, progress in awaited.items():
             was_slow = progress.is_slow
-            progress.on_write(quickest_s=quickest_s, lag_s=self.timing.lag_s, now=now)
+            progress.on_write(quickest_s=self.expected_write_s(directory_id), lag_s=self.timing.lag_s, now=now)
             if progress.is_slow and not was_slow:
                 self._report_slow(directory_id, f"needs {progress.write_s:.2f} s for an entry")
+
+    def expected_write_s(self, directory_id: str) -> float:
+        """Return the time that a member's last write is compared with. The caller holds `changed`.
+
+        If commits need some follower, only another follower is a fair measure. A saturated link delays all of them, and
+        removing one would cost a copy of the data without making any commit quicker.
+        """
+        state = self.replica.state
+        others = state.awaited - {directory_id, state.directory_id}
+        compared = others if others and state.min_in_sync > 1 else state.awaited
+        return min([self.progress[each].write_s for each in compared])
 
     def _report_slow(self, directory_id: str, problem: str) -> None:
         _logger.warning(

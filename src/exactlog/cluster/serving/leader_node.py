@@ -9,6 +9,7 @@ from typing import Final
 from exactlog.broker.dispatch import Dispatcher
 from exactlog.broker.local_requests import LocalRequests
 from exactlog.broker.schemas.relay import RELAY_LISTENER
+from exactlog.broker.state.produce_throttle import ProduceThrottle
 from exactlog.broker.timers import Timers
 from exactlog.broker.topics.partition_lookup import start_opening
 from exactlog.broker.topics.topic_registry import TopicRegistry
@@ -117,6 +118,9 @@ class LeaderNode(Node):
 
     def make_durability(self, root: str, open_files: OpenFiles) -> Durability:
         return _ReplicatedDurability(self._replicated, root, open_files, self.clock, self._leader)
+
+    def make_throttle(self, scheduler: CommitScheduler) -> ProduceThrottle:
+        return ProduceThrottle(lambda: scheduler.next_round_bytes() >= self._leader.entry_bytes_max)
 
     def frame_handler(self, dispatcher: Dispatcher) -> FrameHandler:
         requests = LocalRequests(dispatcher)

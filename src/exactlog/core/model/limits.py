@@ -42,6 +42,7 @@ PRODUCED_BATCH_DECOMPRESSED_BYTES_MAX: Final = 64 * 1024 * 1024
 RECORDS_PER_BATCH_MAX: Final = 1_000_000  # 1 MiB holds at most 150,000 uncompressed records
 HEADERS_PER_RECORD_MAX: Final = 100_000  # a scan cannot pause inside a record; 50 ms if it is interpreted
 RECORD_ERRORS_PER_REQUEST_MAX: Final = 10_000  # invalid records that a Produce response lists; about 100 bytes each
+THROTTLED_BYTES_MAX: Final = 256 * 1024 * 1024  # the Produce requests that wait for a cluster's replication
 UNCOMMITTED_BYTES_PER_BROKER_MAX: Final = 256 * 1024 * 1024  # appended but uncommitted; reading pauses above this
 # A partition's committed bytes that have no delta version yet. Group commits wait above this.
 UNPUBLISHED_BYTES_MAX: Final = 64 * 1024 * 1024

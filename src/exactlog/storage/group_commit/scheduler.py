@@ -145,6 +145,7 @@ class CommitScheduler:
         self._last_reader: Hashable = None
 
         self._uncommitted_bytes = 0
+        self._writing_bytes = 0
         self._uncommitted_max = sys.maxsize
         self._pause: Callable[[], None] = _nothing
         self._resume: Callable[[], None] = _nothing
@@ -167,6 +168,12 @@ class CommitScheduler:
     def uncommitted_bytes(self) -> int:
         """Return the size of the batches that are appended, and will still be written."""
         return 0 if self._writer.is_stopped else self._uncommitted_bytes
+
+    def next_round_bytes(self) -> int:
+        """Return the size of the batches that wait for a round to start."""
+        if not self._dirty or self._writer.is_stopped:
+            return 0
+        return self._uncommitted_bytes - (self._writing_bytes if self._state is _WRITING else 0)
 
     def bound_uncommitted(self, bytes_max: int, *, pause: Callable[[], None], resume: Callable[[], None]) -> None:
         """Set up backpressure: call `pause` above `bytes_max` uncommitted bytes, and `resume` at half of that."""
@@ -339,6 +346,7 @@ class CommitScheduler:
             self._finish_round(partitions, writes, self._writer.write(writes))
         else:
             self._enter(_WRITING)
+            self._writing_bytes = self._uncommitted_bytes
             if self._syncs_on_loop():
                 self._finish_round(partitions, writes, self._writer.write(writes))
             else:
