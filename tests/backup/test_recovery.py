@@ -64,6 +64,22 @@ def test_take_over_fences_the_old_broker_and_a_failed_one_leaves_no_directory(tm
         assert back_up_now(new.bootstrap_servers) == 3
 
 
+def test_restore_whose_topic_creation_times_out_names_the_topic(tmp_path, url, monkeypatch, capfd):
+    async def time_out(*_):
+        raise UnavailableError("no response")
+
+    monkeypatch.setattr("exactlog.cli.commands.backup.create_for_restore", time_out)
+    with backed_up_broker(tmp_path / "data", url) as broker:
+        broker.produce("orders", b"x")
+        back_up_now(broker.bootstrap_servers)
+
+        assert main(
+            ["backup", "restore", str(url), "--topic", "orders", "--as", "copy", "-b", broker.bootstrap_servers]
+        )
+
+    assert "if topic copy appears" in capfd.readouterr().err
+
+
 def test_deleted_topic_returns_with_its_committed_records_timestamps_and_settings(tmp_path, url, run):
     large = bytes(1_500_000)
     with backed_up_broker(tmp_path / "data", url) as broker, RawClient(broker.port) as raw:

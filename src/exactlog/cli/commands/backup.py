@@ -214,7 +214,11 @@ def _restore_topic(
         run_with_client(settings, lambda client: require_stopped(client, found.groups))
         schemas = download_schemas(reader, manifest, topic, work_dir=work_dir, warn=settings.say)
         run_with_client(settings, lambda client: warn_of_other_schemas(client, {topic: schemas}, settings.say))
-        run_with_client(settings, lambda client: create_for_restore(client, found, name))
+        try:
+            run_with_client(settings, lambda client: create_for_restore(client, found, name))
+        except BaseException:  # A busy broker can still create the topic after the request has timed out.
+            settings.say(f"if topic {name} appears and is empty, delete it, and restore with --cut {manifest.number}")
+            raise
         try:
             with _progress(settings, "partitions") as progress:
                 count = run_with_client(settings, lambda client: write_records(client, found, name, progress))
