@@ -10,6 +10,7 @@ import pytest
 
 from exactlog.cluster.errors import DeposedError
 from exactlog.cluster.protocol.leader import Leader
+from exactlog.cluster.serving.leader_node import _ReplicatedDurability
 from exactlog.cluster.serving.replicated_filesystem import ReplicatedFilesystem
 from exactlog.cluster.serving.shared_syncs import SharedSyncRunner
 from exactlog.core.cluster.replication_log_format import Put, Remove
@@ -157,12 +158,13 @@ def test_rollback_of_an_interrupted_creation_shares_entries(monkeypatch, caplog)
             patch.setattr(Catalog, "set_topic_states", lambda *_: None)  # as if the leader died before that
             raw.ask(CreateTopicsRequest(topics=topics), 7)
         cluster.kill(1)
+        monkeypatch.setattr(_ReplicatedDurability, "_flush", lambda _: None)  # Its timer would add entries.
         monkeypatch.setattr(Leader, "commit", lambda *call: (entries.append(call), commit(*call)))
 
         cluster.restart(1)
 
         assert cluster.leader == 1
+        wait_until(lambda: "was interrupted: a0, a1" in caplog.text)
         assert len(entries) <= 4
         assert list(cluster.data_dir(1).glob("topic=*")) == []
-        assert "was interrupted: a0, a1" in caplog.text
         produce(new_producer(cluster.bootstrap_servers), "a0", [b"x"])

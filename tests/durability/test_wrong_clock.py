@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from functools import partial
 
 import pytest
 
@@ -42,21 +43,64 @@ def store_future_time(machine, broker, error_ms=YEAR_MS):
     machine.tick()
 
 
-def test_jump_ahead_deletes_records_offsets_ids_and_cuts_only_after_an_hour(machine, tmp_path, capsys):
-    def listed(noun):
-        capsys.readouterr()
-        assert main([noun, "list", "--json", "-b", broker.bootstrap_servers]) == 0
-        return len(json.loads(capsys.readouterr().out))
+def store_expiring_data(broker):
+    back_up_now(broker.bootstrap_servers)
+    commit(broker, "orders", b"kept")
+    assert main(["consume", "orders", "--group", "readers", "-b", broker.bootstrap_servers]) == 0
 
-    def remaining():
-        back_up_now(broker.bootstrap_servers)
-        ids = broker.metrics()['exactlog_limit_usage_ratio{limit="transactional_ids"}'] > 0
-        return len(stored(broker)), listed("group"), ids, list_cuts(tmp_path / "backup")[0].cut == 1
 
+def count_expiring_data(broker, backup, capsys):
+    """Count the records, groups, transactional ids and first cuts."""
+    back_up_now(broker.bootstrap_servers)
+    capsys.readouterr()
+    assert main(["group", "list", "--json", "-b", broker.bootstrap_servers]) == 0
+    groups = json.loads(capsys.readouterr().out)
+    ids = broker.metrics()['exactlog_limit_usage_ratio{limit="transactional_ids"}'] > 0
+    return len(stored(broker)), len(groups), ids, list_cuts(backup)[0].cut == 1
+
+
+def test_leader_that_starts_ahead_expires_records_offsets_ids_and_cuts_by_its_followers(machine, tmp_path, capsys):
+    machine.followers_time_ms = machine.world.now_ms
     with machine.broker(tmp_path / "data", {"backup.url": str(tmp_path / "backup")}) as broker:
-        back_up_now(broker.bootstrap_servers)
-        commit(broker, "orders", b"kept")
-        assert main(["consume", "orders", "--group", "readers", "-b", broker.bootstrap_servers]) == 0
+        remaining = partial(count_expiring_data, broker, tmp_path / "backup", capsys)
+        store_expiring_data(broker)
+        restart_with_error(machine, broker, YEAR_MS)
+        for _ in range(3):
+            machine.run_for(2 * HOUR_MS)
+            assert remaining() == (1, 1, 1, True)
+
+        machine.run_for(40 * DAY_MS)
+        wait_until(lambda: remaining() == (0, 0, 0, False), describe=remaining)
+
+
+@pytest.mark.parametrize("wrong", ["leader", "followers"])
+def test_tombstone_keeps_its_retention_while_a_leader_is_ahead_of_its_followers(machine, tmp_path, wrong):
+    def compact():
+        passes = broker.metrics()["exactlog_compaction_passes_total"]
+        record = NewRecord(b"other", b"other", timestamp_ms=machine.world.now_ms() - 2 * YEAR_MS)
+        with_client(broker, lambda client: client.produce("orders", [record], partition=0))
+        wait_until(lambda: machine.run_for(MINUTE_MS) or broker.metrics()["exactlog_compaction_passes_total"] > passes)
+
+    machine.followers_time_ms = lambda: machine.world.now_ms() - YEAR_MS * (wrong == "followers")
+    with machine.broker(tmp_path) as broker:
+        lags = {"max.compaction.lag.ms": 1, "delete.retention.ms": 30 * DAY_MS}
+        broker.create_topic("orders", config={"cleanup.policy": "compact", **lags})
+        tombstone = NewRecord(None, b"key", timestamp_ms=machine.world.now_ms() - 2 * YEAR_MS)
+        with_client(broker, lambda client: client.produce("orders", [tombstone], partition=0))
+        compact()
+
+        machine.followers_time_ms = machine.world.now_ms
+        restart_with_error(machine, broker, YEAR_MS * (wrong == "leader"))
+        compact()
+        assert None in stored(broker)
+
+        wait_until(lambda: machine.run_for(31 * DAY_MS) or None not in stored(broker))
+
+
+def test_jump_ahead_deletes_records_offsets_ids_and_cuts_only_after_an_hour(machine, tmp_path, capsys):
+    with machine.broker(tmp_path / "data", {"backup.url": str(tmp_path / "backup")}) as broker:
+        remaining = partial(count_expiring_data, broker, tmp_path / "backup", capsys)
+        store_expiring_data(broker)
         machine.run_for(30 * MINUTE_MS)  # so that the hourly expiry of ids falls into the jump
         assert remaining() == (1, 1, 1, True)
 

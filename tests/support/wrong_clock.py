@@ -44,6 +44,7 @@ class Machine:
     def __init__(self, world):
         self.world = world
         self.error_ms = 0
+        self.followers_time_ms = lambda: None
         self.monotonic_ms = world.elapsed_ms
         self._running = None
 
@@ -51,7 +52,9 @@ class Machine:
         return self.world.now_ms() + self.error_ms
 
     def new_clock(self):
-        return GuardedClock(self, self.world.elapsed_ms)
+        clock = GuardedClock(self, self.world.elapsed_ms)
+        clock.followers_time_ms = self.followers_time_ms
+        return clock
 
     def host(self, node):
         self._running = node, asyncio.get_running_loop()

@@ -9,6 +9,7 @@ from functools import partial
 
 from greenlet import getcurrent
 
+from exactlog.storage.guarded_clock import GuardedClock
 from exactlog.storage.runtime import Runtime
 from tests.cluster.simulation.scheduler import WALL_CLOCK_START_S, Condition, Event, Lock, Signal, Thread
 
@@ -123,20 +124,34 @@ class Queue:
 
 
 class Clock:
-    def __init__(self, scheduler):
-        self._scheduler = scheduler
+    """The system clock of a member."""
+
+    def __init__(self, runtime):
+        self._runtime = runtime
 
     def now_ms(self):
-        return int((WALL_CLOCK_START_S + self._scheduler.now) * 1000)
+        return int(self._runtime.system_time() * 1000)
 
     def monotonic_ms(self):
-        return int(self._scheduler.now * 1000)
+        return int(self._runtime.monotonic() * 1000)
 
 
-def simulated_runtime(scheduler):
+def leader_clock(leader):
+    """Return the clock of a leader's broker."""
+    system = Clock(leader.replica.runtime)
+    clock = GuardedClock(system, system.monotonic_ms)
+    clock.followers_time_ms = leader.followers_time_ms
+    return clock
+
+
+def simulated_runtime(scheduler, *, clock_error_s=0):
+    def system_time():
+        return WALL_CLOCK_START_S + scheduler.now + clock_error_s
+
     return Runtime(
         monotonic=lambda: scheduler.now,
-        wall_time=lambda: WALL_CLOCK_START_S + scheduler.now,
+        wall_time=system_time,
+        system_time=system_time,
         thread_time=lambda: 0.0,
         sleep=scheduler.sleep,
         random=scheduler.chance,

@@ -18,12 +18,14 @@ class Network:
 
     Attributes:
         cut_until: for each direction, a pair of node ids, the time before which nothing arrives.
+        bytes_per_second: for some directions, the speed of each connection.
         prompt_fraction: the other messages are delayed, sometimes for so long that a member leaves the set.
     """
 
     def __init__(self, scheduler):
         self.scheduler = scheduler
         self.cut_until = {}
+        self.bytes_per_second = {}
         self.prompt_fraction = 0.995
         self.listeners = {}
         self.sockets = []
@@ -104,7 +106,9 @@ class Socket:
     def sendall(self, content):
         if self.is_shut:
             raise BrokenPipeError("broken pipe")
-        self.peer._in_flight.append((self._network.arrival(self.node_id, self.peer.node_id), content))
+        direction = self.node_id, self.peer.node_id
+        transfer_s = len(content) / self._network.bytes_per_second.get(direction, math.inf)
+        self.peer._in_flight.append((self._network.arrival(*direction) + transfer_s, content))
         self.peer._changed.notify()
 
     def read(self, size):

@@ -37,10 +37,15 @@ from exactlog.testing.workloads.calls import (
     Producer,
 )
 from exactlog.testing.workloads.requests import request_of
-from tests.cluster.simulation.event_loop import Clock, Loop
+from tests.cluster.simulation.event_loop import Loop, leader_clock
 from tests.cluster.simulation.workload import ROOT, directory_of
 
-CONFIG = BrokerConfig(data_dir=Path(ROOT), log_cleaner_enable=False, delta_checkpoint_min_interval_ms=0)
+CONFIG = BrokerConfig(
+    data_dir=Path(ROOT),
+    log_cleaner_enable=False,
+    delta_checkpoint_min_interval_ms=0,
+    offsets_retention_check_interval_ms=1_000,
+)
 OUTPUTS = (Place("out", 0), Place("out", 1))
 
 
@@ -112,7 +117,7 @@ class Transactions:
 
     async def _start(self):
         node = self._node = SocketlessNode(CONFIG, self._leader, self._view)
-        node.clock = Clock(self._scheduler)
+        node.clock = leader_clock(self._leader)
         try:
             await node.start()
         except OSError as error:

@@ -20,8 +20,10 @@ from exactlog.storage.engines.commit_journal_replay import ReplayedCommitJournal
 from exactlog.storage.engines.port import SyncFailed
 from exactlog.storage.fs.inline_background import InlineBackground
 from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.guarded_clock import deletion_time_ms
 from exactlog.storage.partition_store import NodeSettings, PartitionStore
 from exactlog.storage.settings import FlushMode
+from tests.cluster.simulation.event_loop import leader_clock
 from tests.cluster.simulation.scheduler import WALL_CLOCK_START_S
 
 ROOT = "/data"
@@ -51,9 +53,10 @@ class Workload:
         self._filesystem = ReplicatedFilesystem(leader.replica.files, leader.commit)
         self._engine = ClusterEngine(self._filesystem)
         self._logs = {}
+        self._clock = leader_clock(leader)
 
     def now_ms(self):
-        return int((WALL_CLOCK_START_S + self._scheduler.now) * 1000)
+        return self._clock.now_ms()
 
     def run(self, is_wanted):
         """Serve while `is_wanted()`, then finish all work. Return whether this member was the leader to the end."""
@@ -107,6 +110,9 @@ class Workload:
 
     def _read(self):
         """Check that a leader with a lease shows everything that any leader has shown before."""
+        if len(self._leader.stored.cluster.in_sync) > 1:
+            early_s = deletion_time_ms(self._clock) / 1000 - WALL_CLOCK_START_S - self._scheduler.now
+            assert early_s <= 60, "the leader would delete records early"
         logs = dict(self._logs.values())
         for topic_id, promised in self._promised.items():
             assert topic_id in logs, "an acknowledged topic is missing"

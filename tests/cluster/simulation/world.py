@@ -40,15 +40,17 @@ CONFIG = BrokerConfig(cluster_hints_bytes=20_000)
 LOG_FILE_BYTES = 2_000
 BROKER_EVERY = 10
 """One seed in this many runs the whole broker. The others drive only the storage layer, which is much cheaper."""
+CLOCK_ERRORS_S = (8 * 86_400, 8 * 86_400, 300, 30, -3_600)
+"""In each seed, one member's clock is ahead by one of these."""
 TIMING = Timing(takeover_s=1.5, lag_s=5.0, heartbeat_s=0.25, tick_s=0.125, scrub_pause_s=8.0)
 """At the real intervals, idle heartbeats and ticks would take most of a run."""
 
 
 @contextmanager
-def simulated(seed, *, has_broker=False):
+def simulated(seed, *, has_broker=False, clock_errors_s=None):
     """Yield a world whose three members are starting."""
     with closing(Scheduler(Random(seed))) as scheduler:
-        world = World(scheduler, has_broker=has_broker)
+        world = World(scheduler, has_broker=has_broker, clock_errors_s=clock_errors_s or {})
         for node_id in NODE_IDS:
             world.start(node_id)
         yield world
@@ -56,7 +58,9 @@ def simulated(seed, *, has_broker=False):
 
 def simulate(seed):
     """Run one seed and check the result. Return a fingerprint of the run, and the count of each kind of event."""
-    with simulated(seed, has_broker=seed % BROKER_EVERY == 0) as world:
+    chance = Random(f"clocks {seed}")
+    clock_errors_s = {chance.choice(NODE_IDS): chance.choice(CLOCK_ERRORS_S)}
+    with simulated(seed, has_broker=seed % BROKER_EVERY == 0, clock_errors_s=clock_errors_s) as world:
         world.run_faults()
         files, scheduler = world.finish(), world.scheduler
         digest = hashlib.sha256(repr((scheduler.switches, scheduler.now, sorted(files.items()))).encode())
@@ -88,7 +92,7 @@ class WatchedReplica(replica.Replica):
 
     def __init__(self, world, *arguments, **options):
         self._world = world
-        super().__init__(*arguments, **options, runtime=world.runtime)
+        super().__init__(*arguments, **options)
         self.begin_repair = _watched(self.begin_repair, world.on_repair)
         self.install = _watched(self.install, lambda _: world.events.update(["install"]))
         self.drop_last = _watched(self.drop_last, lambda: world.events.update(["drop_last"]))
@@ -114,13 +118,15 @@ def _watched(method, observe):
 class World:
     """Any member can crash, be cut off or be slow. Only `victim` loses data or gets damaged."""
 
-    def __init__(self, scheduler, *, has_broker):
+    def __init__(self, scheduler, *, has_broker, clock_errors_s):
+        self.clock_errors_s = clock_errors_s
         self.scheduler, self.chance = scheduler, scheduler.chance
         self.runtime = simulated_runtime(scheduler)
         self.network = Network(scheduler)
         self.etcd = Etcd(self.network)
         self.disks, self.processes, self.slow_until = {}, {}, {}
         self.promised, self.deleted, self.applied, self.events = {}, set(), {}, Counter()
+        self.members = {}
         self.count = Count() if has_broker else None
         self.victim, self.snapshot, self.replicas = self.chance.choice(NODE_IDS), None, {}
         self.is_loaded, self.finished = True, []
@@ -228,6 +234,7 @@ class World:
                 min_in_sync=2,
                 file_bytes=LOG_FILE_BYTES,
                 may_need_copy=node_id == self.victim,
+                runtime=simulated_runtime(self.scheduler, clock_error_s=self.clock_errors_s.get(node_id, 0)),
             )
             stored = self.etcd.memory.read()
             running = member.Member(
@@ -243,6 +250,7 @@ class World:
                 on_handover=hand_over,
                 on_failure=fail,
             )
+            self.members[node_id] = running
             running.start(stored)
 
         running, handing_over = None, set()

@@ -215,6 +215,20 @@ def test_many_expired_ids_are_removed_in_batches():
     assert runtime.shard.transactions() == []
 
 
+def test_later_batches_of_an_expiry_use_the_time_of_the_first():
+    runtime = TransactionRuntime()
+    for number in range(TRANSACTIONS_PER_CHECK_MAX + 5):
+        runtime.producer(f"t{number}")
+    deletion_ms = runtime.now_ms = runtime.now_ms + WEEK_MS
+    runtime.producer("recent")
+    runtime.now_ms += 2 * WEEK_MS
+
+    runtime.carry_out(runtime.shard.expire_ids(now_ms=deletion_ms))
+    runtime.advance(1)
+
+    assert len(runtime.shard.transactions()) == 1
+
+
 def test_unknown_timer_violates_an_invariant():
     with pytest.raises(InvariantError):
         TransactionRuntime().shard.time_out("alarm", now_ms=START_MS)
