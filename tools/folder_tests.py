@@ -104,6 +104,7 @@ ELSEWHERE: Final = {
     "storage": """
         durability contract/*engine* contract/*filesystem* compatibility/*stored* compatibility/*table*
         property/*partition* property/*compaction* property/*round* property/*time_travel* property/*wrong_clock*
+        property/*segment*
     """,
     "storage/maintenance": "unit/broker/*cleaner* unit/cli/*log* conformance/protocol/*compacted*",
     "storage/offline": "unit/log unit/cli/*log*",
