@@ -4,15 +4,17 @@ import asyncio
 import inspect
 import os
 import threading
+from asyncio.tasks import sleep
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterator
 from concurrent.futures import CancelledError, Future
-from contextlib import AbstractAsyncContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from functools import partial, wraps
-from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, Generic, NoReturn, ParamSpec, TypeVar
 
 from exactlog.client.finalizers import safe_in_finalizer
-from exactlog.client.host_process import RealTimeLoop, run_forever
-from exactlog.client.thread_pool import ThreadPool
+from exactlog.client.host_process import RealTimeLoop, isolate_event_loop
+from exactlog.client.interrupts import CloseGuard
+from exactlog.client.thread_pool import ThreadPool, works_for
 from exactlog.core.model.errors import ExactlogError
 
 P = ParamSpec("P")
@@ -38,6 +40,11 @@ class BlockingLoop:
         name: the thread's name.
         closed: creates the error for work that is submitted after `close`.
         new_loop: creates the event loop.
+        on_close: closes the handle's async objects. `close` runs it once, before it cancels the remaining tasks.
+
+    Attributes:
+        guard: guards a call that the loop's tasks may wait for, so that a `close` inside that call cannot deadlock.
+        is_closing: whether `close` has begun.
     """
 
     def __init__(
@@ -46,12 +53,19 @@ class BlockingLoop:
         *,
         closed: Callable[[], Exception],
         new_loop: Callable[[], asyncio.AbstractEventLoop] = RealTimeLoop,
+        on_close: Cleanup | None = None,
     ) -> None:
+        self.guard = CloseGuard()
+        self.is_closing = False
         self.owner: object = None
         """The handle that uses the loop. The thread keeps it from being garbage collected while open, even at exit."""
         self._closed = closed
         self._pid = os.getpid()
+        self._on_close = on_close
         self._is_closed = False
+        self._shutdown: asyncio.Task[None] | None = None
+        self._shutdown_error: BaseException | None = None
+        self._ended = threading.Event()
         self._submitting = threading.RLock()  # reentrant, because a finalizer may submit work
         self._cleanups: set[Cleanup] = set()
         """The cleanups of open iterators and blocks. They keep the async objects out of a garbage collection, in which
@@ -62,7 +76,16 @@ class BlockingLoop:
         self._thread.start()
 
     def _run(self) -> None:
-        run_forever(self._loop)
+        isolate_event_loop()
+        try:
+            while self._shutdown is None or not self._shutdown.done():
+                # An exit in a callback interrupts the loop. Its task passes it to the caller once the loop continues.
+                with suppress(SystemExit, KeyboardInterrupt):
+                    self._loop.run_forever()
+            self._shutdown_error = self._shutdown.exception()
+            self._loop.close()
+        finally:
+            self._ended.set()
 
     @property
     def is_inherited(self) -> bool:
@@ -84,21 +107,28 @@ class BlockingLoop:
 
     def submit(self, work: Coroutine[Any, Any, Result]) -> Future[Result]:
         """Schedule a coroutine without waiting for it. Coroutines start in the order of submission."""
-        if not self.is_inherited:
-            with self._submitting:
-                if not self._is_closed:
-                    return asyncio.run_coroutine_threadsafe(work, self._loop)
-        work.close()
-        self.check_process()
-        raise self._closed()
+        future = self._if_open(asyncio.run_coroutine_threadsafe, work, self._loop)
+        if future is None:
+            work.close()
+            self._reject()
+        return future
 
     def call_soon(self, callback: Callable[[], object]) -> None:
         """Schedule a function on the loop. This is cheaper than `submit`, but reports no result."""
-        self.check_process()
+        if self._if_open(self._loop.call_soon_threadsafe, callback) is None:
+            self._reject()
+
+    def _if_open(self, schedule: Callable[..., Result], *arguments: object) -> Result | None:
+        """Call a function that gives the loop work. Return None instead if the loop would never finish that work."""
+        return None if self.is_inherited else self.guard.call(self._schedule, schedule, arguments)
+
+    def _schedule(self, schedule: Callable[..., Result], arguments: tuple[object, ...]) -> Result | None:
         with self._submitting:
-            if self._is_closed:
-                raise self._closed()
-            self._loop.call_soon_threadsafe(callback)
+            return None if self._is_closed else schedule(*arguments)
+
+    def _reject(self) -> NoReturn:
+        self.check_process()
+        raise self._closed()
 
     def wait(self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run a coroutine and return its result. If the caller is interrupted, cancel it and wait until it ends."""
@@ -117,15 +147,20 @@ class BlockingLoop:
             self.call_soon(lambda: self._loop.create_task(work).add_done_callback(finish))
             done.acquire()
         except BaseException:
-            if self.is_inherited or self._is_closed:
-                if inspect.getcoroutinestate(work) == inspect.CORO_CREATED:
-                    work.close()
-            elif not finished:  # it may have started during `call_soon`
-                asyncio.run_coroutine_threadsafe(_cancel(work), self._loop).result()
+            if not finished:  # it may have started during `call_soon`
+                self._withdraw(work)
             raise
         if finished[0].cancelled():
-            raise CancelledError
+            raise CancelledError("the call was cancelled, or its handle was closed; it may have had its effect")
         return finished.pop().result()
+
+    def _withdraw(self, work: Coroutine[Any, Any, object]) -> None:
+        cancelling = self._if_open(lambda: asyncio.run_coroutine_threadsafe(_cancel(work), self._loop))
+        if cancelling is not None:
+            with suppress(CancelledError):  # a close cancels the work too
+                cancelling.result()
+        elif inspect.getcoroutinestate(work) == inspect.CORO_CREATED:
+            work.close()
 
     def iterate(
         self, items: AsyncIterator[Item], *, items_at_a_time: int = ITEMS_AT_A_TIME
@@ -154,24 +189,17 @@ class BlockingLoop:
         In a forked child the exit handler never runs: an exception propagates, and a normal exit raises `ForkedError`.
         """
         entered: list[Item] = []
+        cleanup = partial(_exit, block, entered, GeneratorExit())
         try:
-            item = self.wait(_enter(block, entered))
-        except BaseException as error:
-            if entered:  # the interrupt came just after the context was entered
-                self.wait(_exit(block, error))
-            raise
-        cleanup = partial(_exit, block, GeneratorExit())
-        self._cleanups.add(cleanup)
-        try:
-            yield item
+            self._cleanups.add(cleanup)
+            yield self.wait(_enter(block, entered))
+            self.wait(_exit(block, entered, None))
         except GeneratorExit:  # the block is in a generator that was closed or abandoned
             self._clean_up(cleanup)
             raise
-        except BaseException as error:
-            if self.is_inherited or not self.wait(_exit(block, error)):
+        except BaseException as error:  # from the body, or an interrupt just after the entry or before the exit
+            if not entered or self.is_inherited or self._is_closed or not self.wait(_exit(block, entered, error)):
                 raise
-        else:
-            self.wait(_exit(block, None))
         finally:
             self._cleanups.discard(cleanup)
 
@@ -193,23 +221,44 @@ class BlockingLoop:
     def cancel_all(self) -> None:
         """Cancel all tasks on the loop and wait until they end. Do nothing in a forked child."""
         if not self.is_inherited:
-            self.wait(_cancel_all())
+            self.wait(cancel_other_tasks())
 
     @safe_in_finalizer
     def close(self) -> None:
-        """Cancel all tasks and stop the thread. Do nothing in a forked child."""
-        if self.is_inherited:
+        """Run `on_close`, cancel all tasks and stop the thread. Do nothing in a forked child.
+
+        The loop's own thread does all of that, so no interrupt can leave it half done. Each call waits for the end,
+        unless it comes from a callback that the loop is waiting for.
+        """
+        if not self.is_inherited:
+            self.guard.close(self._close)
+
+    def _close(self) -> None:
+        self.is_closing = True
+        self._if_open(self._loop.call_soon_threadsafe, self._begin_shutdown)
+        if threading.current_thread() is self._thread or works_for(self._loop):
             return
-        if threading.current_thread() is self._thread:
-            raise self._own_thread_error()
-        with self._submitting:  # work that came after the cancellation would never end, and its caller would hang
-            cancelling = self.submit(_cancel_all())
-            self._is_closed = True
-        cancelling.result()
-        asyncio.run_coroutine_threadsafe(self._loop.shutdown_asyncgens(), self._loop).result()
-        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._ended.wait()  # before Python 3.13, an interrupted `join` cannot be repeated
         self._thread.join()
-        self._loop.close()
+        error, self._shutdown_error = self._shutdown_error, None
+        if error is not None:
+            raise error
+
+    def _begin_shutdown(self) -> None:
+        if self._shutdown is None:
+            self._shutdown = self._loop.create_task(self._shut_down())
+            self._shutdown.add_done_callback(lambda _: self._loop.stop())
+
+    async def _shut_down(self) -> None:
+        try:
+            if self._on_close is not None:
+                await self._on_close()
+        finally:
+            with self._submitting:  # work that came after the cancellation would never end, and its caller would hang
+                self._is_closed = True
+            await sleep(0)  # the work that was already accepted becomes tasks
+            await cancel_other_tasks()
+            await self._loop.shutdown_asyncgens()
 
 
 class BlockingWrapper(Generic[Original]):
@@ -239,8 +288,9 @@ async def _enter(block: AbstractAsyncContextManager[Item], entered: list[Item]) 
     return item
 
 
-async def _exit(block: AbstractAsyncContextManager[Item], error: BaseException | None) -> bool:
-    """Exit the context, and return whether it suppressed the error."""
+async def _exit(block: AbstractAsyncContextManager[Item], entered: list[Item], error: BaseException | None) -> bool:
+    """Exit the context, record that in `entered`, and return whether it suppressed the error."""
+    entered.clear()
     if error is None:
         return bool(await block.__aexit__(None, None, None))
     return bool(await block.__aexit__(type(error), error, error.__traceback__))
@@ -273,7 +323,7 @@ async def _cancel(work: Coroutine[Any, Any, object]) -> None:
     work.close()  # in case it never started
 
 
-async def _cancel_all() -> None:
+async def cancel_other_tasks() -> None:
     others = asyncio.all_tasks() - {asyncio.current_task()}
     for task in others:
         task.cancel()

@@ -50,13 +50,12 @@ def standard_popen() -> type[subprocess.Popen[bytes]]:
     return popen
 
 
-def run_forever(loop: asyncio.AbstractEventLoop) -> None:
-    """Run a loop in the current thread, which may be a greenlet."""
+def isolate_event_loop() -> None:
+    """Prepare the current thread, which may be a greenlet, to run an event loop."""
     if has_green_threads():
         from exactlog.client.greenlet_loops import isolate_current_greenlet  # noqa: PLC0415  needs greenlet
 
         isolate_current_greenlet()
-    loop.run_forever()
 
 
 def blocked_loop_advice(method: str) -> str:

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from functools import lru_cache, partial
 from importlib import import_module
@@ -10,6 +9,7 @@ from time import monotonic, sleep
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
+from exactlog.client.thread_pool import ThreadPool
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError
 from exactlog.core.protocol.messages.list_offsets import DELETED_RECORDS_END
@@ -28,7 +28,7 @@ _FLUSH_BEFORE_ABORT_S: Final = 2.0
 _WRONG_STATE: Final = ("_STATE", "_CONFLICT")  # the second follows a call that timed out, until that call is resumed
 _CONSUMER_STATES_MAX: Final = 4_096
 
-_executors: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, ThreadPoolExecutor]] = WeakKeyDictionary()
+_executors: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, ThreadPool]] = WeakKeyDictionary()
 
 
 class ConfluentClient:
@@ -304,5 +304,5 @@ async def called_in_thread(function: Callable[..., Any], *arguments: object) -> 
     """Call a function outside the loop's default executor, whose threads may all be waiting for this block's turn."""
     loop = asyncio.get_running_loop()
     if loop not in _executors:  # its threads end when the loop is garbage collected
-        _executors[loop] = ThreadPoolExecutor(thread_name_prefix="exactlog-transaction")
+        _executors[loop] = ThreadPool(thread_name_prefix="exactlog-transaction")
     return await loop.run_in_executor(_executors[loop], partial(copy_context().run, function, *arguments))

@@ -1,12 +1,12 @@
 """The blocking API that `Journals.open_sync` returns. It runs the asyncio API on an event loop in its own thread."""
 
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, contextmanager
-from typing import Self, TypeVar, Unpack, cast
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, contextmanager
+from functools import wraps
+from typing import ParamSpec, Self, TypeVar, Unpack, cast
 from uuid import UUID
 
 from exactlog.client.blocking_loop import ITEMS_AT_A_TIME, BlockingLoop, BlockingWrapper, blocking_method
-from exactlog.client.finalizers import safe_in_finalizer
 from exactlog.core.journal.append_outcome import Appended
 from exactlog.core.journal.errors import JournalError, JournalInputError
 from exactlog.core.journal.expectation import Expectation
@@ -28,6 +28,8 @@ from exactlog.journal.transaction import AS_LOADED
 from exactlog.journal.update import Decision, UpdateOptions, decide_here
 from exactlog.node.event_loop import new_event_loop
 
+P = ParamSpec("P")
+Result = TypeVar("Result")
 State = TypeVar("State")
 
 
@@ -151,12 +153,27 @@ def _check_is_blocking(journal: object) -> None:
         raise JournalInputError("the first argument must be a journal", hint='pass journals["topic", "id"]')
 
 
+def _passing_exits(method: Callable[P, Result]) -> Callable[P, Result]:
+    """Make a method raise a handler's exit, which has crossed the event loop as the cause of an error."""
+
+    @wraps(method)
+    def call(*args: P.args, **kwargs: P.kwargs) -> Result:
+        try:
+            return method(*args, **kwargs)
+        except JournalError as error:
+            if isinstance(error.__cause__, SystemExit | KeyboardInterrupt):
+                raise error.__cause__ from None
+            raise
+
+    return call
+
+
 class BlockingProjection(BlockingWrapper[Projection]):
     """A `Projection` with blocking methods."""
 
-    run = blocking_method(Projection.run)
-    rebuild = blocking_method(Projection.rebuild)
-    retry_set_aside = blocking_method(Projection.retry_set_aside)
+    run = _passing_exits(blocking_method(Projection.run))
+    rebuild = _passing_exits(blocking_method(Projection.rebuild))
+    retry_set_aside = _passing_exits(blocking_method(Projection.retry_set_aside))
     status = blocking_method(Projection.status)
     delete = blocking_method(Projection.delete)
     wait_for = blocking_method(Projection.wait_for)
@@ -176,7 +193,6 @@ class BlockingJournals(BlockingWrapper[OpenJournals]):
     def __init__(self, journals: OpenJournals, loop: BlockingLoop) -> None:
         super().__init__(journals, loop)
         self.metrics = journals.metrics
-        self._closing = ExitStack()
 
     def __enter__(self) -> Self:
         return self
@@ -184,11 +200,9 @@ class BlockingJournals(BlockingWrapper[OpenJournals]):
     def __exit__(self, *exception: object) -> None:
         self.close()
 
-    @safe_in_finalizer
     def close(self) -> None:
         """Close the log and the store. A second call does nothing, and neither does a call in a forked child."""
-        if not self.loop.is_inherited:
-            self._closing.close()
+        self.loop.close()
 
     def __getitem__(self, key: tuple[str, str | int | UUID]) -> BlockingJournal:
         """Return the journal with this topic and id."""
@@ -249,13 +263,13 @@ WaitingJournal, WaitingJournals, WaitingTransaction = BlockingJournal, BlockingJ
 
 def open_blocking(opening: AbstractAsyncContextManager[OpenJournals]) -> BlockingJournals:
     """Open the journals on a new event loop thread. Closing them also ends the thread."""
-    loop = BlockingLoop("exactlog-journals", closed=_closed, new_loop=new_event_loop)
-    with ExitStack() as closing:
-        closing.callback(loop.close)
-        opened = AsyncExitStack()
-        closing.callback(lambda: loop.wait(opened.aclose()))
+    opened = AsyncExitStack()
+    loop = BlockingLoop("exactlog-journals", closed=_closed, new_loop=new_event_loop, on_close=opened.aclose)
+    try:
         journals = BlockingJournals(loop.wait(opened.enter_async_context(opening)), loop)
-        journals._closing = closing.pop_all()  # noqa: SLF001  this function is its constructor
+    except BaseException:
+        loop.close()
+        raise
     loop.owner = journals
     return journals
 

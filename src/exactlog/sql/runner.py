@@ -3,9 +3,9 @@
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Protocol, TypeVar
 
+from exactlog.client.thread_pool import SerialThread
 from exactlog.core.journal.errors import JournalError
 
 Result = TypeVar("Result")
@@ -24,7 +24,7 @@ class HandlerThread:
 
     def __init__(self, name: str) -> None:
         self._loop = asyncio.get_running_loop()
-        self._executor = ThreadPoolExecutor(1, thread_name_prefix=f"exactlog-{name}")
+        self._executor = SerialThread(f"exactlog-{name}")
 
     async def run(self, work: Callable[[], Result]) -> Result:
         """Return the result of a function that runs in the thread."""
@@ -44,7 +44,7 @@ class HandlerThread:
 
 
 def contained(work: Callable[[], Result]) -> Result:
-    """Call a function that runs handlers. An exit would end the event loop, and its callers would hang."""
+    """Call a function that runs handlers. An exit would end the event loop, so it becomes the cause of an error."""
     try:
         return work()
     except (SystemExit, KeyboardInterrupt) as error:

@@ -8,7 +8,6 @@ from functools import partial
 from typing import Any, Protocol, Self
 
 from exactlog.client.blocking_loop import BlockingLoop, BlockingWrapper, blocking_method
-from exactlog.client.finalizers import safe_in_finalizer
 from exactlog.core.wal.bounds import Bound, Max, Min
 from exactlog.core.wal.errors import RegionClosedError
 from exactlog.core.wal.limits import SCAN_BATCH_ENTRIES
@@ -142,36 +141,29 @@ class SyncWal:
     def __init__(self, wal: AsyncWal) -> None:
         """Open a WAL."""
         self._wal = wal
-        self._loop: BlockingLoop | None = None
         self._open()
 
     def _open(self) -> None:
-        loop = BlockingLoop("exactlog-wal", closed=_closed, new_loop=new_event_loop)
+        self._loop = BlockingLoop("exactlog-wal", closed=_closed, new_loop=new_event_loop, on_close=self._wal.close)
         try:
-            loop.wait(self._wal.__aenter__())
+            self._loop.wait(self._wal.__aenter__())
         except BaseException:
-            loop.close()
+            self._loop.close()
             raise
-        self._loop = loop
-        loop.owner = self
+        self._loop.owner = self
 
     def __enter__(self) -> Self:
-        if self._loop is None:
+        if self._loop.is_closing:
+            self._loop.close()  # waits for a close that a callback has begun
             self._open()
         return self
 
     def __exit__(self, *exception: object) -> None:
         self.close()
 
-    @safe_in_finalizer
     def close(self) -> None:
         """See `Wal`."""
-        loop, self._loop = self._loop, None
-        if loop is not None and not loop.is_inherited:  # after a fork the regions still belong to the parent
-            try:
-                loop.wait(self._wal.close())
-            finally:
-                loop.close()
+        self._loop.close()
 
     def regions(self) -> list[int]:
         """See `Wal`."""
@@ -198,7 +190,7 @@ class SyncWal:
             accept_loss=accept_loss,
         )
         if callable(flushed):
-            return SyncRegion(loop, _open_with_callback(loop, open_region, flushed))
+            return SyncRegion(loop, loop.guard.call(_open_with_callback, loop, open_region, flushed))
         return SyncRegion(loop, loop.wait(open_region(flushed=flushed)))
 
     def close_region(self, region: int) -> None:
@@ -210,7 +202,7 @@ class SyncWal:
         return self._running().wait(self._wal.stats())
 
     def _running(self) -> BlockingLoop:
-        if self._loop is None:
+        if self._loop.is_closing:
             raise RegionClosedError("the write-ahead log is not open", hint="open it again with Wal.open_sync")
         return self._loop
 

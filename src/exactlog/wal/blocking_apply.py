@@ -29,9 +29,13 @@ class BlockingApply(Generic[Result]):
         self._applied: Future[Exception | Awaitable[object] | None] = Future()
         self._applied.set_running_or_notify_cancel()
         self._has_started = False
+        self._exit: BaseException | None = None
 
     def write(self, write: Callable[..., Coroutine[Any, Any, Result]]) -> Result:
         """Run `write(apply=...)` on the loop, and call the function here when its turn comes."""
+        return self._loop.guard.call(self._write, write)
+
+    def _write(self, write: Callable[..., Coroutine[Any, Any, Result]]) -> Result:
         woken = threading.Event()
         self._turn.add_done_callback(lambda _: woken.set())
         writing = None
@@ -49,6 +53,10 @@ class BlockingApply(Generic[Result]):
                 writing.cancel()
             if not self._has_started:  # after an interrupt or an unknown outcome, the write may still be stored
                 self._turn.add_done_callback(lambda _: threading.Thread(target=self._call, daemon=True).start())
+            elif not self._applied.done():  # the region would wait for it forever
+                self._applied.set_result(InterruptedError("the function's caller was interrupted"))
+            if self._exit is not None:
+                raise self._exit from None
             raise
 
     async def _on_turn(self, result: Result) -> None:
@@ -57,15 +65,20 @@ class BlockingApply(Generic[Result]):
         if isinstance(rest, Exception):
             raise rest
         if rest is not None:
-            await rest
+            try:
+                await rest
+            except (SystemExit, KeyboardInterrupt) as error:  # it is meant for the caller's thread
+                self._exit = error
+                raise InterruptedError("the function did not return") from error
 
     def _call(self) -> None:
         """Call the function, and pass its error, or its remaining work, to the loop."""
         context, result = self._turn.result()
         rest: Exception | Awaitable[object] | None = InterruptedError("the function did not return")
+        result = copy(result)
         try:
             self._has_started = True
-            returned = context.run(self._apply, copy(result))
+            returned = context.run(self._apply, result)
             rest = remaining_work(returned)
         except Exception as error:  # noqa: BLE001  the write raises it as the cause of its error
             rest = error

@@ -242,10 +242,9 @@ def test_work_submitted_during_close_is_rejected_instead_of_never_ending():
     assert outcomes == ["closed"]
 
 
-@pytest.mark.parametrize("call", [lambda loop: loop.wait(others()), BlockingLoop.close], ids=["wait", "close"])
-def test_blocking_call_in_the_loop_thread_fails_and_leaves_the_loop_running(loop, call):
+def test_blocking_call_in_the_loop_thread_fails_and_leaves_the_loop_running(loop):
     async def callback():
-        call(loop)
+        loop.wait(others())
 
     with pytest.raises(RuntimeError, match="loop-under-test"):
         loop.wait(callback())

@@ -87,12 +87,15 @@ class InsertQueue:
         Interrupting the caller does not withdraw the insert.
         """
         call = _Call(insert)
+        self._loop.guard.call(self._add, call)
+        return call.wait()
+
+    def _add(self, call: _Call) -> None:
         with self._lock:
             if not self._is_working:
                 self._loop.call_soon(self._start)
                 self._is_working = True
             self._calls.append(call)
-        return call.wait()
 
     def _start(self) -> None:
         if self._working is None:  # a caller that was interrupted may have scheduled this too

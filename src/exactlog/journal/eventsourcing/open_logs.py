@@ -12,7 +12,8 @@ import os
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
-from contextlib import ExitStack
+from contextlib import AsyncExitStack, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -21,6 +22,7 @@ from msgspec import Struct
 
 from exactlog.client.blocking_loop import BlockingLoop
 from exactlog.client.finalizers import safe_in_finalizer
+from exactlog.client.interrupts import CloseGuard
 from exactlog.client.ports import LATEST, ClientSettings
 from exactlog.client.replication import check_replication_factor
 from exactlog.client.transactions import TRANSACTION_TIMEOUT_MS_DEFAULT
@@ -82,17 +84,19 @@ class OpenLog:
         self._lock = threading.Lock()
         self._topics: dict[str, TopicUse] = {}
         self._background = _Background()
-        self._loop = BlockingLoop(_THREAD_NAME, closed=closed_error, new_loop=new_event_loop)
-        with ExitStack() as opening:
-            opening.callback(self._loop.close)
-            opened = self._loop.within(
-                Journals.open(url, store=store_url, settings=_SETTINGS, client_settings=client_settings)
-            )
-            journals = opening.enter_context(opened)
-            opening.callback(self._stop_background)
-            self._closing = opening.pop_all()
-        self._parts = journals.parts
-        self.journals = BlockingJournals(journals, self._loop)
+        self.is_closed_by_exit = False
+        self._opened = AsyncExitStack()
+        self._loop = BlockingLoop(
+            _THREAD_NAME, closed=self.closed_error, new_loop=new_event_loop, on_close=self._shut_down
+        )
+        try:
+            opening = Journals.open(url, store=store_url, settings=_SETTINGS, client_settings=client_settings)
+            journals = self._loop.wait(self._opened.enter_async_context(opening))
+            self._parts = journals.parts
+            self.journals = BlockingJournals(journals, self._loop)
+        except BaseException:
+            self._loop.close()
+            raise
 
     def use_topic(self, topic: str, use: TopicUse) -> None:
         """Check, create and start replicating a topic, unless it was already prepared in the same way."""
@@ -119,10 +123,20 @@ class OpenLog:
 
     def close(self) -> None:
         """Stop the background tasks, and close the journals and the thread."""
-        self._closing.close()
+        self._loop.close()
 
-    def _stop_background(self) -> None:
-        self._loop.wait(self._background.stop_all())
+    def closed_error(self) -> InterfaceError:
+        """Build the error for using a recorder after its log was closed."""
+        if self.is_closed_by_exit:
+            return InterfaceError(
+                "the log of this recorder was closed when the program's main thread ended; "
+                "join the threads that use it before the main thread returns"
+            )
+        return InterfaceError("the log of this recorder is closed")
+
+    async def _shut_down(self) -> None:
+        async with self._opened:
+            await self._background.stop_all()
 
     async def _prepare_topic(self, topic: str, use: TopicUse, before: TopicUse | None) -> None:
         parts = self._parts
@@ -197,40 +211,45 @@ class _Shared:
         self._client_settings = client_settings
         self._lock = threading.Lock()  # reopening a directory waits until it is closed
         self._log: OpenLog | None = None
-        self._references = 0
+        self._references: set[object] = set()
         self.pid = os.getpid()
+        self.is_embedded = url.startswith("embedded:")
 
-    def acquire(self) -> OpenLog:
+    def acquire(self, reference: object) -> OpenLog:
         with self._lock:
             if self._log is None:
                 self._log = OpenLog(self._url, self._store_url, self._client_settings)
                 _open_logs.add(self)
-            self._references += 1
+            self._references.add(reference)
             return self._log
 
     @safe_in_finalizer
-    def release(self, log: OpenLog) -> None:
+    def release(self, reference: object) -> None:
+        """Drop a reference, and close the log if no other remains. It may be called again."""
+        _guard.close(partial(self._release, reference))
+
+    def _release(self, reference: object) -> None:
         with self._lock:
-            if log is not self._log:  # already closed
-                return
-            self._references -= 1
-            if self._references == 0:
+            self._references.discard(reference)
+            if not self._references:
                 self._close()
 
-    def close(self) -> None:
+    def close(self, *, is_exit: bool) -> None:
         """Close the log even if references remain."""
         with self._lock:
+            if self._log is not None:
+                self._log.is_closed_by_exit = is_exit
+            self._references.clear()
             self._close()
 
     def _close(self) -> None:
-        log, self._log, self._references = self._log, None, 0
-        try:
-            if log is not None:
-                log.close()
-        finally:
-            _open_logs.discard(self)  # until here, `close_open_logs` waits for this close
+        if self._log is not None:
+            self._log.close()
+        self._log = None
+        _open_logs.discard(self)  # until here, `close_open_logs` waits for this close
 
 
+_guard: Final = CloseGuard()
 _lock = threading.Lock()
 _shared: dict[tuple[str, str, ClientSettings | None], _Shared] = {}
 _open_logs: set[_Shared] = set()
@@ -270,16 +289,18 @@ class LogReference:
                     shared = _shared.setdefault(
                         (url, store_url, client_settings), _Shared(url, store_url, client_settings)
                     )
-            self._log = shared.acquire()
-        self._shared = shared
-        self._finalizer = weakref.finalize(self, _release_in_thread, shared, self._log)
-        self._finalizer.atexit = False
+            self._shared = shared
+            self._reference = object()
+            self._is_closed = False
+            self._finalizer = weakref.finalize(self, _release_in_thread, shared, self._reference)
+            self._finalizer.atexit = False
+            self._log = _guard.call(shared.acquire, self._reference)
 
     @property
     def log(self) -> OpenLog:
         """The log. Raises `InterfaceError` after `close`, and in a forked child."""
-        if not self._finalizer.alive:
-            raise closed_error()
+        if self._is_closed or self._log.journals.loop.is_closing:
+            raise self._log.closed_error()
         if self._log.journals.loop.is_inherited:
             with persistence_errors():
                 self._log.journals.loop.check_process()
@@ -287,33 +308,41 @@ class LogReference:
 
     def close(self) -> None:
         """Release the reference. The last one closes the log."""
-        if self._finalizer.detach() is None or self._shared.pid != os.getpid():
+        self._is_closed = True
+        if self._shared.pid != os.getpid():
             return
         # The event loop thread can drop the last reference to an application, which then closes itself.
         if threading.current_thread().name == _THREAD_NAME:
-            _release_in_thread(self._shared, self._log)
+            _release_in_thread(self._shared, self._reference)
         else:
-            self._shared.release(self._log)
-
-
-def closed_error() -> InterfaceError:
-    """Build the error for using a recorder after its factory was closed."""
-    return InterfaceError("the log of this recorder is closed")
+            self._shared.release(self._reference)
+        self._finalizer.detach()
 
 
 def close_open_logs() -> None:
     """Close all shared logs, even those that are still referenced. This runs when the process exits."""
     for shared in list(_open_logs):
-        shared.close()
+        _guard.close(partial(shared.close, is_exit=False))
 
 
-# An embedded broker needs executors to shut down, and `atexit` functions run after executors stop accepting work.
-# Threading's exit hooks run earlier, in reverse order, so this one runs before that of `concurrent.futures`.
-getattr(threading, "_register_atexit", atexit.register)(close_open_logs)
+def _close_after_main_thread() -> None:
+    """Close the embedded logs, and also the others unless Python is going to wait for a thread that may use them."""
+    has_workers = any(not each.daemon for each in threading.enumerate() if each is not threading.current_thread())
+    for shared in list(_open_logs):
+        if shared.is_embedded or not has_workers:
+            _guard.close(partial(shared.close, is_exit=True))
 
 
-def _release_in_thread(shared: _Shared, log: OpenLog) -> None:
+# Python runs threading's exit hooks, waits for the program's threads, and then runs the `atexit` functions, which a
+# child of `multiprocessing` may skip. An embedded broker needs executors to shut down, and one of those hooks stops
+# them. The hooks run in reverse order, so ours precedes it.
+with suppress(RuntimeError):  # the main thread has already ended
+    getattr(threading, "_register_atexit", atexit.register)(_close_after_main_thread)
+atexit.register(close_open_logs)
+
+
+def _release_in_thread(shared: _Shared, reference: object) -> None:
     """Release a log in a new thread. A finalizer can run in any thread, including the one that has to be joined."""
     if shared.pid != os.getpid():
         return
-    threading.Thread(target=shared.release, args=(log,), name="exactlog-recorders-close", daemon=True).start()
+    threading.Thread(target=shared.release, args=(reference,), name="exactlog-recorders-close", daemon=True).start()

@@ -21,7 +21,6 @@ from exactlog.errors import (
     Conflict,
     CursorMismatch,
     HeadLost,
-    JournalError,
     JournalInputError,
     ProjectionFailed,
     Repartitioned,
@@ -230,7 +229,7 @@ def test_exit_in_a_handler_ends_the_run_and_commits_nothing(log_url, topic, sqli
         journals[topic, "a"].append(["a1"])
         projection = sqlite_view.projection(journals, topic, lambda *_: sys.exit(1), on_error="set_aside")
 
-        with pytest.raises(JournalError, match="SystemExit"):
+        with pytest.raises(SystemExit, match="1"):
             projection.run(follow=False)
         assert projection.status()[0].offset == 0
 
