@@ -13,6 +13,7 @@ import uuid
 from typing import Final
 from weakref import WeakSet, WeakValueDictionary
 
+from exactlog.client.interrupts import CloseGuard, despite_interrupt
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.limits import OPEN_FILES_MAX
@@ -38,6 +39,9 @@ from exactlog.storage.offline.store import offline_store
 from exactlog.storage.partition_store import PartitionStore
 
 _FIRST_EPOCH: Final = 0
+
+TABLE_CALLS: Final = CloseGuard()
+"""Guards every call that takes a writer's lock or an owner's. There is one for all tables, because they share locks."""
 
 
 class Claim:
@@ -80,13 +84,13 @@ class DirectoryOwner:
         _make_directories_durably(self._filesystem, root)
         self._lock = DirectoryLock(root) if filesystem is None else None
         try:
+            self._open_files = OpenFiles(self._filesystem, files_max=OPEN_FILES_MAX)
+            self._engine = FilesEngine(self._filesystem, self._open_files)
             self._catalog = read_catalog(root) if filesystem is None else None
             self._journal = replay_commit_journal(self._filesystem, root)
         except BaseException:
             self._unlock()  # do not wait for garbage collection: the traceback keeps this object alive
             raise
-        self._open_files = OpenFiles(self._filesystem, files_max=OPEN_FILES_MAX)
-        self._engine = FilesEngine(self._filesystem, self._open_files)
 
     def claim(self, name: str) -> Claim:
         """Claim the partition with this directory name, opening or creating it if necessary.
@@ -109,8 +113,9 @@ class DirectoryOwner:
             self._close_if_unused()
 
     def drop(self, name: str, claim: Claim) -> None:
-        """Remove a claim, and close whatever is no longer claimed."""
-        self._writers[name][1].discard(claim)
+        """Remove a claim, and close whatever is no longer claimed. A second call completes an interrupted one."""
+        if name in self._writers:
+            self._writers[name][1].discard(claim)
         try:
             self._close_dropped()
         finally:
@@ -124,9 +129,12 @@ class DirectoryOwner:
 
     def _close_if_unused(self) -> None:
         if not self._writers:
-            self._engine.close()
-            self._unlock()
-            _owned.forget(self)
+            despite_interrupt(self._close)
+
+    def _close(self) -> None:
+        _owned.forget(self)  # first, so that no later claim gets an owner without a lock
+        self._engine.close()
+        self._unlock()
 
     def _unlock(self) -> None:
         if self._lock is not None:

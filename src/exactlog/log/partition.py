@@ -4,7 +4,7 @@ import os
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, contextmanager
 from datetime import datetime
 from pathlib import Path
 from types import TracebackType
@@ -16,14 +16,14 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import AppendConditions, Committed, Unavailable
 from exactlog.core.deltalog.origin_alias import with_shown_origins
 from exactlog.core.deltalog.table_state import TableSnapshot
-from exactlog.core.model.errors import DamageError, DirectoryLockedError, NotFoundError
+from exactlog.core.model.errors import DamageError, DirectoryLockedError, ExactlogError, NotFoundError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.payload_crc import payload_crc
 from exactlog.core.record.record_format import Record
 from exactlog.core.text.quantities import TIME_HINT, time_in_ms
-from exactlog.log.directory_owner import Claim, claim_partition
+from exactlog.log.directory_owner import TABLE_CALLS, Claim, claim_partition
 from exactlog.log.errors import InvalidArgumentError, PartitionClosedError, ReadOnlyError, TransactionEndedError
 from exactlog.log.new_records import RecordLike, build_stamped_batch, copy_records
 from exactlog.log.table_location import parse_directory_name, parse_new_partition_name, to_path
@@ -93,7 +93,7 @@ def open_partition(
     if not disk.exists(root):
         parse_new_partition_name(location.name)  # reject a bad name before the data directory is created
     try:
-        claim = claim_partition(root, location.name, filesystem)
+        claim = TABLE_CALLS.call(claim_partition, root, location.name, filesystem)
     except DirectoryLockedError as error:
         error.hint = "pass read_only=True to read while that process runs, or stop it to write"
         raise
@@ -138,9 +138,8 @@ class Partition:
         """Return an immutable snapshot of the newest version: segments, origins, next offset and metadata."""
         self._check_open()
         if self._claim is not None:
-            return with_shown_origins(self._claim.writer.snapshot())
-        with self._reading, correcting_advice(self.directory):
-            self._reader.refresh()
+            return with_shown_origins(TABLE_CALLS.call(self._claim.writer.snapshot))
+        with self._reading, self._refreshed():
             return with_shown_origins(self._reader.table(Path(self.directory)).snapshot())
 
     def read(
@@ -184,15 +183,26 @@ class Partition:
                 "as_of_version and as_of_timestamp cannot be used together", hint="pass only one of them"
             )
         if self._claim is not None:
-            self._claim.writer.check()
-        with self._reading, correcting_advice(self.directory):
-            self._reader.refresh()
+            TABLE_CALLS.call(self._claim.writer.check)
+        with self._reading, self._refreshed():
             directory = Path(self.directory)
             if self._claim is not None and as_of_version is None and as_of_timestamp is None:
                 as_of_version = self._reader.table(directory).snapshot().version  # A writer leaves nothing unpublished.
             view = self._reader.view(directory, level, version=as_of_version, time_ms=time_ms)
             records = view.read(from_offset, to_offset, include_control=include_control)
         return self._iterate_locked(records, self._reading)
+
+    @contextmanager
+    def _refreshed(self) -> Iterator[None]:
+        """Bring the reader up to date for a block. Replace it after an interrupt, which can leave half a version."""
+        try:
+            with correcting_advice(self.directory):
+                self._reader.refresh()
+                yield
+        except BaseException as error:
+            if not isinstance(error, ExactlogError):
+                self._reader = DirectoryReader(self._filesystem)
+            raise
 
     def _iterate_locked(self, records: Iterator[Record], lock: AbstractContextManager[bool]) -> Iterator[Record]:
         """Yield the records, holding the read lock while each one is read. A fork replaces the lock."""
@@ -271,7 +281,7 @@ class Partition:
             origin_seq=origin_seq,
             expected_origin_seq=expected_origin_seq,
         )
-        return writer.append(header, batch, conditions)
+        return TABLE_CALLS.call(writer.append, header, batch, conditions)
 
     def append_transactional(self, records: Iterable[RecordLike] = ()) -> "Transaction":
         """Begin a transaction with these records. They are invisible until it commits.
@@ -295,7 +305,7 @@ class Partition:
         """
         writer = self._writer()
         _check_number("offset", offset)
-        return writer.move_log_start(offset)
+        return TABLE_CALLS.call(writer.move_log_start, offset)
 
     def maybe_checkpoint(self) -> bool:
         """Write a checkpoint if one is overdue, and return whether one was written.
@@ -306,7 +316,7 @@ class Partition:
         Raises:
             ReadOnlyError: the partition was opened read-only.
         """
-        return self._writer().checkpoint_if_due()
+        return TABLE_CALLS.call(self._writer().checkpoint_if_due)
 
     def _writer(self) -> TableWriter:
         self._check_open()
@@ -318,10 +328,9 @@ class Partition:
 
     def close(self) -> None:
         """Close the handle. Closing the process's last writable handle in a data directory unlocks it. Idempotent."""
-        if not self._is_closed:
-            self._is_closed = True
-            if self._claim is not None:
-                self._claim.release()
+        self._is_closed = True
+        if self._claim is not None:
+            TABLE_CALLS.close(self._claim.release)
 
     def __enter__(self) -> Self:
         return self

@@ -87,7 +87,7 @@ def read_catalog(data_dir: str, *, is_dry_run: bool = False) -> CatalogSnapshot 
         OSError: the catalog could not be read or written.
     """
     path = Path(data_dir, CATALOG_NAME)
-    if not path.exists():
+    if not os.access(path, os.F_OK):  # `exists` would take a signal handler's `TimeoutError` for a missing file
         return None
     catalog = Catalog(str(path))
     try:

@@ -3,7 +3,7 @@
 import os
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Final
 
 from msgspec import Struct
@@ -27,6 +27,7 @@ from exactlog.core.model.ids import DeltaVersion, TimestampMs
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.log.errors import InvalidArgumentError, PartitionClosedError, PartitionStoppedError
 from exactlog.storage.engines.port import DurabilityEngine, SyncFailed, WriteFailed
+from exactlog.storage.fs.interrupts import raise_if_interrupt
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.maintenance.compaction import Compaction, CompactionSource
 from exactlog.storage.partition.partition_log import AppendRejected, PartitionLog
@@ -125,12 +126,12 @@ class TableWriter:
         Raises:
             PartitionStoppedError, PartitionClosedError: it has stopped or was closed.
         """
-        with self._locked():
+        with self._own_lock(), self._operation():
             pass
 
     def snapshot(self) -> TableSnapshot:
         """Return a snapshot of the newest version."""
-        with self._locked():
+        with self._own_lock(), self._operation():
             return self._log.table.freeze()
 
     def append(self, header: BatchHeader, batch: bytearray, conditions: AppendConditions) -> Outcome:
@@ -140,7 +141,7 @@ class TableWriter:
             InvalidArgumentError: the conditions are invalid.
             PartitionStoppedError: this call or an earlier one left the state on disk unknown.
         """
-        with self._locked():
+        with self._own_lock(), self._operation():
             if (origin_id := conditions.origin_id) is not None:
                 stored = stored_origin(origin_id, node_id=self._log.settings.node_id, known=self._log.table.origins)
                 conditions = replace(conditions, origin_id=stored)
@@ -167,7 +168,7 @@ class TableWriter:
             InvalidArgumentError: the offset is past the end of the log.
             PartitionStoppedError: as for `append`.
         """
-        with self._locked():
+        with self._own_lock(), self._operation():
             self._log.sweep_removed(now_ms=self._clock.now_ms())
             code = self._log.move_log_start(offset)
             rejection = self._commit_pending()
@@ -192,10 +193,11 @@ class TableWriter:
         """
         passes, removed, start = 0, 0, int(self._log.log_start_offset)
         while True:
-            with self._locked():
+            with self._own_lock(), self._operation():
                 try:
                     part = compaction.run_pass(CompactionSource.of(self._log.committed), start)
                 except OSError as error:
+                    raise_if_interrupt(error)
                     return Unavailable(f"{self._log.topic_partition} cannot be compacted: {error}")
                 if part is None:
                     break
@@ -204,7 +206,7 @@ class TableWriter:
                     if rejection is not None:
                         return Unavailable(rejection)
                 passes, removed, start = passes + 1, removed + part.records_removed, part.end_offset
-        with self._locked():
+        with self._own_lock(), self._operation():
             self._log.committed.write_skipped_checkpoint(self._log.table.version, now_ms=self._clock.now_ms())
             self._ownership.check()
             return CompactedTable(passes, removed, self._log.table.freeze())
@@ -224,7 +226,7 @@ class TableWriter:
 
     def checkpoint_if_due(self) -> bool:
         """Checkpoint the newest version if a checkpoint is overdue, and return whether one was written."""
-        with self._locked():
+        with self._own_lock(), self._operation():
             version = self._log.table.version
             due = DeltaVersion(version - version % self._log.settings.checkpoint_interval)
             is_written = self._log.committed.write_skipped_checkpoint(due, now_ms=self._clock.now_ms())
@@ -239,22 +241,25 @@ class TableWriter:
             if self._ownership.failure is None:
                 self._log.mark_closed()
 
-    @contextmanager
-    def _locked(self) -> Iterator[None]:
-        """Hold the writer's lock. An unexpected exception stops the partition, because its state may be partial."""
+    def _own_lock(self) -> AbstractContextManager[bool]:
+        """Return the lock. `_operation` does not take it, because an interrupt can leave a generator suspended."""
         self._ownership.check()  # before the lock: in a forked child, its holder no longer exists
-        with self._lock:
-            self._ownership.check()
-            if self._is_closed:
-                raise PartitionClosedError(f"{self._log.topic_partition} is closed")
-            self._check_log()
-            try:
-                yield
-            except ExactlogError:
-                raise
-            except BaseException as error:
-                self._log.fail(f"{self._log.topic_partition}: an operation was interrupted: {error!r}")
-                raise
+        return self._lock
+
+    @contextmanager
+    def _operation(self) -> Iterator[None]:
+        """Check the writer. An unexpected exception stops the partition, because its state may be partial."""
+        self._ownership.check()
+        if self._is_closed:
+            raise PartitionClosedError(f"{self._log.topic_partition} is closed")
+        self._check_log()
+        try:
+            yield
+        except (ExactlogError, GeneratorExit):
+            raise
+        except BaseException as error:
+            self._log.fail(f"{self._log.topic_partition}: an operation was interrupted: {error!r}")
+            raise
 
     def _check_log(self) -> None:
         if self._log.failure is not None:

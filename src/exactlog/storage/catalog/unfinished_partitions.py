@@ -12,6 +12,7 @@ from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, print_partition
 from exactlog.storage.catalog.catalog import CATALOG_NAME, open_catalog_copy
 from exactlog.storage.fs.directory_lock import MEMBER_FILE
 from exactlog.storage.fs.filesystem import Filesystem
+from exactlog.storage.fs.interrupts import raise_if_interrupt
 
 _UNFINISHED_RANGES: Final = """
 SELECT name, 0, partitions FROM topics WHERE state != 'live'
@@ -27,7 +28,12 @@ def find_unfinished_partitions(filesystem: Filesystem, root: str) -> set[str]:
     try:
         with open_catalog_copy(filesystem.read_file(f"{root}/{CATALOG_NAME}")) as connection:
             ranges = connection.execute(_UNFINISHED_RANGES).fetchall()
-    except (OSError, sqlite3.Error, MemoryError):  # Readers need no catalog, and verification reports a damaged one.
+    except (
+        OSError,
+        sqlite3.Error,
+        MemoryError,
+    ) as error:  # Readers need no catalog, and verification reports a damaged one.
+        raise_if_interrupt(error)
         return set()
     found = set()
     for topic, start, stop in ranges:

@@ -12,6 +12,7 @@ from exactlog.core.deltalog.log_path import CloseMarker, parse_close_marker, pri
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP
 from exactlog.storage.fs.filesystem import Filesystem
+from exactlog.storage.fs.interrupts import raise_if_interrupt
 
 _logger = logging.getLogger(__name__)
 
@@ -41,6 +42,7 @@ def write_close_marker(filesystem: Filesystem, directory: str, marker: CloseMark
         elif previous != marker and previous.version <= marker.version:
             filesystem.rename(f"{directory}/{print_close_marker(previous)}", path)
     except OSError as error:
+        raise_if_interrupt(error)
         _logger.warning("cannot record that %s was closed at version %d: %s", directory, marker.version, error)
 
 

@@ -28,6 +28,7 @@ from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS, pack_sizes
 from exactlog.core.model.ids import DeltaVersion
 from exactlog.storage.deltalog.pack_files import print_pack_name
 from exactlog.storage.fs.filesystem import File, Filesystem
+from exactlog.storage.fs.interrupts import raise_if_interrupt
 
 _CHUNK_BYTES: Final = 256 * 1024
 _MERGED_SIZES: Final = pack_sizes(PACK_VERSIONS)[1:]  # the packs that a larger one will replace; there are few
@@ -125,6 +126,7 @@ class DeltaLogListing:
             except FileNotFoundError:
                 raise
             except OSError as error:
+                raise_if_interrupt(error)
                 yield version, Document(in_delta_log(name), b"", problem=f"it cannot be read: {error}")
             else:
                 yield version, Document(in_delta_log(name), content)
@@ -163,6 +165,7 @@ class DeltaLogListing:
             except FileNotFoundError:
                 raise
             except OSError as error:
+                raise_if_interrupt(error)
                 problem = f"it cannot be read: {error}"
                 yield version, Document(file, b"", position, is_packed=True, problem=problem)
 

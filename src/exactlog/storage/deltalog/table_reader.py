@@ -36,6 +36,7 @@ from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.past_segments import PastSegments
 from exactlog.storage.deltalog.table_versions import AddingVersions, TableVersions, VersionBounds
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
+from exactlog.storage.fs.interrupts import raise_if_interrupt
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.segments.lookup import segment_of
 from exactlog.storage.segments.segment import Segment, SegmentFiles
@@ -123,7 +124,8 @@ class TableReader:
                 self.filesystem.file_size(f"{self.directory}/{each.name}") < each.size
                 for each in self._snapshot.segments
             )
-        except OSError:
+        except OSError as error:
+            raise_if_interrupt(error)
             return True
 
     def refresh(self) -> None:

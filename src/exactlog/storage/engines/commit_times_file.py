@@ -22,6 +22,7 @@ from exactlog.core.model.errors import DecodeError
 from exactlog.storage.engines.port import DurabilityEngine, PartitionWrite, WriteOutcome
 from exactlog.storage.fs.atomic_write import SyncFailedError, replace
 from exactlog.storage.fs.filesystem import File, Filesystem
+from exactlog.storage.fs.interrupts import raise_if_interrupt
 from exactlog.storage.rate_limited_log import RateLimitedLog
 
 _logger = logging.getLogger(__name__)
@@ -37,6 +38,7 @@ def read_commit_times(filesystem: Filesystem, root: str) -> StoredTimes:
         if filesystem.exists(path):
             return decode_times(filesystem.read_file(path))
     except (OSError, DecodeError) as error:
+        raise_if_interrupt(error)
         _logger.warning("cannot read %s, so records without a version get the time of their version: %s", path, error)
     return StoredTimes()
 

@@ -32,6 +32,7 @@ from exactlog.storage.fault_points import (
 )
 from exactlog.storage.fs.atomic_write import SyncFailedError, publish_temporary, write_temporary
 from exactlog.storage.fs.filesystem import Filesystem
+from exactlog.storage.fs.interrupts import raise_if_interrupt
 from exactlog.storage.fs.open_files import OpenFiles
 
 T = TypeVar("T")
@@ -103,11 +104,13 @@ class FilesEngine:
                     write_temporary(self._filesystem, delta_log, group.commit.name, group.commit.content, durable=False)
             self._files.write_bytes(write)
         except OSError as error:
+            raise_if_interrupt(error)
             return self._fail_write(write, groups_stored=0, error=error)
         if write.durable:
             try:
                 self._sync_bytes(write)
             except OSError as error:
+                raise_if_interrupt(error)
                 return SyncFailed(f"{write.name}: {error}")
         for position, group in enumerate(write.groups):
             if group.commit is not None:
@@ -146,6 +149,7 @@ class FilesEngine:
         except SyncFailedError as error:
             return SyncFailed(f"{write.name}, version {commit.version}: {error}")
         except OSError as error:
+            raise_if_interrupt(error)
             return self._fail_write(write, groups_stored=groups_before, error=error)
         return None
 
@@ -153,5 +157,6 @@ class FilesEngine:
         try:
             self._files.roll_back(write, write.groups[groups_stored:])
         except OSError as second:
+            raise_if_interrupt(second)
             return SyncFailed(f"{write.name}: cannot roll back a failed write: {second} (after {error})")
         return WriteFailed(f"{write.name}: {error}", groups_stored)

@@ -17,6 +17,7 @@ from exactlog.storage.fault_points import (
     RenamePoints,
 )
 from exactlog.storage.fs.filesystem import File, Filesystem
+from exactlog.storage.fs.interrupts import raise_if_interrupt
 from exactlog.storage.fs.sync import SyncFailedError as SyncFailedError  # noqa: PLC0414  exported
 
 
@@ -51,7 +52,8 @@ def publish_temporary(filesystem: Filesystem, directory: str, name: str, *, dura
     try:
         PUBLISH_BEFORE_LINK.reach()
         filesystem.link(temporary, f"{directory}/{name}")
-    except OSError:
+    except OSError as error:
+        raise_if_interrupt(error)
         _remove_temporary(filesystem, temporary)
         raise
     PUBLISH_AFTER_LINK.reach()
@@ -121,6 +123,7 @@ def sync_file(file: File) -> None:
     try:
         file.sync()
     except OSError as error:
+        raise_if_interrupt(error)
         raise SyncFailedError(*error.args) from error
 
 
@@ -129,6 +132,7 @@ def sync_data(file: File) -> None:
     try:
         file.sync_data()
     except OSError as error:
+        raise_if_interrupt(error)
         raise SyncFailedError(*error.args) from error
 
 
@@ -141,6 +145,7 @@ def sync_names(filesystem: Filesystem, directory: str) -> None:
     try:
         filesystem.sync_directory(directory)
     except OSError as error:
+        raise_if_interrupt(error)
         raise SyncFailedError(*error.args) from error
 
 
@@ -191,4 +196,5 @@ def _remove_temporary(filesystem: Filesystem, temporary: str) -> None:
     except FileNotFoundError:
         pass  # the write failed before it created the file
     except OSError as error:
+        raise_if_interrupt(error)
         raise SyncFailedError(*error.args) from error

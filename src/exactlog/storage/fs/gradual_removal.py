@@ -20,6 +20,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from exactlog.storage.fs.interrupts import raise_if_interrupt
 from exactlog.storage.fs.sync import SyncFailedError
 
 _logger = logging.getLogger(__name__)
@@ -48,6 +49,7 @@ def remove_gradually(path: str, sync_directory: Callable[[str], None]) -> None:
         try:
             sync_directory(path.rpartition("/")[0] or ".")
         except OSError as error:
+            raise_if_interrupt(error)
             raise SyncFailedError(*error.args) from error
         is_handed_over = _start_freeing(descriptor, path)
     finally:
@@ -58,7 +60,8 @@ def remove_gradually(path: str, sync_directory: Callable[[str], None]) -> None:
 def _open_if_large(path: str) -> int | None:
     try:
         return os.open(path, os.O_WRONLY | os.O_NOFOLLOW) if os.lstat(path).st_size >= LARGE_BYTES else None
-    except OSError:  # A removal needs neither a descriptor nor write access, and reports its own errors.
+    except OSError as error:  # A removal needs neither a descriptor nor write access, and reports its own errors.
+        raise_if_interrupt(error)
         return None
 
 

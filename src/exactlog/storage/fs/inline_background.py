@@ -5,6 +5,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from exactlog.storage.fs.atomic_write import SyncFailedError
+from exactlog.storage.fs.interrupts import raise_if_interrupt
 
 _logger = logging.getLogger(__name__)
 
@@ -31,6 +32,7 @@ class InlineBackground:
         except SyncFailedError as error:
             self._on_sync_failed(str(error))
         except OSError as error:
+            raise_if_interrupt(error)
             _logger.error("could not write a checkpoint or an index; recovery will rebuild it: %s", error)
             then(None)
         else:

@@ -10,6 +10,8 @@ import fcntl
 import os
 from typing import Final
 
+from exactlog.storage.fs.interrupts import raise_if_interrupt
+
 _libc = ctypes.CDLL(None, use_errno=True)
 _SYNC_VOLUME_FULLSYNC: Final = 0x01  # from <unistd.h> on macOS
 _SYNC_VOLUME_WAIT: Final = 0x02
@@ -32,6 +34,7 @@ def sync_descriptor(descriptor: int, *, data_only: bool = False) -> None:
     try:
         _sync_descriptor(descriptor, data_only=data_only)
     except OSError as error:
+        raise_if_interrupt(error)
         raise SyncFailedError(*error.args) from error
 
 

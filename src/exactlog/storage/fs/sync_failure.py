@@ -13,6 +13,7 @@ from typing import Final
 
 from exactlog.core.model.errors import UnsafeDiskError
 from exactlog.storage.fs.filesystem import Filesystem
+from exactlog.storage.fs.interrupts import raise_if_interrupt
 
 _logger = logging.getLogger(__name__)
 
@@ -28,7 +29,8 @@ def read_boot_id() -> str | None:
     """Return the id of the machine's current boot, or None if the operating system has none in /proc (macOS)."""
     try:
         return _BOOT_ID.read_text().strip()
-    except OSError:
+    except OSError as error:
+        raise_if_interrupt(error)
         return None
 
 

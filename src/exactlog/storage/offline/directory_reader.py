@@ -26,6 +26,7 @@ from exactlog.core.transaction.transaction_record import TransactionRecord, deco
 from exactlog.storage.deltalog.table_reader import StoredRecord, TableReader
 from exactlog.storage.engines.commit_journal_replay import preview_commit_journal
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
+from exactlog.storage.fs.interrupts import raise_if_interrupt
 from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
 from exactlog.storage.fs.partition_links import resolve_log_path
 from exactlog.storage.offline.time_travel import explaining_time, find_cutoff, open_among
@@ -184,7 +185,8 @@ class DirectoryReader:
                 preview_commit_journal(overlay, str(resolved.parent))
                 self._overlays[resolved.parent] = overlay
             self._tables[directory] = TableReader(self._overlays[resolved.parent], str(resolved))
-        except (DamageError, OSError):  # The caller reports what is wrong with the table itself.
+        except (DamageError, OSError) as error:  # The caller reports what is wrong with the table itself.
+            raise_if_interrupt(error)
             return False
         return True
 

@@ -26,6 +26,7 @@ from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import Offset
 from exactlog.storage.fs.cached_reads import read_range
 from exactlog.storage.fs.filesystem import Filesystem
+from exactlog.storage.fs.interrupts import raise_if_interrupt
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.segments.segment_index import NewRows, TakenRows
 
@@ -103,7 +104,8 @@ class AbortedIndex:
         size = self._file_rows * ABORTED_INDEX_ROW_SIZE
         try:
             content = self._files.get(self._path).read_at(size, 0)
-        except OSError:
+        except OSError as error:
+            raise_if_interrupt(error)
             return False
         return len(content) == size and crc32c.crc32c(content) == self._file_crc
 

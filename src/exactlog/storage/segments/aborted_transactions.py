@@ -13,6 +13,7 @@ from exactlog.core.model.ids import Offset
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.control_record_format import decode_marker_batch
 from exactlog.storage.fs.cached_reads import waiting_for_disk
+from exactlog.storage.fs.interrupts import raise_if_interrupt
 from exactlog.storage.segments.lookup import segment_of
 from exactlog.storage.segments.segment import Segment
 
@@ -78,6 +79,7 @@ def _query_index(
     try:
         return segment.aborted.find(start_offset, end_offset)
     except (DamageError, OSError) as error:
+        raise_if_interrupt(error)
         _logger.warning("%s: its index of aborted transactions cannot be used: %s", segment.path, error)
         with waiting_for_disk():
             rebuild_aborted(segments, [segment])
