@@ -15,6 +15,7 @@ from exactlog.broker.services import BrokerServices
 from exactlog.client.adapters import connect
 from exactlog.client.arguments import check_names, check_new_topic, check_number, check_pairs
 from exactlog.client.host_process import blocked_loop_advice
+from exactlog.client.interrupts import CloseGuard
 from exactlog.client.ports import ACKS_LEADER, Client, ClientSettings
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import ConfigValue, format_config_value
@@ -127,6 +128,7 @@ class Broker:
         self._given_data_dir = None if data_dir is None else user_path(data_dir)
         self._make_node = make_node or self._make_default_node
         self._temporary: tempfile.TemporaryDirectory[str] | None = None
+        self._guard = CloseGuard()
         self._thread: LoopThread | None = None
         self._node: HostedNode | None = None
         self._identity: Identity | None = None
@@ -150,16 +152,18 @@ class Broker:
 
     def start(self) -> Self:
         """Start the broker, wait until it accepts requests, and return it. Startup errors are raised."""
-        if self._thread is not None:
-            return self
+        if self._thread is None:
+            try:
+                self._guard.call(self._start)
+            except BaseException:
+                self._guard.close(self._release)
+                raise
+        return self
+
+    def _start(self) -> None:
         config = replace(self._config, data_dir=self._data_dir(), port=self._port)
         self._thread = LoopThread("exactlog-broker", on_death=self._kill_node)
-        try:
-            self._node = self._thread.call(lambda: self._start_node(config))
-        except BaseException:
-            self._close_thread()
-            self._remove_temporary()
-            raise
+        self._node = self._thread.call(lambda: self._start_node(config))
         self._port, self._bootstrap_servers = self._node.port, self._node.bootstrap_servers
         if isinstance(self._node, Node):
             inherited_sockets.register(self._thread, self._node.pinned_config)
@@ -169,34 +173,31 @@ class Broker:
             self._config = replace(self._config, listeners=self._node.pinned_config.listeners)
         if config.has_http:
             self._config, self._http_url = replace(self._config, http_port=self._node.http_port), self._node.http_url
-        return self
 
     def stop(self) -> None:
-        """Shut the broker down cleanly and delete a temporary data directory.
+        """Shut the broker down cleanly and delete a temporary data directory. An interrupted stop kills the broker.
 
         Raises:
             StalledError: shutdown took more than a minute, so the broker was killed. The message has stack traces.
         """
-        try:
-            self._stop_node()
-        finally:
-            self._close_thread()
-            self._remove_temporary()
+        self._guard.close(self._stop)
 
     def kill(self) -> None:
         """Simulate a crash: close all connections without responding or flushing.
 
         Acknowledged records are as durable as the flush mode guarantees, and `restart` recovers them.
         """
-        self._call(self._kill_in_loop)
-        self._close_thread()
+        try:
+            self._call(self._kill_in_loop)
+        finally:
+            self._guard.close(self._close_thread)
 
     def restart(self) -> None:
         """Start the broker on the same port and directory, stopping it first if it is running."""
         try:
-            self._stop_node()
+            self._guard.call(self._stop_node)
         finally:
-            self._close_thread()
+            self._guard.close(self._close_thread)
         self.start()
 
     def reset(self) -> None:
@@ -215,8 +216,7 @@ class Broker:
         self.faults.clear()
         with suppress(BrokerNotRunningError, LoopDiedError):
             self.kill()
-        self._close_thread()
-        self._remove_temporary()
+        self._guard.close(self._release)
         self.clock._rewind()  # noqa: SLF001  not for tests, because it is safe only here
         self._predecessor = self._identity
         self.start()
@@ -391,11 +391,26 @@ class Broker:
 
     # Internals
 
+    def _stop(self) -> None:
+        try:
+            self._stop_node()
+        finally:
+            self._release()
+
+    def _release(self) -> None:
+        self._close_thread()
+        self._remove_temporary()
+
+    async def _stop_in_loop(self) -> None:
+        if self._node is not None:
+            await self._node.stop()
+            self._node = None
+
     def _stop_node(self) -> None:
         if self._node is None or self._thread is None:
             return
         try:
-            self._thread.call(self._node.stop, timeout_s=_STOP_TIMEOUT_S)
+            self._thread.call(self._stop_in_loop, timeout_s=_STOP_TIMEOUT_S)
         except LoopDiedError:
             pass  # nothing is left to stop
         except StalledError:
@@ -404,9 +419,12 @@ class Broker:
             raise
 
     def _call(self, work: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
-        if self._thread is None:
-            raise _not_running()
-        return self._thread.call(work)
+        def call() -> Result:
+            if self._thread is None:
+                raise _not_running()
+            return self._thread.call(work)
+
+        return self._guard.call(call)
 
     def _wait(self, method: str, work: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         __tracebackhide__ = True
@@ -455,8 +473,9 @@ class Broker:
         return self._node
 
     def _kill_node(self) -> None:
-        if self._node is not None:
-            self._node.kill()
+        node, self._node = self._node, None
+        if node is not None:
+            node.kill()
 
     async def _kill_in_loop(self) -> None:
         self._kill_node()
@@ -476,7 +495,7 @@ class Broker:
 
     def _close_thread(self) -> None:
         if self._thread is not None:
-            self._thread.close()
+            self._thread.close(self._kill_node)  # an interrupted start or stop has left its node running
         self._thread = self._node = None
 
     def _data_dir(self) -> Path | None:

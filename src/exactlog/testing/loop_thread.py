@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future, wait
 from typing import Any, TypeVar
 
+from exactlog.client.thread_pool import ThreadPool
 from exactlog.core.model.errors import ExactlogError, InvariantError
 from exactlog.node.event_loop import new_event_loop
 from exactlog.testing import inherited_sockets
@@ -46,6 +47,8 @@ class LoopThread:
         self._end = asyncio.Event()
         self._death: BaseException | None = None
         self._ending = threading.Event()
+        self._ended = threading.Event()
+        self._last: Callable[[], None] = lambda: None
         self._waiting: set[Future[Any]] = set()
         self._guard = threading.Lock()
         self._running = threading.Event()
@@ -78,6 +81,10 @@ class LoopThread:
                 raise  # the coroutine cancelled itself
             self._thread.join()
             raise self._died_error() from self._death
+        except BaseException as error:
+            if not isinstance(error, StalledError):
+                future.cancel()  # in case the caller was interrupted
+            raise
         finally:
             self._waiting.discard(future)
 
@@ -91,16 +98,21 @@ class LoopThread:
             task.print_stack(file=text)
         return text.getvalue()
 
-    def close(self) -> None:
-        """Stop the loop, cancel its tasks and join the thread. Calling it again does nothing.
+    def close(self, last: Callable[[], None] = lambda: None) -> None:
+        """Call `last` on the loop, stop it, cancel its tasks and join the thread. Calling it again does nothing.
 
         A blocked thread is abandoned after a timeout, and ends with the process.
         """
         with self._guard:
             if not self._ending.is_set() and self._loop is not None:
-                self._loop.call_soon_threadsafe(self._end.set)
-        self._thread.join(_END_WAIT_S)
+                self._loop.call_soon_threadsafe(self._end_after, last)
+        if self._ended.wait(_END_WAIT_S):  # before Python 3.13, an interrupted `join` cannot be repeated
+            self._thread.join(_END_WAIT_S)
         inherited_sockets.unregister(self)
+
+    def _end_after(self, last: Callable[[], None]) -> None:
+        self._end.set()
+        self._last = last
 
     def _run(self) -> None:
         self._ident = threading.get_ident()
@@ -111,12 +123,15 @@ class LoopThread:
             self._death = error
         finally:
             self._notify_of_end()
+            self._ended.set()
 
     async def _wait_for_end(self) -> None:
         self._loop = asyncio.get_running_loop()
+        self._loop.set_default_executor(ThreadPool(thread_name_prefix="asyncio"))
         self._running.set()
         try:
             await self._end.wait()
+            self._last()
         except asyncio.CancelledError:
             self._on_death()
             raise
