@@ -47,20 +47,20 @@ class Turn:
             self._check_granted()
 
     def end(self) -> None:
+        """Pass the producer to the next block. A second call completes an interrupted one."""
         with _lock:
-            queue = _queues.get(self._client.producer_key, [])
-            if self not in queue:
-                return
             # A rejected block has not processed its consumer's records. A rewind at that time could have harmed this
             # block, so the consumer's next block does it.
             for consumer in self._rejected_consumers:
                 consumer.needs_rewind = True
-            was_first = queue[0] is self
-            queue.remove(self)
-            self._ended.set_result(None)
+            queue = _queues.get(self._client.producer_key, [])
+            if self in queue:
+                queue.remove(self)
+            if not self._ended.done():
+                self._ended.set_result(None)
             if not queue:
-                del _queues[self._client.producer_key]
-            elif was_first:
+                _queues.pop(self._client.producer_key, None)
+            elif not queue[0]._granted.done():
                 queue[0]._granted.set_result(None)
 
     def _join(self, *, is_blocking: bool) -> bool:

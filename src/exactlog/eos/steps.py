@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
+from enum import Enum, auto
 from time import monotonic
 from typing import Any, Final, TypeVar
 
@@ -32,6 +33,21 @@ _SEND_POLL_S: Final = 0.001
 _EXPELLED: Final = frozenset({ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH, ErrorCode.FENCED_INSTANCE_ID})
 
 
+class _Stage(Enum):
+    """How far a transaction has come.
+
+    A signal handler can raise just after a call of the client has succeeded. So a stage is entered before its call,
+    and the transaction is certainly open only in `OPEN`.
+    """
+
+    NEW = auto()
+    BEGINNING = auto()
+    OPEN = auto()
+    COMMITTING = auto()
+    ABORTING = auto()
+    UNDONE = auto()
+
+
 class Steps:
     """Runs one transaction from begin to commit or abort.
 
@@ -49,6 +65,7 @@ class Steps:
         self._unstarted_sends = 0
         self._running_sends = 0
         self._has_ended = False
+        self._stage = _Stage.NEW
         self.offsets: dict[PartitionKey, int] | None = None
 
     async def begin(self) -> None:
@@ -58,10 +75,14 @@ class Steps:
             self._membership = await self._client.membership()
         try:
             ranges = self._current_ranges()
+            self._stage = _Stage.BEGINNING
             await self._retry_step("cannot begin a transaction", self._client.begin)
         except BaseException as error:
-            await self._rewind_if_known(error)
+            if isinstance(error, TransactionError):
+                self._stage = _Stage.NEW
+            await self._undo(error)
             raise
+        self._stage = _Stage.OPEN
         # The group's offsets are checked last, because a new producer has only now ended its predecessor's transaction.
         try:
             if self._state.needs_rewind:
@@ -166,6 +187,7 @@ class Steps:
             attempt_count += 1
             await self._client.commit(timeout_s=timeout_s)
 
+        self._stage = _Stage.COMMITTING
         try:
             await self._retry_step("cannot commit", commit)
         except (RetriableError, FatalError) as error:
@@ -219,8 +241,28 @@ class Steps:
         return {partition: offsets.stop for partition, offsets in ranges.items()} | (self.offsets or {})
 
     async def _undo(self, error: BaseException) -> None:
-        """Abort and rewind where that is safe, and report a failure of either to the caller."""
+        """Abort and rewind where that is safe, and report a failure of either to the caller.
+
+        A second call completes one that was interrupted, and otherwise does nothing.
+        """
+        if self._stage is _Stage.UNDONE:
+            return
         self._has_ended = True
+        self._state.needs_rewind = True
+        try:
+            if self._stage is _Stage.NEW:
+                await self._rewind_if_known(error)
+            elif self._stage is _Stage.OPEN or isinstance(error, TransactionError):
+                await self._undo_open(error)
+            else:
+                await self._undo_interrupted_call(error)
+        except TransactionError:
+            self._stage = _Stage.UNDONE
+            raise
+        self._stage = _Stage.UNDONE
+
+    async def _undo_open(self, error: BaseException) -> None:
+        self._stage = _Stage.ABORTING
         try:
             if isinstance(error, FatalError):
                 await self._abort_if_possible(error)
@@ -230,6 +272,23 @@ class Steps:
             await self._rewind_if_known(failure)
             _report(failure, error)
         else:
+            await self._rewind_if_known(error)
+
+    async def _undo_interrupted_call(self, error: BaseException) -> None:
+        """Undo a transaction that may not be open. The caller gets its own exception, whatever happens here.
+
+        If the producer or the rewind fails, the consumer still needs its rewind, and its next block reports that.
+        """
+        if self._stage is _Stage.COMMITTING:
+            error.add_note("the transaction may have been committed")
+        with suppress(TransactionError):
+            try:
+                await self._abort()
+            except FatalError:
+                if self._stage is _Stage.COMMITTING:
+                    # A rewind during the commit would repeat its records. A producer can begin only after its end.
+                    await self._typed("cannot begin a transaction", self._client.begin(timeout_s=0))
+                    await self._abort()
             await self._rewind_if_known(error)
 
     async def _abort_if_possible(self, error: FatalError) -> None:
@@ -250,10 +309,7 @@ class Steps:
 
     async def _rewind_if_known(self, error: BaseException) -> None:
         """Rewind the consumer, except after an unknown outcome, when committed records could be read twice."""
-        if self._membership is None:
-            return
-        self._state.needs_rewind = True
-        if isinstance(error, OutcomeUnknownError):
+        if self._membership is None or isinstance(error, OutcomeUnknownError):
             return
         try:
             plain_commits = await self._retry_step("cannot rewind", self._client.rewind)

@@ -12,7 +12,7 @@ from contextvars import copy_context
 from functools import partial
 from queue import Empty, SimpleQueue
 from threading import Thread
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from exactlog.eos.processing.call_order import Call
 from exactlog.eos.processing.calls import CallResults, HandlerCaller
@@ -20,6 +20,8 @@ from exactlog.eos.processing.event_loops import SubmitCoroutine
 from exactlog.eos.processing.partition import PendingRecord
 
 RecordCall: TypeAlias = Call[PendingRecord]
+
+_FINISH_POLL_S: Final = 0.01
 
 
 class CallPool:
@@ -31,6 +33,8 @@ class CallPool:
 
     def __init__(self, caller: HandlerCaller, handle: Callable[..., object], submit: SubmitCoroutine) -> None:
         self.running: set[RecordCall] = set()
+        self._unfinished: set[RecordCall] = set()
+        """The calls that have yet to queue a result. Unlike `running`, it is right if an interrupt drops a result."""
         self._caller = caller
         self._submit = submit
         # Any other callable may block, so it gets a thread. If it returns an awaitable, that thread waits for it.
@@ -40,6 +44,7 @@ class CallPool:
         self._threads: list[Thread] = []
 
     def start(self, call: RecordCall) -> None:
+        self._unfinished.add(call)
         if self._is_async:
             task = self._submit(self._caller.handle_async(call.item.record))
             task.add_done_callback(partial(self._report_task, call))
@@ -60,12 +65,12 @@ class CallPool:
 
     def discard_results(self) -> None:
         """Wait for the running calls and drop their results, so that the calls of new clients cannot overlap them."""
-        while self.running:
-            self.take_result(None)
+        while self.running & self._unfinished or not self._results.empty():
+            self.take_result(_FINISH_POLL_S)
+        self.running.clear()
 
     def close(self) -> None:
-        for _ in self._threads:
-            self._work.put(None)
+        self._work.put(None)
         if not self.running:  # calls remain only if a second Ctrl-C has interrupted the wait for them
             for thread in self._threads:
                 thread.join()
@@ -79,6 +84,7 @@ class CallPool:
     def _serve(self) -> None:
         for work in iter(self._work.get, None):
             work()
+        self._work.put(None)  # ends the next thread
 
     def _call_on_thread(self, call: RecordCall) -> None:
         try:
@@ -86,7 +92,9 @@ class CallPool:
         except BaseException as error:  # noqa: BLE001  the loop raises it
             results = CallResults([], error)
         self._results.put((call, results))
+        self._unfinished.discard(call)
 
     def _report_task(self, call: RecordCall, task: Future[CallResults]) -> None:
         error = CancelledError() if task.cancelled() else task.exception()
         self._results.put((call, task.result() if error is None else CallResults([], error)))
+        self._unfinished.discard(call)

@@ -36,8 +36,18 @@ def own_event_loop(*, is_concurrent: bool) -> Iterator[SubmitCoroutine]:
 
 
 def _run_now(runner: asyncio.Runner, work: Coroutine[Any, Any, object]) -> Future[object]:
+    """Run a coroutine to its end. One that a signal handler left suspended would write rows during its own retry."""
+    loop = runner.get_loop()
     done: Future[object] = Future()
-    done.set_result(runner.get_loop().run_until_complete(work))
+    try:
+        done.set_result(loop.run_until_complete(work))
+    except BaseException:
+        for task in asyncio.all_tasks(loop):
+            if task.get_coro() is work:
+                task.cancel()
+                loop.run_until_complete(asyncio.gather(task, return_exceptions=True))
+        work.close()  # in case it never started
+        raise
     return done
 
 

@@ -14,7 +14,7 @@ from typing import Any, TypeAlias
 from confluent_kafka import KafkaException
 
 from exactlog.client.adapters import ClientUrlError, connect
-from exactlog.client.blocking_loop import BlockingLoop
+from exactlog.client.blocking_loop import BlockingLoop, cancel_other_tasks
 from exactlog.client.ports import AuthenticationError, Client, ClientSettings
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.errors import ConfigError, KafkaError, NotFoundError, UnavailableError, UnsupportedError
@@ -35,7 +35,7 @@ class HistoryFetcher:
     def __init__(self, job: ProcessorJob, admin: TopicAdmin) -> None:
         self._job = job
         self._admin = admin
-        self._loop = BlockingLoop("exactlog-processor-checks", closed=RuntimeError)
+        self._loop = BlockingLoop("exactlog-processor-checks", closed=RuntimeError, on_close=self._close_client)
         self._client: Client | None = None
         self._has_login = True
         self._has_logged_in = False
@@ -61,9 +61,6 @@ class HistoryFetcher:
             return dict.fromkeys(partitions, error.args[0].str())
 
     def close(self) -> None:
-        self._loop.cancel_all()
-        if self._client is not None:
-            self._loop.wait(self._client.close())
         self._loop.close()
 
     def _warn_of_login(self, error: Exception) -> None:
@@ -75,6 +72,11 @@ class HistoryFetcher:
                 "log, until %s: %s",
                 *(until, error),
             )
+
+    async def _close_client(self) -> None:
+        await cancel_other_tasks()
+        if self._client is not None:
+            await self._client.close()
 
     async def _describe(self, partitions: list[PartitionKey]) -> _Results:
         if self._client is None:

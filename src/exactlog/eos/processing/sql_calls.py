@@ -4,7 +4,8 @@ A batch shares one transaction, because commits are slow, but a record must fail
 has the rows and the output of exactly the records that `handle` returns. A failure takes one of three paths:
 
 1. Usually the record's savepoint is rolled back, and the records before it commit.
-2. If the failure has ended the whole transaction, the records before it are handled again in a new one.
+2. If the failure has ended the whole transaction, the records before it are handled again in a new one. The same
+   happens if a signal handler raises once the record's savepoint may be released, which would keep its rows.
 3. If the commit itself fails on a deferred constraint, the batch is halved until one record remains.
 
 Once its rows have committed, a record can no longer become a dead letter, because a redrive would write them again. So
@@ -67,6 +68,7 @@ class SqlHandlerCaller:
         self.late_sends = self._calls.late_sends
         self._checks = OutputValidator(job, admin, blocking)
         self._attempted = CallResults([])
+        self._released: list[Output] | None = None  # identifies the last record whose savepoint may be released
 
     def handle(self, records: Sequence[Any], seconds: float) -> CallResults:
         """Handle records as `HandlerCaller.handle` does, and commit their rows. Raises `DatabaseOutageError`."""
@@ -113,9 +115,10 @@ class SqlHandlerCaller:
         with self.progress.transaction(set(map(partition_of, records))) as changes:
             with self._database.lent() as connection:
                 self._database.execute(_SAVEPOINT)
+                self._released = None
                 outcome = self._attempted = self._calls.handle(records, seconds, connection, self._keep)
                 if outcome.error is not None:
-                    self._roll_back(cast("Exception", outcome.error), is_first=not outcome.handled)
+                    self._roll_back(cast("Exception", outcome.error), keeps_others=self._can_keep(outcome))
                 self._database.execute(f"RELEASE {_SAVEPOINT}")
             if self.late_sends:
                 raise self.late_sends[0]
@@ -128,9 +131,16 @@ class SqlHandlerCaller:
         if self._engine is not None and (lost := self._engine.take_lost_write(has_failed=False)):
             raise RuntimeError(lost)
         self._checks.check(outputs)
+        self._released = outputs
         self._database.execute_all(_NEXT_SAVEPOINT)
 
-    def _roll_back(self, error: Exception, *, is_first: bool) -> None:
+    def _can_keep(self, outcome: CallResults) -> bool:
+        """Return whether some records precede a failed one, and the current savepoint separates their rows from its."""
+        if isinstance(outcome.error, self._database.error):  # a statement that failed has created no savepoint
+            return bool(outcome.handled)
+        return any(outputs is self._released for _, outputs in outcome.handled)
+
+    def _roll_back(self, error: Exception, *, keeps_others: bool) -> None:
         """Remove a failed record's rows. Raise `RejectedError` to roll back the whole transaction instead."""
         database = self._database
         if self._engine is not None:
@@ -152,5 +162,5 @@ class SqlHandlerCaller:
             if not limit and not database.guard.fatal_limit and database.is_outage(second):
                 raise
             raise RejectedError(error) from second
-        if is_first:  # there is nothing to commit, and `lent` explains an error that a forbidden commit has caused
+        if not keeps_others:  # `lent` also explains an error that a forbidden commit has caused
             raise RejectedError(error)
