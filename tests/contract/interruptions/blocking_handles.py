@@ -34,11 +34,13 @@ class Handle:
 
     Attributes:
         closed_errors: the errors with which the handle says that it must be opened again.
+        stops_at_interrupt: whether an interrupted call may have that effect.
         callback: the handle calls it inside the user's function of each write, if it has such a function.
         data_dir: the directory that an embedded handle locks.
     """
 
     closed_errors = ()
+    stops_at_interrupt = False
     is_embedded = False
     handle = None
 
@@ -78,6 +80,7 @@ class Handle:
 
 class Table(Handle):
     closed_errors = (PartitionClosedError, PartitionStoppedError)
+    stops_at_interrupt = True
     is_embedded = True
 
     def open(self):
@@ -118,6 +121,7 @@ class EmbeddedWal(WalWrites):
 
 class WalWithApply(WalWrites):
     closed_errors = (RegionClosedError, ApplyFailedError)
+    stops_at_interrupt = True
 
     def write(self, number):
         self.region.write(1, [b"%d" % number], apply=self._apply)
