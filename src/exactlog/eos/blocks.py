@@ -254,19 +254,39 @@ class SyncTransaction(_Block):
 
     def __enter__(self) -> Self:
         self._reject_retries()
-        with self._entering() as turn:
+        turn = Turn(self._client, timeout_ms=self._timeout_ms)
+        steps = self._new_steps()
+        try:
             turn.take_blocking()
-            self._steps = self._new_steps()
-            finished(self._steps.begin())
+            self._turn, self._steps = turn, steps
+            finished(steps.begin())
+        except BaseException as error:
+            _give_up(turn, steps, error)
+            raise
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        turn, steps = self._turn, self._steps
         try:
-            finished(self._steps.end(error))
-        finally:
-            self._turn.end()
+            finished(steps.end(error))
+        except BaseException as own_error:
+            _give_up(turn, steps, own_error)
+            raise
+        try:  # the producer may now belong to another block, so nothing is undone
+            turn.end()
+        except BaseException:
+            turn.end()
+            raise
+
+
+def _give_up(turn: Turn, steps: Steps, error: BaseException) -> None:
+    """End a block that has raised. The steps undo their own failures, but a signal handler can raise between them."""
+    try:
+        finished(steps.end(error))
+    finally:
+        turn.end()
 
 
 def _check_records(records: object, *, has_consumer: bool, retries: int) -> None:

@@ -281,6 +281,8 @@ class Steps:
         """
         if self._stage is _Stage.COMMITTING:
             error.add_note("the transaction may have been committed")
+            if self._membership is not None:
+                self._state.committed(self._membership).clear()
         with suppress(TransactionError):
             try:
                 await self._abort()

@@ -3,9 +3,7 @@
 import asyncio
 import logging
 import os
-import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
 from contextvars import copy_context
 from functools import partial
@@ -14,6 +12,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from exactlog.client.arguments import check_names, check_number
+from exactlog.client.thread_pool import SerialThread
 from exactlog.core.model.errors import ConfigError
 from exactlog.core.model.flags import check_flags
 from exactlog.eos.blocks import uninterrupted
@@ -114,7 +113,8 @@ class Processor:
         if database is not None:
             arguments.check_database(database, handle)
         self._error: BaseException | None = None
-        self._running = threading.Lock()
+        self._running: dict[None, object] = {}
+        """Has the token of the current run. Unlike a lock, it shows an interrupted caller whether it is the owner."""
         self._process_id = os.getpid()
         self._job = ProcessorJob(
             settings=client_settings(config, group=group, name=name, librdkafka=librdkafka),
@@ -171,7 +171,7 @@ class Processor:
         submit = partial(asyncio.run_coroutine_threadsafe, loop=loop)
         with (
             self._one_run(accept_loss=accept_loss, refill=refill, is_guest=True),
-            ThreadPoolExecutor(1, "exactlog-processor") as thread,
+            SerialThread("exactlog-processor") as thread,
         ):
             run = partial(self._run, submit, follow=follow)
             running = loop.run_in_executor(thread, copy_context().run, run)
@@ -196,7 +196,7 @@ class Processor:
                 slow = f"the handler, which has spent {age_s:.0f} s on {describe(record)}"
                 waiting_for = slow if waiting_for is None else f"{slow}, and {waiting_for}"
         return ProcessorStatus(
-            is_running=self._running.locked(), waiting_for=waiting_for, error=self._error, is_stuck=is_stuck
+            is_running=bool(self._running), waiting_for=waiting_for, error=self._error, is_stuck=is_stuck
         )
 
     def _run(self, submit: SubmitCoroutine, *, follow: bool) -> None:
@@ -207,7 +207,7 @@ class Processor:
     def _separate_from_parent(self) -> None:
         """Replace the state that a forked child must not share with its parent and its siblings."""
         job = self._job
-        self._running = threading.Lock()
+        self._running = {}
         job.running_calls.clear()
         job.waits.clear()
         if not job.is_named:
@@ -223,11 +223,23 @@ class Processor:
             raise ConfigError("refill=True repairs a database, and the processor has none", hint="Pass database=.")
         if self._process_id != os.getpid():
             self._separate_from_parent()
-        if not self._running.acquire(blocking=False):
-            raise ConfigError("the processor is already running", hint="Create one Processor for each thread.")
+        token = object()
+        try:
+            if self._running.setdefault(None, token) is not token:
+                raise ConfigError("the processor is already running", hint="Create one Processor for each thread.")
+            self._job.accepts_loss = accept_loss
+            self._job.may_refill = refill
+            with self._reporting(is_guest=is_guest), stopping_on_sigterm(self.stop, is_guest=is_guest):
+                yield
+        finally:
+            if self._running == {None: token}:  # no call precedes the release, because a signal handler could raise
+                self._job.is_stopping = False
+                self._running.clear()
+
+    @contextmanager
+    def _reporting(self, *, is_guest: bool) -> Iterator[None]:
+        """Log the start and the end of a run, and keep its error for `status`."""
         job = self._job
-        job.accepts_loss = accept_loss
-        job.may_refill = refill
         if job.is_stopping and self._error is not None:
             _logger.warning(
                 "The processor of group %s returns immediately, because stop() was called after its last run had "
@@ -237,8 +249,7 @@ class Processor:
         self._error = None
         try:
             _logger.info("The processor of group %s starts on %s.", job.group, ", ".join(job.topics))
-            with stopping_on_sigterm(self.stop, is_guest=is_guest):
-                yield
+            yield
         except Exception as error:
             self._error = error
             # The exception of a background task may never be retrieved.
@@ -248,5 +259,3 @@ class Processor:
             if self._error is None:
                 _logger.info("The processor of group %s has stopped.", job.group)
             job.waits.clear()
-            job.is_stopping = False
-            self._running.release()

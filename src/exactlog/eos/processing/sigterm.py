@@ -65,14 +65,14 @@ def stopping_on_sigterm(stop: Callable[[], None], *, is_guest: bool) -> Iterator
         return
     current = signal.getsignal(signal.SIGTERM)
     handler = current if isinstance(current, _SigtermHandler) else _SigtermHandler()
-    handler.runs[stop] = is_guest
-    signal.signal(signal.SIGTERM, handler)
     try:
+        handler.runs[stop] = is_guest
+        signal.signal(signal.SIGTERM, handler)
         yield
     finally:
-        if len(handler.runs) == 1 and handler.is_installed():
+        handler.runs.pop(stop, None)  # first, because a handler without runs passes the signal on
+        if not handler.runs and handler.is_installed():
             signal.signal(signal.SIGTERM, handler.previous)
-        del handler.runs[stop]
 
 
 class _CtrlCHandler:
@@ -100,8 +100,8 @@ def stopping_on_ctrl_c(stop: Callable[[], None]) -> Iterator[None]:
         yield
         return
     handler = _CtrlCHandler(stop)
-    signal.signal(signal.SIGINT, handler)
     try:
+        signal.signal(signal.SIGINT, handler)
         yield
     finally:
         signal.signal(signal.SIGINT, handler.previous)
