@@ -401,16 +401,12 @@ class Broker:
         self._close_thread()
         self._remove_temporary()
 
-    async def _stop_in_loop(self) -> None:
-        if self._node is not None:
-            await self._node.stop()
-            self._node = None
-
     def _stop_node(self) -> None:
         if self._node is None or self._thread is None:
             return
         try:
-            self._thread.call(self._stop_in_loop, timeout_s=_STOP_TIMEOUT_S)
+            self._thread.call(self._node.stop, timeout_s=_STOP_TIMEOUT_S)
+            self._node = None
         except LoopDiedError:
             pass  # nothing is left to stop
         except StalledError:

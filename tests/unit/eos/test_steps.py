@@ -316,7 +316,7 @@ async def test_run_does_not_retry_after_cancellation(client, step):
         await task
 
     assert client.asked.count("begin") == 1
-    assert client.asked[-2:] == TAKEN_BACK
+    assert client.asked[-2:] == (["begin", "rewind"] if step == "begin" else TAKEN_BACK)
 
 
 def test_with_block_rejects_retries(client):
