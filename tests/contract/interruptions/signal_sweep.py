@@ -64,6 +64,8 @@ class Sweep:
         if self._call == "open":  # the traceback has the only reference to a handle that was never returned
             error = self._raised = None
             gc.collect()
+        elif signal.place and "close" in self._event:
+            self._check_unlocked()
         if self._call in {"open", "close"} or "close" in self._event:
             self._reopen()
         try:
@@ -111,6 +113,9 @@ class Sweep:
 
     def _close(self):
         self._row.close()
+        self._check_unlocked()
+
+    def _check_unlocked(self):
         if self._row.is_embedded:
             DirectoryLock(str(self._row.data_dir)).release()
 
