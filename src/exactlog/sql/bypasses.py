@@ -33,8 +33,8 @@ _lent: Final[ContextVar[Sequence[tuple[Connection, Guard, bool]]]] = ContextVar(
 def watching_for_bypasses(connection: Connection, guard: Guard, *, is_strict: bool) -> Iterator[None]:
     """Surround the calls of handlers. With `is_strict`, a write on another connection fails instead of warning."""
     lent = [(connection, guard, is_strict)]
-    _lent.set(lent)
     try:
+        _lent.set(lent)
         yield
     finally:
         lent.clear()

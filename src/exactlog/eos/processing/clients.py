@@ -338,19 +338,29 @@ class ClientPair:
         )
 
     def close(self) -> None:
-        """Leave the group. A static member leaves only if it unsubscribes first."""
+        """Leave the group, also after an interrupt. A member that stayed would hold its partitions for minutes."""
+        try:
+            self._close_producer()
+            self._unsubscribe()
+        finally:
+            self._producer = None
+            self.consumer.close()
+
+    def _close_producer(self) -> None:
         with suppress(KafkaException, *MASKS_OF_FATAL_ERRORS):  # usually none is open; otherwise it times out
             self._producer.abort_transaction(_LEAVE_TIMEOUT_S)
         with suppress(KafkaException, *MASKS_OF_FATAL_ERRORS):  # a producer reports its fatal error once more
             self._producer.purge(blocking=False)
             self._producer.poll(0)
         self._producer = None
+
+    def _unsubscribe(self) -> None:
+        """Give up the partitions. A static member leaves its group only if it does that before it closes."""
         with suppress(KafkaException):  # a fenced consumer has already been removed
             self.consumer.unsubscribe()
             deadline = monotonic() + _LEAVE_TIMEOUT_S
             while self.consumer.assignment() and monotonic() < deadline:
                 self.consumer.poll(0.01)
-        self.consumer.close()
 
 
 class _ProducerCallbacks:

@@ -24,8 +24,8 @@ def transaction_block(parts: Parts, *, is_handler: bool = False) -> Iterator[Non
     """Note that the current task or thread is in a transaction block or a handler. It may end in another context."""
     block = _Block(parts, is_handler)
     enclosing = [each for each in _blocks.get() if each.parts is not None]
-    _blocks.set((*enclosing, block))
     try:
+        _blocks.set((*enclosing, block))
         yield
     finally:
         block.parts = None
