@@ -38,6 +38,7 @@ from exactlog.core.record.record_format import decode_records
 from exactlog.storage.fs.atomic_write import sync_file
 from exactlog.storage.fs.cached_reads import read_range, waiting_for_disk
 from exactlog.storage.fs.filesystem import Buffer, File, Filesystem
+from exactlog.storage.fs.interrupts import raise_if_interrupt
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.segments.aborted_index import AbortedIndex
 from exactlog.storage.segments.segment_index import NewRows, SegmentIndex
@@ -440,6 +441,7 @@ class Segment:
             position = find()
             reason = "a row does not match any batch"
         except (OSError, DecodeError, DamageError) as error:
+            raise_if_interrupt(error)
             position, reason = None, str(error)
         if position is None:
             self._rebuild_index(reason)
@@ -502,6 +504,7 @@ class Segment:
         try:
             return self.index.last_position
         except (OSError, DamageError) as error:
+            raise_if_interrupt(error)
             self._rebuild_index(str(error))
             return self.index.last_position
 
