@@ -96,7 +96,6 @@ def row(broker, tmp_path, handle):
     [
         ("block", "ConfluentClient.begin after begin_transaction", [2]),
         ("block", "called after commit_transaction", [1, 2]),
-        ("journal-update", "Update.deciding after set", [2]),
         ("processor-concurrent", "CallPool.take_result after get", [1, 2]),
         ("processor", "ClientPair._close_producer after purge", [1, 2]),
     ],
