@@ -625,7 +625,7 @@ class GroupConsumer(Protocol):
         """Yield the records of the partitions that are currently assigned to this member.
 
         The iteration ends when all of them reach their `ends`, if given. Records may be delivered again after a member
-        fails.
+        fails. After a timeout or a `break`, the next call continues at the first record that is not processed.
         """
 
     def done(self) -> None:

@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Iterable
 from typing import TypeVar
 
+from exactlog.client.cancellation import CLOSE_GRACE_S, run_to_end, wait_for_end
+
 Result = TypeVar("Result")
 
 
@@ -13,19 +15,41 @@ async def all_of(works: Iterable[Awaitable[Result]]) -> list[Result]:
     After an error, a plain `asyncio.gather` leaves the others running, and may raise it instead of a cancellation.
     """
     results = []
-    for outcome in await asyncio.gather(*works, return_exceptions=True):
+    for outcome in await outcomes_of(works):
         if isinstance(outcome, BaseException):
             raise outcome
         results.append(outcome)
     return results
 
 
-async def stop_task(task: asyncio.Task[None]) -> None:
+async def outcomes_of(works: Iterable[Awaitable[Result]]) -> list[Result | BaseException]:
+    """Wait for all awaitables, and return their results and errors in order. A cancellation cancels them too.
+
+    A cancelled `asyncio.gather` can raise a new `CancelledError`, which anyio does not turn into its timeout.
+    """
+    tasks = [asyncio.ensure_future(work) for work in works]
+    gathered = asyncio.gather(*tasks, return_exceptions=True)
+    try:
+        if tasks:
+            await asyncio.wait(tasks)
+    except asyncio.CancelledError as cancellation:
+        for task in tasks:
+            task.cancel()
+        await run_to_end(gathered, grace_s=CLOSE_GRACE_S, after=cancellation)
+        raise
+    return await gathered
+
+
+async def stop_task(task: asyncio.Task[object]) -> None:
     """Cancel a task, wait until it ends, and raise its error if it failed.
 
     The task is not awaited directly, because its `CancelledError` would look like a cancellation of the caller.
+    If the caller is cancelled, the task still gets some time for its cleanup.
     """
     task.cancel()
-    await asyncio.wait([task])
-    if not task.cancelled():
-        task.result()
+    cancellation = await wait_for_end(task, grace_s=CLOSE_GRACE_S)
+    error = None if task.cancelled() else task.exception()
+    if cancellation is not None:
+        raise cancellation from error
+    if error is not None:
+        raise error

@@ -337,7 +337,11 @@ class TransactionalProducer(TransactionPart, Protocol):
         """Discard all writes of the transaction. Raises as `commit`."""
 
     def transaction(self) -> AbstractAsyncContextManager[Self]:
-        """Return an async context manager that commits on success and aborts on an exception."""
+        """Return an async context manager that commits on success and aborts on an exception.
+
+        If a cancellation or a failure leaves the transaction unfinished, the next block ends it first. Only after an
+        `OutcomeUnknownError` must the caller call `commit` again.
+        """
 
     async def __aenter__(self) -> Self: ...
     async def __aexit__(self, *exception: object) -> None: ...

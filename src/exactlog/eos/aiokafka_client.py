@@ -241,7 +241,8 @@ class AiokafkaClient:
             raise self._errors.IllegalOperation(f"{error}; a producer runs one transaction at a time") from None
 
     async def _with_timeout(self, call: Awaitable[Result], timeout_s: float) -> Result:
-        return await asyncio.wait_for(call, timeout_s)
+        async with asyncio.timeout(timeout_s):  # on Python 3.11, `wait_for` can swallow a cancellation
+            return await call
 
     def typed(self, error: Exception, *, doing: str) -> TransactionError | None:
         """Classify an error by the producer's state, then by the error and its causes.

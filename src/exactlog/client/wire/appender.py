@@ -4,6 +4,7 @@ The conditions are sent in a tagged field. They are only sent to a broker with t
 any other broker would ignore the field and append unconditionally.
 """
 
+import asyncio
 import time
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -11,6 +12,7 @@ from typing import Final
 import msgspec
 
 from exactlog.client.arguments import INT32_MAX, INT64_MAX, check_integer, check_text, check_write
+from exactlog.client.cancellation import note_possible_commit
 from exactlog.client.ports import ACKS_ALL, ClientSettings
 from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.client.wire.cluster import Cluster, TopicMetadata
@@ -106,7 +108,11 @@ class WireAppender:
         now_ms = self._now_ms()
         stamped = [stamp(record, now_ms=now_ms) for record in records]
         append = _Append(topic_partition, build_batch(stamped, compression=compression), len(records), conditions)
-        return await self._append(append)
+        try:
+            return await self._append(append)
+        except asyncio.CancelledError as cancellation:
+            note_possible_commit(cancellation)
+            raise
 
     async def _append(self, append: _Append) -> Appended | Unavailable:
         topic_partition = append.topic_partition

@@ -9,7 +9,9 @@ from uuid import UUID
 
 import msgspec
 
+from exactlog.client.loop_binding import LoopBinding
 from exactlog.client.ports import ClientSettings, NoBrokerError, PartitionDescription
+from exactlog.client.tasks import all_of
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.broker_versions import VERSION_MAX, BrokerVersions
 from exactlog.client.wire.connection import BrokerConnection, HandshakeError, WireConnection
@@ -90,6 +92,7 @@ class Cluster:
         self._newest: dict[UUID, TopicMetadata] = {}  # unlike `_topics` it survives `forget`, to detect stale epochs
         self._first_refused_at: float | None = None
         self._is_closed = False
+        self._binding = LoopBinding("the client", can_move=True)
         self.checks_topic_ids = False
         self._id_rejection: Callable[[str, UUID], ExactlogError | None] = lambda _name, _topic_id: None
 
@@ -99,6 +102,13 @@ class Cluster:
         return len(self._brokers)
 
     # --- connections -----------------------------------------------------------------------------------------
+
+    def check_caller(self) -> None:
+        """Raise as `LoopBinding.check` does. After a move to another event loop, forget the old connections."""
+        if self._binding.check():
+            self._connections.clear()
+            self._connecting.clear()
+            self._topics.clear()
 
     async def any_connection(self) -> BrokerConnection:
         """Return a connection to any broker, preferring open connections and trying failed brokers last.
@@ -164,11 +174,13 @@ class Cluster:
 
     async def close(self) -> None:
         """Close all connections, including those that other tasks are still opening."""
+        if self._binding.belongs_to_parent:
+            return
         self._is_closed = True
         connections, self._connections = self._connections, {}
         for connection in connections.values():  # first, because the wait below may be cancelled
             connection.give_up()
-        await asyncio.gather(*(connection.close() for connection in connections.values()))
+        await all_of(connection.close() for connection in connections.values())
 
     def cap_timeout(self, timeout_ms: int) -> int:
         """See `ConnectionOwner`. A single broker gets the whole timeout, because there is no other one to try."""
@@ -189,6 +201,7 @@ class Cluster:
     async def _connect(self, address: Address, lane: Lane) -> BrokerConnection:
         if self._given_connection is not None:
             return self._given_connection
+        self.check_caller()
         key = (address, lane)
         earlier_error = self._connect_errors.get(key)
         async with self._connecting.setdefault(key, asyncio.Lock()):

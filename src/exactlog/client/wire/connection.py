@@ -1,4 +1,14 @@
-"""A connection to one broker. Requests are pipelined, and responses are matched by correlation id."""
+"""A connection to one broker. Requests are pipelined, and responses are matched by correlation id.
+
+Kafka's protocol cannot withdraw a request, and a broker responds in order. Closing the socket is the only way to end
+a cancelled request, but it also fails every other request there. So a cancellation has three cases:
+
+- Without another caller, the socket is closed.
+- Otherwise the request stays, and its response is dropped. It keeps its deadline, because callers that all give up
+  early would never notice a dead connection.
+- A long poll would hold up the later requests. Once the earlier ones have their responses, the socket is closed, and
+  the later ones are sent again. That is safe, because writes never share a connection with long polls.
+"""
 
 import asyncio
 import contextlib
@@ -12,6 +22,8 @@ from functools import partial
 from typing import Final, Protocol, Self, TypeVar
 
 from exactlog import __version__
+from exactlog.client.cancellation import run_to_end
+from exactlog.client.forks import call_in_each_child
 from exactlog.client.ports import AuthenticationError, ClientSettings
 from exactlog.client.tasks import stop_task
 from exactlog.client.wire.addresses import Address
@@ -38,6 +50,11 @@ _CORRELATION_ID_MAX: Final = 2**31 - 1
 _API_VERSIONS_VERSION: Final = 4  # the first that lists features whose lowest level is 0 (KAFKA-17011)
 _SESSION_FRACTION: Final = 0.8  # of a SASL session's lifetime, after which the client authenticates again
 _FLUSH_POLL_S: Final = 0.002
+_LONG_POLLS: Final = frozenset({ApiKey.FETCH, ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP})
+
+
+class DisplacedError(UnavailableError):
+    """The connection was closed to end a cancelled request. The broker has not failed, so a retry needs no pause."""
 
 
 class HandshakeError(UnavailableError):
@@ -70,7 +87,7 @@ class BrokerConnection(Protocol):
 
 
 class WireConnection:
-    """A socket to a broker. A request that times out or is cancelled closes it, and fails the others.
+    """A socket to a broker. A request that times out closes it, and fails the others.
 
     Attributes:
         address: the broker's address.
@@ -101,7 +118,13 @@ class WireConnection:
         self._pending: dict[int, asyncio.Future[bytes]] = {}
         self._correlation_id = 0
         self._lost: str | None = None  # the reason, once it is lost
+        self._lost_as: type[UnavailableError] = UnavailableError
+        self._callers = 0
+        self._cancelled_polls: set[int] = set()  # correlation ids
+        self._renewing: asyncio.Task[None] | None = None
+        self._loop = asyncio.get_running_loop()
         self._receiving = asyncio.create_task(self._receive())
+        call_in_each_child(self._leave_to_parent)
 
     @classmethod
     async def open(
@@ -219,17 +242,64 @@ class WireConnection:
             UnavailableError: the connection was lost or the request timed out. The broker may have applied it.
             DecodeError: the response is malformed.
         """
-        if self._renew_session_at is not None:
-            await self._renew_session()
-        frame = await self._exchange(request, version=version, timeout_ms=timeout_ms)
+        self._callers += 1
+        try:
+            if self._renew_session_at is not None:
+                await self._renew_session()
+            frame = await self._exchange(request, version=version, timeout_ms=timeout_ms)
+        finally:
+            self._callers -= 1
         self.has_served = True
         return self._decode(response, frame, version=version)
 
     async def send_without_response(self, request: Message, *, version: int) -> None:
         """Send a Produce request with acks=0. Raise `UnavailableError` if the connection is lost."""
-        if self._renew_session_at is not None:
-            await self._renew_session()
-        self._write(request, version=version)
+        self._callers += 1
+        try:
+            if self._renew_session_at is not None:
+                await self._renew_session()
+            self._write(request, version=version)
+            await self._flush()
+        finally:
+            self._callers -= 1
+
+    def give_up(self) -> None:
+        """Close the socket without waiting. Pending requests fail with `UnavailableError`."""
+        if self._loop is not asyncio.get_running_loop():
+            if not self._loop.is_closed():
+                self._loop.call_soon_threadsafe(self.give_up)
+            return
+        self._fail("closed by the client")
+        self._receiving.cancel()
+        if self._renewing is not None:
+            self._renewing.cancel()
+
+    async def close(self) -> None:
+        """Close the socket and, on its own event loop, wait for that. Pending requests fail with `UnavailableError`."""
+        self.give_up()
+        if self._loop is asyncio.get_running_loop():
+            await stop_task(self._receiving)
+            with contextlib.suppress(OSError):
+                # All callers wait for one future of the stream, so one's cancellation would reach the next caller too.
+                await run_to_end(self._writer.wait_closed())
+
+    # -----------------------------------------------------------------------------------------------------------
+
+    def _leave_to_parent(self) -> None:
+        """In a forked child, put a dead socket in place of the parent's.
+
+        Closing the transport would not do. On Linux, both processes share the event loop's list of watched sockets, so
+        the parent would never see another response. The garbage collector can close a transport too.
+        """
+        if self._socket_transport.is_closing():
+            return
+        dead, peer = socket.socketpair()
+        with dead, peer:
+            os.dup2(dead.fileno(), self._socket_transport.get_extra_info("socket").fileno(), inheritable=False)
+        if not self._loop.is_running() and not self._loop.is_closed():
+            self._loop.call_soon(self.give_up)
+
+    async def _flush(self) -> None:
         transport = self._writer.transport
         if transport is self._socket_transport:
             transport.set_write_buffer_limits(0)  # flush fully, so that a close cannot drop it
@@ -237,20 +307,6 @@ class WireConnection:
         while self._socket_transport.get_write_buffer_size():  # asyncio's TLS cannot wait for the buffer below it
             await sleep(_FLUSH_POLL_S)
             await self._drain()
-
-    def give_up(self) -> None:
-        """Close the socket without waiting. Pending requests fail with `UnavailableError`."""
-        self._fail("closed by the client")
-        self._receiving.cancel()
-
-    async def close(self) -> None:
-        """Close the socket and wait until it is closed. Pending requests fail with `UnavailableError`."""
-        self.give_up()
-        await stop_task(self._receiving)
-        with contextlib.suppress(OSError):
-            await self._writer.wait_closed()
-
-    # -----------------------------------------------------------------------------------------------------------
 
     async def _log_in(self, timeout_ms: int) -> None:
         started = time.monotonic()
@@ -267,13 +323,18 @@ class WireConnection:
         async with self._session_lock:
             if self._renew_session_at is None or time.monotonic() < self._renew_session_at:
                 return
-            try:
-                await self._log_in(self.request_timeout_ms)
-            except BaseException as error:
-                self._fail("the SASL session could not be renewed")
-                if isinstance(error, ExactlogError):
-                    raise self._lost_error() from error
-                raise
+            if self._renewing is None or self._renewing.done():
+                self._renewing = asyncio.create_task(self._log_in_again())  # a cancelled caller must not interrupt it
+            await asyncio.wait([self._renewing])
+
+    async def _log_in_again(self) -> None:
+        try:
+            await self._log_in(self.request_timeout_ms)
+        except ExactlogError as error:
+            self._fail(f"the SASL session could not be renewed: {error}")
+        except BaseException:
+            self._fail("the SASL session could not be renewed")
+            raise
 
     async def _call(self, request: Message, response: type[Response], *, version: int, timeout_ms: int) -> Response:
         frame = await self._exchange(request, version=version, timeout_ms=timeout_ms)
@@ -294,21 +355,49 @@ class WireConnection:
 
     async def _exchange(self, request: Message, *, version: int, timeout_ms: int | None = None) -> bytes:
         correlation_id = self._write(request, version=version)
-        reply: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        reply: asyncio.Future[bytes] = self._loop.create_future()
         reply.add_done_callback(_retrieve_exception)
         self._pending[correlation_id] = reply
         timeout_ms = self.request_timeout_ms if timeout_ms is None else timeout_ms
+        sent_at = self._loop.time()
         try:
-            async with asyncio.timeout(timeout_ms / 1000):
+            async with asyncio.timeout_at(sent_at + timeout_ms / 1000):
                 await self._drain()
                 return await reply
         except TimeoutError as error:
-            name = APIS[request.api_key].name
-            self._fail(f"no response to {name} within {timeout_ms} ms", timed_out=True)
-            raise UnavailableError(f"{self.address}: no response to {name} within {timeout_ms} ms") from error
+            raise self._time_out(request.api_key, timeout_ms) from error
         except asyncio.CancelledError:
-            self._fail("a request on it was cancelled")
+            if correlation_id in self._pending:
+                self._abandon(correlation_id, request.api_key, sent_at, timeout_ms)
             raise
+
+    def _time_out(self, api_key: ApiKey, timeout_ms: int) -> UnavailableError:
+        """Fail the connection, and return the error for the request that got no response."""
+        reason = f"no response to {APIS[api_key].name} within {timeout_ms} ms"
+        self._fail(reason, timed_out=True)
+        return UnavailableError(f"{self.address}: {reason}")
+
+    def _abandon(self, correlation_id: int, api_key: ApiKey, sent_at: float, timeout_ms: int) -> None:
+        """Handle the cancellation of a request that has no response yet. The module's docstring has the cases."""
+        if self._callers <= 1:
+            self._displace()
+            return
+        timeout_ms = min(timeout_ms, self._settings.deadline_ms)  # the operation's deadline also cancels a request
+        timer = self._loop.call_at(sent_at + timeout_ms / 1000, self._time_out, api_key, timeout_ms)
+        reply = self._pending[correlation_id] = self._loop.create_future()
+        reply.add_done_callback(_retrieve_exception)
+        reply.add_done_callback(lambda _: timer.cancel())
+        if api_key in _LONG_POLLS:
+            self._cancelled_polls.add(correlation_id)
+            self._end_cancelled_poll()
+
+    def _end_cancelled_poll(self) -> None:
+        if next(iter(self._pending), None) in self._cancelled_polls:
+            self._displace()
+
+    def _displace(self) -> None:
+        self._lost_as = DisplacedError
+        self._fail("a request on it was cancelled")
 
     def _write(self, request: Message, *, version: int) -> int:
         if self._lost is not None:
@@ -358,6 +447,8 @@ class WireConnection:
                     return
                 if not reply.done():
                     reply.set_result(frame)
+                if self._cancelled_polls:
+                    self._end_cancelled_poll()
         except asyncio.IncompleteReadError:
             self._fail("the broker closed the connection")
         except OSError as error:
@@ -383,7 +474,7 @@ class WireConnection:
                 reply.set_exception(self._lost_error())
 
     def _lost_error(self) -> UnavailableError:
-        return UnavailableError(f"{self.address}: connection lost: {self._lost}")
+        return self._lost_as(f"{self.address}: connection lost: {self._lost}")
 
 
 async def _open_socket(address: Address, timeout_ms: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:

@@ -4,6 +4,7 @@ import asyncio
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 from uuid import UUID
 
@@ -19,7 +20,7 @@ from exactlog.client.ports import (
 from exactlog.client.tasks import all_of
 from exactlog.client.wire.admin import WireAdmin
 from exactlog.client.wire.cluster import Cluster, Lane, TopicMetadata, pick_by_topic_id
-from exactlog.client.wire.connection import BrokerConnection
+from exactlog.client.wire.connection import BrokerConnection, DisplacedError
 from exactlog.client.wire.fetched_batches import FetchedBatch, classify_batches, visible_batches
 from exactlog.client.wire.rejections import as_error_code, check, rejection
 from exactlog.client.wire.retries import retry
@@ -208,6 +209,14 @@ class FetchLoop:
         self.positions[topic_partition] = offset
         self._last_epochs.pop(topic_partition, None)
 
+    def drop_response(self, last: ConsumedRecord) -> None:
+        """Prepare the next fetch after a caller has stopped at this record, possibly in the middle of its batch."""
+        position = self.positions.get(last.topic_partition)
+        if position is not None and last.batch.base_offset < position <= last.batch.next_offset:
+            # With the epoch of an earlier batch, the broker would report a truncation.
+            self._last_epochs[last.topic_partition] = last.batch.leader_epoch
+        self._last_data_at.pop(last.topic_partition, None)
+
     async def fetch_round(self) -> Fetched:
         """Fetch from all leaders, retrying until one responds. The result is empty if there are no new records."""
         topic_partitions = self.unfinished_partitions
@@ -350,13 +359,7 @@ class FetchLoop:
         self, leader_id: BrokerId, topic_partitions: Sequence[TopicPartition]
     ) -> tuple[Fetched, Failures]:
         try:
-            connection = await self._cluster.connection_to(leader_id, Lane.FETCH)
-            topics = {
-                topic_partition.topic: await self._cluster.topic(topic_partition.topic)
-                for topic_partition in topic_partitions
-            }
-            self._check_topic_ids(topics)
-            results = await self._fetch(connection, topic_partitions, topics)
+            results = await self._fetch_until_served(leader_id, topic_partitions)
         except ExactlogError as error:
             for topic_partition in topic_partitions:
                 self._cluster.forget(topic_partition.topic)
@@ -371,6 +374,18 @@ class FetchLoop:
             if result.diverging_epoch.end_offset >= 0:
                 self._check_truncation(topic_partition, result.diverging_epoch.end_offset)
         return good, bad
+
+    async def _fetch_until_served(self, leader_id: BrokerId, topic_partitions: Sequence[TopicPartition]) -> Fetched:
+        """Repeat a displaced fetch immediately. After a pause, it could wait behind the next cancelled fetch again."""
+        while True:
+            connection = await self._cluster.connection_to(leader_id, Lane.FETCH)
+            topics = {
+                topic_partition.topic: await self._cluster.topic(topic_partition.topic)
+                for topic_partition in topic_partitions
+            }
+            self._check_topic_ids(topics)
+            with suppress(DisplacedError):
+                return await self._fetch(connection, topic_partitions, topics)
 
     def _check_topic_ids(self, topics: Mapping[str, TopicMetadata]) -> None:
         """Reject a recreated topic, because continuing at the old positions would skip its first records."""

@@ -18,6 +18,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.client.direct_appends import DirectAppendResult, DirectlyAppended, Outdated
+from exactlog.client.forks import call_in_each_child
 from exactlog.client.ports import ACKS_ALL, LATEST, ClientSettings
 from exactlog.client.produced import ProducerIdentity
 from exactlog.client.transactions import OutcomeUnknownError
@@ -93,6 +94,10 @@ class WireDirectWriter:
         # The batches have a producer id of their own, because transactions restart the sequences of theirs.
         self._session: IdempotentSession | None = None
         self._unsettled: _Append | None = None
+        call_in_each_child(self._forget_session)
+
+    def _forget_session(self) -> None:
+        self._session = None
 
     async def is_available(self, topic_partition: TopicPartition) -> bool:
         """See `DirectWriter`."""

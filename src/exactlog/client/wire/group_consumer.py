@@ -3,11 +3,15 @@
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import suppress
 from itertools import chain, starmap
 from types import TracebackType
 from typing import Self
 
+from exactlog.client.cancellation import CLOSE_GRACE_S, run_to_end
+from exactlog.client.forks import call_in_each_child
 from exactlog.client.ports import EARLIEST, ClientSettings, ConsumedRecord, IsolationLevel
+from exactlog.client.tasks import stop_task
 from exactlog.client.wire.admin import WireAdmin
 from exactlog.client.wire.cluster import Cluster
 from exactlog.client.wire.consumer import FetchLoop
@@ -19,7 +23,7 @@ _log = logging.getLogger(__name__)
 
 
 class WireGroupConsumer:
-    """Implements `GroupConsumer`. All work except heartbeats happens when the caller requests a record."""
+    """Implements `GroupConsumer`. All work except joins and heartbeats happens when the caller requests a record."""
 
     def __init__(
         self,
@@ -54,6 +58,12 @@ class WireGroupConsumer:
         self._reading: FetchLoop | None = None
         self._committed: dict[TopicPartition, Offset] = {}
         self._last: ConsumedRecord | None = None
+        self._commit_at = 0.0
+        self._joining: asyncio.Task[tuple[TopicPartition, ...]] | None = None
+        call_in_each_child(self._forget_assignment)
+
+    def _forget_assignment(self) -> None:
+        self._reading = self._joining = None
 
     async def __aenter__(self) -> Self:
         return self
@@ -61,6 +71,13 @@ class WireGroupConsumer:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        await run_to_end(self._leave(error), grace_s=CLOSE_GRACE_S)
+
+    async def _leave(self, error: BaseException | None) -> None:
+        joining, self._joining = self._joining, None
+        if joining is not None:
+            with suppress(ExactlogError):  # no caller is waiting for this assignment any more
+                await stop_task(joining)
         try:
             await self._commit()
         except ExactlogError as failed:
@@ -72,11 +89,19 @@ class WireGroupConsumer:
 
     async def records(self) -> AsyncIterator[ConsumedRecord]:
         """See `GroupConsumer`."""
-        while self._reading is None or self._membership.is_stale.is_set():
-            await self._take_assignment()
+        self._cluster.check_caller()
+        if self._reading is not None and self._last is not None:  # an earlier iteration has ended early
+            self._reading.drop_response(self._last)
+            await self._commit_if_due()
+        while True:
+            if self._reading is None:
+                await self._take_assignment()
             async for found in self._read():
                 yield found
             await self._commit()
+            if not self._membership.is_stale.is_set():
+                return
+            self._reading = None  # the positions of this assignment must not be committed in the next one
 
     def done(self) -> None:
         """See `GroupConsumer`."""
@@ -86,8 +111,7 @@ class WireGroupConsumer:
     # -----------------------------------------------------------------------------------------------------------
 
     async def _take_assignment(self) -> None:
-        assigned = await self._membership.join()
-        self._reading = None  # a failure below must not commit the positions of the previous assignment
+        assigned = await self._join()
         topic_partitions = [
             topic_partition for topic_partition in assigned if self._ends is None or topic_partition in self._ends
         ]
@@ -105,6 +129,16 @@ class WireGroupConsumer:
             isolation=self._isolation,
             include_control=self._include_control,
         )
+        self._joining = None
+        self._commit_at = asyncio.get_running_loop().time() + self._commit_interval_s
+
+    async def _join(self) -> tuple[TopicPartition, ...]:
+        """Join in a task that outlives a cancelled caller. Short timeouts would otherwise restart every rebalance."""
+        joining = self._joining = self._joining or asyncio.create_task(self._membership.join())
+        await asyncio.wait([joining])
+        if joining.cancelled() or joining.exception() is not None:
+            self._joining = None
+        return joining.result()
 
     async def _find_starts(self, topic_partitions: list[TopicPartition]) -> dict[TopicPartition, Offset]:
         """Return the start offsets: from `find_start`, else committed, else `starts`; at least the log start."""
@@ -135,9 +169,8 @@ class WireGroupConsumer:
 
     async def _read(self) -> AsyncIterator[ConsumedRecord]:
         """Yield records until the assignment is stale or all ends are reached. Without partitions, just wait."""
-        reading, is_stale, now = self._reading, self._membership.is_stale, asyncio.get_running_loop().time
+        reading, is_stale = self._reading, self._membership.is_stale
         assert reading is not None, "the member has joined"
-        commit_at = now() + self._commit_interval_s
         while reading.unfinished_partitions and not is_stale.is_set():
             for found in chain.from_iterable(starmap(reading.records, (await reading.fetch_round()).items())):
                 self._last = found
@@ -147,9 +180,7 @@ class WireGroupConsumer:
                     break
             if self._after_fetch is not None:
                 await self._after_fetch()
-            if now() >= commit_at and not is_stale.is_set():  # `records` commits before a rebalance
-                await self._commit()
-                commit_at = now() + self._commit_interval_s
+            await self._commit_if_due()
         if self._ends is None or await self._membership.awaits_partitions():
             await is_stale.wait()
 
@@ -158,6 +189,12 @@ class WireGroupConsumer:
         positions = {} if self._reading is None else self._reading.positions
         if found.topic_partition in positions:
             positions[found.topic_partition] = max(positions[found.topic_partition], Offset(found.record.offset + 1))
+
+    async def _commit_if_due(self) -> None:
+        now = asyncio.get_running_loop().time
+        if now() >= self._commit_at and not self._membership.is_stale.is_set():  # `records` commits before a rebalance
+            await self._commit()
+            self._commit_at = now() + self._commit_interval_s
 
     async def _commit(self) -> None:
         """Commit the positions that have changed since the last commit."""

@@ -9,6 +9,7 @@ from typing import Final
 import msgspec
 
 from exactlog.client.arguments import check_names
+from exactlog.client.forks import call_in_each_child
 from exactlog.client.groups import MemberSettings
 from exactlog.client.ports import ClientSettings
 from exactlog.client.tasks import stop_task
@@ -100,6 +101,14 @@ class GroupMembership:
         self._is_assigned_by_broker = False
         self._heartbeat_task: asyncio.Task[None] | None = None
         self._assigned_counts: dict[str, int] = {}  # on the leader: each topic's partition count at the last assignment
+        call_in_each_child(self._leave_to_parent)
+
+    def _leave_to_parent(self) -> None:
+        """Make a forked child a member of its own, so that it neither commits nor leaves for its parent."""
+        self._current = NO_MEMBER
+        self.is_stale = asyncio.Event()
+        self.is_stale.set()
+        self._heartbeat_task = None
 
     async def join(self) -> tuple[TopicPartition, ...]:
         """Join or rejoin the group, and return this member's partitions.
@@ -312,6 +321,8 @@ class GroupMembership:
         refresh_at = now() + self._settings.metadata_interval_ms / 1000
         while True:
             await sleep(self._settings.heartbeat_interval_ms / 1000)
+            if asyncio.current_task() is not self._heartbeat_task:  # a forked child has inherited this task
+                return
             try:
                 error_code = await self._send_heartbeat()
                 if self._assigned_counts and now() >= refresh_at:

@@ -1,9 +1,9 @@
 """Collects groups or transactions, which each broker lists only for the coordinators that it runs."""
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
+from exactlog.client.tasks import all_of
 from exactlog.client.wire.cluster import Cluster
 from exactlog.client.wire.connection import BrokerConnection
 from exactlog.core.model.error_code import ErrorCode
@@ -33,7 +33,7 @@ async def list_from_brokers(
 
     async def ask_all(broker_ids: Iterable[BrokerId]) -> tuple[dict[BrokerId, T], list[ExactlogError]]:
         ordered = sorted(broker_ids)
-        outcomes = dict(zip(ordered, await asyncio.gather(*map(ask, ordered)), strict=True))
+        outcomes = dict(zip(ordered, await all_of(map(ask, ordered)), strict=True))
         results = {broker_id: each for broker_id, each in outcomes.items() if not isinstance(each, ExactlogError)}
         return results, [each for each in outcomes.values() if isinstance(each, ExactlogError)]
 

@@ -1,5 +1,6 @@
 """Produces outside transactions, idempotently with acks=all."""
 
+import asyncio
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
@@ -7,6 +8,8 @@ from typing import Final
 import msgspec
 
 from exactlog.client.arguments import check_integer, check_write
+from exactlog.client.cancellation import note_possible_commit
+from exactlog.client.forks import call_in_each_child
 from exactlog.client.outage_lock import OutageLock
 from exactlog.client.ports import ACKS_ALL, ACKS_LEADER, ClientSettings
 from exactlog.client.produced import ProducedRecord, ProducerIdentity
@@ -72,6 +75,10 @@ class WireProducer:
         self._distributor = RecordDistributor(cluster, settings)
         self._session: IdempotentSession | None = None
         self._session_lock = OutageLock(settings.deadline_ms / 1000)
+        call_in_each_child(self._forget_session)
+
+    def _forget_session(self) -> None:
+        self._session = None
 
     async def produce(
         self,
@@ -91,9 +98,13 @@ class WireProducer:
         async def produce_batch(topic_partition: TopicPartition, batch: Sequence[NewRecord]) -> Offset | None:
             return await self._append(topic_partition, batch, options)
 
-        return await self._distributor.produce(
-            topic, records, produce_batch, partition=partition, acknowledged=acknowledged
-        )
+        try:
+            return await self._distributor.produce(
+                topic, records, produce_batch, partition=partition, acknowledged=acknowledged
+            )
+        except asyncio.CancelledError as cancellation:
+            note_possible_commit(cancellation)
+            raise
 
     async def init_producer_id(self) -> ProducerIdentity:
         """See `Producer`."""

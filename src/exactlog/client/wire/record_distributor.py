@@ -6,11 +6,13 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from typing import Final
+from weakref import WeakValueDictionary
 
 import msgspec
 
 from exactlog.client.ports import ClientSettings
 from exactlog.client.produced import ProducedRecord
+from exactlog.client.tasks import outcomes_of
 from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.client.wire.cluster import Cluster, TopicMetadata
 from exactlog.client.wire.partitioner import StickyPartitioner, partition_of_key
@@ -49,7 +51,8 @@ class RecordDistributor:
         self._now_ms = now_ms
         self._choose_start = choose_start
         self._sticky: dict[str, StickyPartitioner] = {}
-        self._locks: defaultdict[TopicPartition, asyncio.Lock] = defaultdict(asyncio.Lock)
+        # An unused lock is dropped, because it would tie the client to one event loop.
+        self._locks: WeakValueDictionary[TopicPartition, asyncio.Lock] = WeakValueDictionary()
 
     async def produce(
         self,
@@ -77,6 +80,7 @@ class RecordDistributor:
         """
         if not records:
             return ()
+        self._cluster.check_caller()
         what = f"produce to topic {topic}"
         metadata = await retry(what, lambda: self._cluster.topic(topic, may_create=True), self._settings)
         now_ms = self._now_ms()
@@ -89,7 +93,7 @@ class RecordDistributor:
         produced = {} if acknowledged is None else acknowledged
 
         async def produce_to(topic_partition: TopicPartition, indexes: list[int]) -> None:
-            async with self._locks[topic_partition]:
+            async with self._locks.setdefault(topic_partition, asyncio.Lock()):
                 bytes_max = self._settings.batch_bytes_max
                 await produce_in_batches(
                     topic_partition, indexes, stamped, produce_batch, produced, bytes_max=bytes_max
@@ -100,7 +104,7 @@ class RecordDistributor:
         if len(writes) == 1 and not is_hinted:  # a task would cost three iterations of the event loop
             await writes[0]
         else:
-            outcomes = await asyncio.gather(*writes, return_exceptions=True)
+            outcomes = await outcomes_of(writes)
             progress = f"at least {len(produced)} of {len(records)} records were appended"
             _raise_first(outcomes, progress if is_hinted else "")
         return tuple(produced[index] for index in range(len(records)))

@@ -8,6 +8,8 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from enum import Enum
 from typing import Final, Self
 
+from exactlog.client.cancellation import CLOSE_GRACE_S, END_GRACE_S, note_possible_commit, run_to_end
+from exactlog.client.forks import call_in_each_child
 from exactlog.client.groups import CommittedOffset
 from exactlog.client.ports import ClientSettings
 from exactlog.client.produced import ProducedRecord, ProducerIdentity
@@ -119,6 +121,16 @@ class WireTransactionalProducer:
         self._recovering_from: ProducerIdentity | None = None
         self._began_at_s = 0.0
         self._fenced: ProducerFencedError | None = None
+        self._is_abandoned = False  # a block has ended, but its transaction may not have
+        self._inherited: ProducerIdentity | None = None  # in a forked child, the identity that the parent had
+        self._lock = asyncio.Lock()
+        call_in_each_child(self._leave_to_parent)
+
+    def _leave_to_parent(self) -> None:
+        """In a forked child, forget the parent's transaction. The child's first `begin` takes the id over."""
+        self._inherited = self.identity or self._inherited
+        self._reset(IdempotentSession(_NO_IDENTITY))
+        self._stage = _Stage.NEW
         self._lock = asyncio.Lock()
 
     @property
@@ -133,7 +145,7 @@ class WireTransactionalProducer:
         if self._stage is not _Stage.OPEN or self._fenced is not None:
             return
         try:
-            await self._end_at_exit()
+            await run_to_end(self._end_at_exit(), grace_s=CLOSE_GRACE_S)
         except ExactlogError as error:  # the coordinator aborts it when it times out
             _log.warning("transaction %s was left open: %s", self._transactional_id, error)
 
@@ -185,7 +197,11 @@ class WireTransactionalProducer:
             part = self._open_part(_Stage.COMMITTING)
             if part.failure is not None:
                 raise failed(part.failure)
-            await self._end(part, is_commit=True)
+            try:
+                await self._end(part, is_commit=True)
+            except asyncio.CancelledError as cancellation:
+                note_possible_commit(cancellation)
+                raise
 
     async def abort(self) -> None:
         """See `TransactionalProducer`."""
@@ -196,14 +212,26 @@ class WireTransactionalProducer:
     async def transaction(self) -> AsyncIterator[Self]:
         """See `TransactionalProducer`."""
         await self.begin()
+        part = self._part
         try:
             yield self
-        except BaseException:
+        except BaseException as error:
             if self._stage is _Stage.OPEN and self._fenced is None:
-                with contextlib.suppress(ExactlogError):  # the original error takes precedence
-                    await self._end_at_exit()
+                try:
+                    with contextlib.suppress(ExactlogError):  # the original error takes precedence
+                        await run_to_end(self._end_at_exit(), grace_s=END_GRACE_S, after=error)
+                finally:
+                    self._is_abandoned |= self._part is part
             raise
-        await self.commit()
+        try:
+            await run_to_end(self.commit(), grace_s=END_GRACE_S)
+        except OutcomeUnknownError:  # the caller learns the outcome by calling `commit` again
+            raise
+        except BaseException as error:
+            self._is_abandoned |= self._part is part
+            if isinstance(error, asyncio.CancelledError):
+                note_possible_commit(error)
+            raise
 
     async def produce(
         self,
@@ -249,6 +277,7 @@ class WireTransactionalProducer:
     @contextlib.asynccontextmanager
     async def _exclusive(self) -> AsyncIterator[None]:
         """Serialize a call that changes the state, and reject it if the producer is fenced or writes are in flight."""
+        self._cluster.check_caller()
         async with self._lock:
             if self._fenced is not None:
                 raise failed(self._fenced)
@@ -261,6 +290,7 @@ class WireTransactionalProducer:
                 raise
 
     def _writable(self) -> WireTransactionPart:
+        self._cluster.check_caller()
         if self._fenced is not None:
             raise failed(self._fenced)
         if self._stage is not _Stage.OPEN or self._part is None:
@@ -336,13 +366,19 @@ class WireTransactionalProducer:
         if session is not self._session:
             self._needs_new_epoch = False
         self._session, self._recovering_from = session, None
-        self._end_is_in_flight = self._end_may_be_applied = self._has_given_up = False
+        self._end_is_in_flight = self._end_may_be_applied = self._has_given_up = self._is_abandoned = False
         self._stage = _Stage.READY
 
     async def _begin(self, *, is_shared: bool) -> SharedTransaction:
+        if self._is_abandoned and self._part is not None:
+            await self._end_abandoned(self._part)
         if self._stage not in {_Stage.NEW, _Stage.READY}:
             raise TransactionStateError(self._stage.value)
         if self._stage is _Stage.NEW:
+            if self._inherited is not None:
+                # This fails if the parent has lost the id. Its result is not used, because a sibling can get the same.
+                await self._init(self._inherited)
+                self._inherited, self._stage = None, _Stage.NEW
             await self._init(_NO_IDENTITY)
         elif self._needs_new_epoch:
             await self._init(self._session.identity)
@@ -384,6 +420,15 @@ class WireTransactionalProducer:
                 self._needs_new_epoch |= self._part.is_busy
             if self._part is not None and not isinstance(self._part.failure, ProducerFencedError):
                 await self._end(self._part, is_commit=False)
+
+    async def _end_abandoned(self, part: WireTransactionPart) -> None:
+        """End the transaction of an earlier block. A commit that may have reached the coordinator must be repeated."""
+        try:
+            await self._end(part, is_commit=self._stage is _Stage.COMMITTING and self._end_may_be_applied)
+        except OutcomeUnknownError as error:  # the new transaction has written nothing, so its own outcome is known
+            if self._fenced is not None:
+                raise failed(self._fenced) from error
+            raise UnavailableError(f"cannot end the previous transaction: {error.__cause__}") from error
 
     async def _end(self, part: WireTransactionPart, *, is_commit: bool) -> None:
         if not part.has_written and not self._is_shared:

@@ -1,0 +1,41 @@
+"""Lets an object give up, in a forked child, the state that belongs to the parent process.
+
+A child starts with a copy of every socket, producer id and sequence number. If both processes sent a batch with the
+same sequence number, the broker would acknowledge the second one and drop it as a duplicate.
+"""
+
+import os
+from collections.abc import Callable
+from types import MethodType
+from typing import Final, cast
+from weakref import WeakKeyDictionary
+
+_methods: Final[WeakKeyDictionary[object, Callable[..., object]]] = WeakKeyDictionary()
+
+
+def call_in_each_child(method: Callable[[], None]) -> None:
+    """Call a bound method directly after each fork, in the child, for as long as its object exists.
+
+    An object can have one such method. It must not wait or take a lock, because the other threads no longer exist.
+    """
+    bound = cast("MethodType", method)
+    _methods[bound.__self__] = bound.__func__
+
+
+def _call_all() -> None:
+    for owner, method in list(_methods.items()):
+        method(owner)
+
+
+os.register_at_fork(after_in_child=_call_all)
+
+
+def unless_forked(cleanup: Callable[[], None]) -> Callable[[], None]:
+    """Wrap a finalizer or an exit handler, so that a forked child does not clean up after its parent."""
+    owner_pid = os.getpid()
+
+    def call() -> None:
+        if os.getpid() == owner_pid:
+            cleanup()
+
+    return call
