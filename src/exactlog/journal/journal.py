@@ -1,5 +1,6 @@
 """`Journal`: the API for the events of one entity."""
 
+import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -10,6 +11,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from exactlog.client.cancellation import note_possible_commit
 from exactlog.core.journal.actions import Append, Purge
 from exactlog.core.journal.append_outcome import Appended, in_topic
 from exactlog.core.journal.commands import CommandId
@@ -127,7 +129,11 @@ class Journal:
             events, expect, event_ids=event_ids, metadata=metadata, headers=headers, expire_after=expire_after
         )
         warn_if_in_transaction(self._parts, can_double=not draft.is_idempotent)
-        appended = await self._parts.appender.append(self.key, draft)
+        try:
+            appended = await self._parts.appender.append(self.key, draft)
+        except asyncio.CancelledError as cancellation:
+            note_possible_commit(cancellation)
+            raise
         if self._seen.seq_nr in {None, appended.seq_nr - len(draft.events)} or draft.expect.seq_nr is not None:
             self._seen.seq_nr = appended.seq_nr
         return in_topic(appended, self.key.topic)

@@ -2,11 +2,13 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Collection, Iterable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from types import UnionType
 from typing import Self
 
 from exactlog.client.adapters import with_absolute_files
+from exactlog.client.cancellation import CLOSE_GRACE_S, run_to_end
+from exactlog.client.loop_binding import LoopBinding
 from exactlog.client.ports import ClientSettings
 from exactlog.client.tasks import stop_task
 from exactlog.core.journal.errors import JournalInputError
@@ -17,7 +19,7 @@ from exactlog.journal.append.appender import Appender
 from exactlog.journal.blocking import BlockingJournals, open_blocking
 from exactlog.journal.encoding.typed_events import EventCodec, codec_of
 from exactlog.journal.log.action_log import ActionLog
-from exactlog.journal.log.brokers import Connect, open_brokers
+from exactlog.journal.log.brokers import Connect, EmbeddedBrokers, open_brokers
 from exactlog.journal.log.topic_guard import TopicGuard
 from exactlog.journal.log.topic_ids import TopicIds
 from exactlog.journal.metrics import JournalMetrics
@@ -84,13 +86,16 @@ class Journals(OpenJournals):
         codec = codec_of(events)
         replicate = check_topic_prefixes(replicate, what="replicate") if replicate else ()
         settings, clock, metrics = settings or JournalSettings(), clock or SystemClock(), JournalMetrics()
-        async with (
-            open_brokers(log, client_settings) as brokers,
-            (ids := TopicIds(brokers)).connect() as client,
-            opened_store(store) as opened,
-            _head_cache(ids.connect, opened, settings, metrics) as cache,
-            _replicator(brokers, opened, clock, replicate, metrics),
-        ):
+        binding = LoopBinding("the journals")
+        stack = AsyncExitStack()
+        try:
+            brokers = await stack.enter_async_context(open_brokers(log, client_settings))
+            binding.note_opening(has_broker=isinstance(brokers, EmbeddedBrokers))
+            ids = TopicIds(brokers)
+            client = await stack.enter_async_context(ids.connect())
+            opened = await stack.enter_async_context(opened_store(store))
+            cache = await stack.enter_async_context(_head_cache(ids.connect, opened, settings, metrics))
+            await stack.enter_async_context(_replicator(brokers, opened, clock, replicate, metrics))
             actions = ActionLog(
                 client,
                 clock,
@@ -99,7 +104,7 @@ class Journals(OpenJournals):
                 cache=cache,
                 abandoned_after_ms=settings.abandoned_after_ms,
             )
-            topics = TopicGuard(client, actions, opened, ids, replication_factor=settings.replication_factor)
+            topics = TopicGuard(client, actions, opened, ids, binding, replication_factor=settings.replication_factor)
             views = ViewLoader(actions, opened, settings, metrics, writer=writer, cache=cache, topics=topics)
             reader = EventReader(views, actions, opened, metrics)
             parts = Parts(
@@ -119,10 +124,11 @@ class Journals(OpenJournals):
                 replicated_prefixes=tuple(replicate),
             )
             journals = cls(parts, metrics)
-            try:
-                yield journals
-            finally:
-                await journals._close()
+            stack.push_async_callback(journals._close)
+            yield journals
+        finally:
+            if not binding.belongs_to_parent:
+                await run_to_end(stack.aclose(), grace_s=CLOSE_GRACE_S)
 
     @classmethod
     def open_sync(

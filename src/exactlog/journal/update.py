@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Final, Protocol, TypeAlias, Unpack
 from uuid import UUID
 
+from exactlog.client.cancellation import note_possible_commit
 from exactlog.client.outage_lock import OutageLock
 from exactlog.core.journal.append_outcome import Appended
 from exactlog.core.journal.commands import IDEMPOTENCY_HEADER, CommandId, command_id
@@ -112,6 +113,7 @@ class Update:
     @asynccontextmanager
     async def turn(self) -> AsyncIterator[None]:
         """Wait for this process's earlier updates of the entity, with which this one could only conflict."""
+        self._parts.topics.check_caller()
         key = self._journal.key
         lock = self._parts.update_locks.setdefault(key, OutageLock(self._parts.log.deadline_s))
         held = [each for turn in _deciding.get() for each in turn]
@@ -205,6 +207,9 @@ class Update:
         try:
             with self._requests:
                 await retry_after_delete(self._journal.key, save)
+        except asyncio.CancelledError as cancellation:
+            note_possible_commit(cancellation)
+            raise
         except Exception as error:  # noqa: BLE001  raising it would make the caller repeat a command that has succeeded
             _log.warning("journal %s: the command is written, but its snapshot failed: %s", self._journal.key, error)
 

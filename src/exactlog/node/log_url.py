@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from msgspec import Struct
 
 from exactlog.client.adapters import ClientUrlError, names_brokers
+from exactlog.client.cancellation import run_to_end
 from exactlog.core.model.errors import DirectoryLockedError
 from exactlog.user_paths import user_path
 
@@ -75,3 +76,8 @@ async def start_own_broker(location: InDirectory | InMemory, *, config_source: s
             error.hint = "this process has it open: use that handle, or close() it first"
         raise
     return node
+
+
+async def stop_own_broker(node: "Node") -> None:
+    """Stop an embedded broker, even if the caller is cancelled. It unlocks its directory after its last write."""
+    await run_to_end(node.stop())

@@ -43,6 +43,7 @@ from exactlog.broker.state.fetch_sessions import Sessions
 from exactlog.broker.state.produce_throttle import ProduceThrottle
 from exactlog.broker.timers import Timers
 from exactlog.broker.topics.topic_registry import TopicRegistry
+from exactlog.client.forks import call_in_each_child
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.authorization import AllowAll, Authorizer
 from exactlog.core.model.clock import Clock
@@ -151,6 +152,11 @@ class Node:
         self._is_killed = False
         self._stop_hint = ""
         self._stopped = asyncio.Event()
+        call_in_each_child(self._leave_to_parent)
+
+    def _leave_to_parent(self) -> None:
+        """Keep `stop` and `kill` in a forked child away from the parent's files and sockets."""
+        self._is_killed |= self._parts is not None
 
     @property
     def node_id(self) -> int:

@@ -2,12 +2,12 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Mapping
-from contextlib import suppress
 from functools import partial, wraps
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
+from exactlog.client.cancellation import run_to_end
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import ConfigValue
 from exactlog.core.model.clock import Clock
@@ -134,12 +134,4 @@ class AsyncBroker:
 
     async def _in_a_thread(self, work: Callable[[], Result]) -> Result:
         async with self._lock:
-            working = asyncio.ensure_future(asyncio.to_thread(work))
-            try:
-                return await asyncio.shield(working)
-            except asyncio.CancelledError:
-                while not working.done():  # survive repeated cancellation, because calls must not overlap
-                    with suppress(asyncio.CancelledError):
-                        await asyncio.wait([working])
-                working.exception()  # mark the exception as retrieved; the caller was cancelled
-                raise
+            return await run_to_end(asyncio.to_thread(work))  # calls must not overlap

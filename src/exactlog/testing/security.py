@@ -7,9 +7,11 @@ import tempfile
 import weakref
 from collections.abc import Mapping
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from exactlog.client.forks import unless_forked
 from exactlog.core.config.broker_keys import SASL_MECHANISMS
 from exactlog.core.config.listeners import SecurityProtocol
 from exactlog.core.model.clock import Clock
@@ -62,7 +64,7 @@ class Security:
         self._has_acls = acls
         self._authority = trustme.CA()
         self._directory = Path(tempfile.mkdtemp(prefix="exactlog-certificates-"))
-        weakref.finalize(self, shutil.rmtree, self._directory, ignore_errors=True)
+        weakref.finalize(self, unless_forked(partial(shutil.rmtree, self._directory, ignore_errors=True)))
         self.ca_file = str(self._directory / "ca.pem")
         self._authority.cert_pem.write_to_path(self.ca_file)
         self._broker_file = self.certificate("broker")

@@ -7,6 +7,7 @@ from typing import Final, Self
 
 from exactlog.client.denials import warn_of_hidden_settings
 from exactlog.client.direct_appends import DirectWriter
+from exactlog.client.forks import call_in_each_child
 from exactlog.client.ports import EARLIEST, LATEST, Client, ClientSettings, DamagedBatchError, IsolationLevel
 from exactlog.client.replication import check_replicas, check_replication_factor
 from exactlog.client.transactions import (
@@ -174,6 +175,11 @@ class ClientWriter:
         self._unsettled: tuple[str, list[int]] | None = None  # topic and offsets of a commit with an unknown outcome
         self._must_abort = False
         self._is_renewed = False  # the id was taken again, and `append` has not reported that yet
+        call_in_each_child(self._note_fork)
+
+    def _note_fork(self) -> None:
+        """A forked child takes the id at its first append. The parent may have written until that moment."""
+        self._must_abort, self._is_renewed = False, True
 
     def check_log_with(self, check: CheckLog) -> None:
         """See `ChecksLog`."""

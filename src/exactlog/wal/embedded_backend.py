@@ -9,7 +9,7 @@ from exactlog.client.direct_appends import DirectWriter
 from exactlog.client.ports import ClientSettings
 from exactlog.core.wal.region_topics import is_meta_topic
 from exactlog.node.direct_log import DirectLog
-from exactlog.node.log_url import InDirectory, start_own_broker
+from exactlog.node.log_url import InDirectory, start_own_broker, stop_own_broker
 from exactlog.wal.client_backend import ClientBackend, transaction_timeout_ms
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ class EmbeddedBackend(ClientBackend):
     async def close(self) -> None:
         """See `WalBackend`."""
         async with contextlib.AsyncExitStack() as stack:
-            stack.push_async_callback(self._node.stop)
+            stack.push_async_callback(stop_own_broker, self._node)
             await super().close()
 
     def _direct_writer(self, transactional_id: str) -> DirectWriter:

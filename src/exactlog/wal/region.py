@@ -20,6 +20,7 @@ from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapp
 from typing import Generic, TypeVar, cast
 
 from exactlog.client.arguments import check_collection, check_integer, check_ordered_items
+from exactlog.client.loop_binding import LoopBinding
 from exactlog.client.tasks import stop_task
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.flags import check_flags
@@ -53,8 +54,14 @@ class Region(Generic[Payload]):
     """
 
     def __init__(
-        self, backend: WalBackend, topics: RegionTopics, opened: OpenedRegion, codec: PayloadCodec[Payload]
+        self,
+        backend: WalBackend,
+        topics: RegionTopics,
+        opened: OpenedRegion,
+        codec: PayloadCodec[Payload],
+        binding: LoopBinding | None = None,
     ) -> None:
+        self._binding = binding or LoopBinding("the region", can_move=True)
         self.region = topics.region
         self.findings = opened.findings
         self._backend = backend
@@ -187,6 +194,7 @@ class Region(Generic[Payload]):
         It first waits for the outcome of the table's earlier writes, including cancelled ones and those in doubt.
         """
         self._check_open()
+        self._binding.check()
         table = _check_table(table)
         if self._writer is not None:
             await self._queue.wait_for(table)
@@ -375,6 +383,8 @@ class Region(Generic[Payload]):
 
         A repeated call waits for the first one, or completes it after a cancellation.
         """
+        if self._binding.belongs_to_parent:
+            return
         if self._is_closed and self._applier.is_caller_inside:  # the first call may be waiting for this caller
             return
         self._is_closed = True
@@ -410,6 +420,7 @@ class Region(Generic[Payload]):
 
     def _owner(self) -> RegionWriter:
         self._check_open()
+        self._binding.check()
         if self._writer is None:
             raise RegionReadOnlyError(f"region {self.region} was opened read-only", region=self.region)
         self._writer.check_may_write()

@@ -20,6 +20,7 @@ from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from functools import partial
 
+from exactlog.client.forks import call_in_each_child
 from exactlog.client.outage_lock import OutageLock
 from exactlog.core.model.errors import ExactlogError, UnavailableError
 from exactlog.core.wal.errors import RegionClosedError, RegionFenced, WriteOutcomeUnknownError
@@ -80,6 +81,12 @@ class RegionWriter:
         self._on_stored: Callable[[], None] | None = None  # of the last write, until it is known to be stored
         if isinstance(writer, ChecksLog):
             writer.check_log_with(self._log_check.verify)
+        call_in_each_child(self._note_fork)
+
+    def _note_fork(self) -> None:
+        """Keep a forked child from fencing its parent needlessly: by closing, or after the parent has written more."""
+        self.replayed_since = self.marks_since = 0
+        self._must_check_owner = True
 
     @property
     def is_in_doubt(self) -> bool:

@@ -11,6 +11,8 @@ from typing import Any, Generic, Self, TypeVar, overload
 from msgspec.structs import replace
 
 from exactlog.client.arguments import check_integer
+from exactlog.client.cancellation import CLOSE_GRACE_S, run_to_end
+from exactlog.client.loop_binding import LoopBinding
 from exactlog.client.outage_lock import OutageLock
 from exactlog.client.ports import ClientSettings
 from exactlog.client.replication import check_replication_factor
@@ -23,6 +25,8 @@ from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.core.wal.region_topics import REGION_MAX, RegionTopics, check_namespace, region_of_topic
 from exactlog.wal.backends import open_backend
 from exactlog.wal.blocking import SyncWal
+from exactlog.wal.client_backend import ClientBackend
+from exactlog.wal.embedded_backend import EmbeddedBackend
 from exactlog.wal.entries import RegionStats
 from exactlog.wal.ports import BytesCodec, PayloadCodec, WalBackend, deadline_s_of
 from exactlog.wal.region import Region
@@ -41,6 +45,7 @@ _log = logging.getLogger(__name__)
 Payload = TypeVar("Payload")
 
 NAMESPACE_DEFAULT = "wal"  # as in HoraeDB
+_NAME = "the write-ahead log"
 
 
 class Wal(Generic[Payload]):
@@ -71,6 +76,7 @@ class Wal(Generic[Payload]):
         self._acknowledged: dict[int, dict[int, int]] = {}  # see `OpenOptions`; kept until the region opens again
         self._locks: defaultdict[int, OutageLock] = defaultdict(lambda: OutageLock(deadline_s_of(self._backend)))
         self._cleaners: dict[int, asyncio.Task[None]] = {}
+        self._binding = LoopBinding(_NAME)
 
     @overload
     @classmethod
@@ -144,6 +150,8 @@ class Wal(Generic[Payload]):
                 if isinstance(self._where, str)
                 else self._where
             )
+            self._binding = LoopBinding(_NAME, can_move=not isinstance(self._backend, ClientBackend))
+            self._binding.note_opening(has_broker=isinstance(self._backend, EmbeddedBackend))
         return self
 
     async def __aexit__(self, *exception: object) -> None:
@@ -151,9 +159,13 @@ class Wal(Generic[Payload]):
 
     async def close(self) -> None:
         """Close all regions, then the backend. A failure in one region does not keep the others open."""
-        backend, self._backend = self._backend, None
-        if backend is None:
+        if self._backend is None or self._binding.belongs_to_parent:
             return
+        self._binding.check()
+        backend, self._backend = self._backend, None
+        await run_to_end(self._close(backend), grace_s=CLOSE_GRACE_S)
+
+    async def _close(self, backend: WalBackend) -> None:
         async with contextlib.AsyncExitStack() as stack:
             if isinstance(self._where, str):
                 stack.push_async_callback(backend.close)
@@ -206,6 +218,7 @@ class Wal(Generic[Payload]):
         check_flags(create=create, read_only=read_only, accept_loss=accept_loss)
         topics = RegionTopics(self.namespace, region)
         options = OpenOptions(create, read_only, skip_set(skip_offsets), accept_loss, check_flushed(flushed))
+        self._open_backend()
         marks = self._marks_of(region)
         async with self._locks[region].turn():
             known = self._regions.get(region)
@@ -217,7 +230,7 @@ class Wal(Generic[Payload]):
                 await self._release(region)
             options = replace(options, acknowledged=self._acknowledged.get(region, {}))
             opened = await RegionOpening(backend, topics, options).open()
-            found = Region(backend, topics, opened, self._codec)
+            found = Region(backend, topics, opened, self._codec, self._binding)
             if not read_only:
                 if opened.is_changed:
                     await found.write_snapshot()
@@ -230,6 +243,8 @@ class Wal(Generic[Payload]):
     async def close_region(self, region: int) -> None:
         """Finish pending writes and release the region. Do nothing if it is not open."""
         region = check_integer("region", region, lowest=0, highest=REGION_MAX)
+        if self._binding.belongs_to_parent:
+            return
         async with self._locks[region].turn_to_close():
             await self._release(region)
 
@@ -247,6 +262,7 @@ class Wal(Generic[Payload]):
     def _open_backend(self) -> WalBackend:
         if self._backend is None:
             raise RegionClosedError("the write-ahead log is not open", hint="open it in an `async with` block")
+        self._binding.check()
         return self._backend
 
     def _marks_of(self, region: int) -> dict[int, int]:

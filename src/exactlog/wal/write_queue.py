@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from exactlog.client.cancellation import note_possible_commit
 from exactlog.client.outage_lock import Waiter, failed_request, gave_up_after
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.wal.errors import WalError
@@ -77,7 +78,11 @@ class WriteQueue:
         self._pending_bytes += call.size_bytes
         if self._working is None or self._working.done():
             self._working = asyncio.create_task(self._work())
-        return await call.outcome
+        try:
+            return await call.outcome
+        except asyncio.CancelledError as cancellation:
+            note_possible_commit(cancellation)
+            raise
 
     async def wait_for(self, table: int) -> None:
         """Wait until the appends of a table's queued writes have ended, whether or not their callers still wait.

@@ -27,6 +27,8 @@ from contextlib import AsyncExitStack
 from typing import Final
 from uuid import uuid4
 
+from exactlog.client.cancellation import END_GRACE_S, note_possible_commit, run_to_end
+from exactlog.client.forks import call_in_each_child
 from exactlog.client.outage_lock import OutageLock
 from exactlog.client.produced import ProducerIdentity
 from exactlog.client.tasks import stop_task
@@ -127,9 +129,12 @@ class Transactor:
         self._direct = DirectCommitter(parts) if is_unmarked else None
         self._producers: dict[str, TransactionalProducer] = {}
         self._locks: defaultdict[str, OutageLock] = defaultdict(lambda: OutageLock(parts.client.deadline_s))
-        self._own_id = self._open.own_id
         self._finishing: dict[str, asyncio.Task[None]] = {}
         self._held: set[str] = set()
+        call_in_each_child(self._forget_producers)
+
+    def _forget_producers(self) -> None:
+        self._producers.clear()
 
     async def hold(self, name: str) -> None:
         """Take a transactional id now, and never take it back once it is lost.
@@ -167,19 +172,28 @@ class Transactor:
         """
         if not transaction.appends and transaction.has_only_appends:
             return
-        name = check_text("a transactional id", transactional_id or self._own_id)
+        name = check_text("a transactional id", transactional_id or self._open.own_id)
         if transaction.repeats:
             _check_all_idempotent(transaction, transaction.repeats[0])
         grouped = by_key(transaction.appends)
         for topic in sorted({key.topic for key in grouped}):
             await self._views.topics.prepare_write(topic)
+        try:
+            await self._commit_in_turn(transaction, grouped, name)
+            await transaction.after_commit()
+        except asyncio.CancelledError as cancellation:
+            note_possible_commit(cancellation)
+            raise
+
+    async def _commit_in_turn(
+        self, transaction: Transaction, grouped: Mapping[JournalKey, Sequence[PendingAppend]], name: str
+    ) -> None:
         async with self._locks[name].turn(), AsyncExitStack() as held:
             for key in sorted(grouped):  # in one order, so that two transactions cannot deadlock
                 await held.enter_async_context(self._appender.states.lock(key))
             if not await self._commit_directly(transaction, grouped, name):
                 await self._commit_with_retries(transaction, name)
             transaction.on_committed()
-        await transaction.after_commit()
 
     async def _commit_with_retries(self, transaction: Transaction, name: str) -> None:
         for attempt in range(self._settings.append_attempts_max):
@@ -290,8 +304,8 @@ class Transactor:
             # reports the loss.
             await self._abort(name)
             raise OvertakenError from error
-        except BaseException:
-            await self._abort(name)
+        except BaseException as error:
+            await run_to_end(self._abort(name), grace_s=END_GRACE_S, after=error)
             raise
         await self._end(name, is_committed=True)
         self._on_committed(validated)
@@ -320,7 +334,7 @@ class Transactor:
     async def _recover(self, name: str) -> bool:
         """Handle a fenced producer. Return True if its id expired or timed out, and False if another one has the id."""
         producer = self._producers.pop(name, None)
-        if name == self._own_id:  # no other process knows this id
+        if name == self._open.own_id:  # no other process knows this id
             return True
         if producer is None or name in self._held or not await producer.recover():
             return False

@@ -10,7 +10,7 @@ from msgspec import Struct
 from exactlog.client.adapters import connect
 from exactlog.client.ports import Client, ClientSettings
 from exactlog.node.direct_log import DirectLog
-from exactlog.node.log_url import AtBrokers, parse_log_url, start_own_broker
+from exactlog.node.log_url import AtBrokers, parse_log_url, start_own_broker, stop_own_broker
 
 Connect: TypeAlias = Callable[[], Client]
 """Creates a client with its own connections, so that its long fetches do not delay other clients."""
@@ -45,4 +45,4 @@ async def open_brokers(url: str, settings: ClientSettings | None = None) -> Asyn
     try:
         yield EmbeddedBrokers(partial(connect, f"kafka://{node.bootstrap_servers}", settings), DirectLog(node))
     finally:
-        await node.stop()
+        await stop_own_broker(node)

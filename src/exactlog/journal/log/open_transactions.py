@@ -14,6 +14,7 @@ from uuid import uuid4
 
 from msgspec import Struct
 
+from exactlog.client.forks import call_in_each_child
 from exactlog.client.ports import LATEST, Client, IsolationLevel
 from exactlog.core.journal.errors import JournalBusyError
 from exactlog.core.model.errors import ExactlogError
@@ -56,10 +57,14 @@ class OpenTransactions:
     """
 
     def __init__(self, client: Client, *, abandoned_after_ms: int | None) -> None:
-        self.own_id = f"{_GENERATED_ID_PREFIX}{uuid4()}"
+        self._choose_own_id()
+        call_in_each_child(self._choose_own_id)
         self._client = client
         self._abandoned_after_s = math.inf if abandoned_after_ms is None else abandoned_after_ms / 1000
         self._blockers: dict[TopicPartition, _Blocker] = {}
+
+    def _choose_own_id(self) -> None:
+        self.own_id = f"{_GENERATED_ID_PREFIX}{uuid4()}"
 
     async def wait_until_stable(self, topic_partition: TopicPartition, offset: int, *, wait_ms: int) -> None:
         """Wait as `becomes_stable` does, before a transaction is written. Raises `Retriable` on a timeout."""

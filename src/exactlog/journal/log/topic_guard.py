@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final
 
 from exactlog.client.denials import Visibility, warn_of_hidden_settings
+from exactlog.client.loop_binding import LoopBinding
 from exactlog.client.outage_lock import OutageLock
 from exactlog.client.ports import Client
 from exactlog.client.replication import check_replicas, check_replication_factor
@@ -62,9 +63,17 @@ class TopicGuard:
     """Checks each topic on first use, when a partition has a new leader epoch, and every minute while it is in use."""
 
     def __init__(
-        self, client: Client, log: ActionLog, store: JournalStore, ids: TopicIds, *, replication_factor: int | None
+        self,
+        client: Client,
+        log: ActionLog,
+        store: JournalStore,
+        ids: TopicIds,
+        binding: LoopBinding,
+        *,
+        replication_factor: int | None,
     ) -> None:
         self.ids = ids
+        self._binding = binding
         self.trims = TrimWatch(client)
         self._client = client
         self._log = log
@@ -211,9 +220,14 @@ class TopicGuard:
         """Record that a partition no longer has an offset that was read from it, and return the error to raise."""
         return self._replaced.setdefault(topic_partition.topic, store_ahead(topic_partition, offset, end))
 
-    async def _checked(self, name: str, *, is_write: bool) -> _Topic | None:
+    def check_caller(self) -> None:
+        """Reject a call after the close, on another event loop or in a forked child. Call it before taking a lock."""
         if self._is_closed:
             raise JournalError("the journals are closed", hint="use them only inside the block that opened them")
+        self._binding.check()
+
+    async def _checked(self, name: str, *, is_write: bool) -> _Topic | None:
+        self.check_caller()
         self._reject_replaced(name)
         if not self._is_fresh(name):
             async with self._locks[name].turn():

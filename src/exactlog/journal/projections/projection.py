@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypedDict, cast
 
 from msgspec.structs import replace
 
+from exactlog.client.cancellation import CLOSE_GRACE_S, run_to_end
 from exactlog.client.tasks import stop_task
 from exactlog.core.journal.append_outcome import Appended, topic_of
 from exactlog.core.journal.errors import CursorMismatch, HeadLost, JournalInputError
@@ -156,6 +157,7 @@ class Projection:
             Retriable: without `follow`, an outage has lasted for `no_progress_ms`. With it, outages are waited out.
         """
         check_flags(follow=follow, accept_loss=accept_loss)
+        self._parts.topics.check_caller()
         working = asyncio.create_task(self._work(is_followed=follow, accepts_loss=accept_loss))
         try:
             # A flag is polled because it is the one thing that a signal handler or another thread can safely set.
@@ -309,7 +311,7 @@ class Projection:
         except RejectedError as rejected:  # `reset` has failed
             raise rejected.cause from None
         finally:
-            await target.aclose()
+            await run_to_end(target.aclose(), grace_s=CLOSE_GRACE_S)
 
 
 def target_of(

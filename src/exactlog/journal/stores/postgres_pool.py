@@ -7,7 +7,9 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
+from exactlog.client.forks import call_in_each_child
 from exactlog.client.outage_lock import OutageLock
+from exactlog.client.tasks import all_of
 from exactlog.core.journal.errors import Retriable
 from exactlog.journal.stores.postgres_connection import PostgresConnection
 from exactlog.journal.stores.postgres_errors import statement_error
@@ -29,6 +31,13 @@ class PostgresPool:
         self._slots = OutageLock(location.request_timeout_s, holders_max=CONNECTIONS_MAX)
         self._idle: list[_Worker] = []
         self._is_closed = False
+        self._inherited: list[_Worker] = []
+        call_in_each_child(self._leave_to_parent)
+
+    def _leave_to_parent(self) -> None:
+        """Make a forked child open its own connections. It keeps its parent's from being garbage collected."""
+        self._inherited += self._idle
+        self._idle.clear()
 
     async def run(self, work: Callable[[PostgresConnection], _T]) -> _T:
         """Run a job. If the caller is cancelled, the job may still take effect.
@@ -62,8 +71,8 @@ class PostgresPool:
     async def close(self) -> None:
         """Close the idle connections. A busy one is closed when its job ends."""
         self._is_closed = True
-        while self._idle:
-            await asyncio.wrap_future(self._idle.pop().stop(is_interrupted=False))
+        idle, self._idle = self._idle, []
+        await all_of(asyncio.wrap_future(worker.stop(is_interrupted=False)) for worker in idle)
 
 
 class _Worker:

@@ -80,8 +80,10 @@ class SqliteJournalStore(SqlJournalStore):
         if self._threads is not None:
             writer, reader = self._threads
             self._threads = None
-            await reader.close()
-            await writer.close()
+            try:
+                await reader.close()
+            finally:
+                await writer.close()
 
     async def scrub(self) -> None:
         """See `ScrubbableStore`. Concurrent calls share a rebuild of the file."""

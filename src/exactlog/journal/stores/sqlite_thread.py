@@ -13,6 +13,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
 
+from exactlog.client.cancellation import run_to_end
 from exactlog.core.journal.errors import Retriable
 from exactlog.journal.stores.sqlite_errors import translate_error
 
@@ -52,8 +53,18 @@ class SqliteThread:
         self._connection: sqlite3.Connection | None = None  # None until it is opened, and again after a fork
         self._in_use = threading.Lock()  # guards `_connection` against `_before_fork`
         self._opened: Future[None] = Future()
-        name = f"exactlog-journal-{'writer' if is_writer else 'reader'}"
+        self._thread: threading.Thread | None = None  # None until it is started, and again in a forked child
+
+    def _start_thread(self) -> None:
+        name = f"exactlog-journal-{'writer' if self._is_writer else 'reader'}"
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._thread.start()
+
+    def _leave_to_parent(self) -> None:
+        """In a forked child, drop the parent's jobs. The child's first job starts a thread and a connection."""
+        self._queue = queue.SimpleQueue()
+        self._thread = None
+        self._in_use.release()
 
     async def start(self) -> None:
         """Start the thread and open the connection.
@@ -64,7 +75,7 @@ class SqliteThread:
             ExactlogError: any error of `open_connection`.
         """
         self._opened.set_running_or_notify_cancel()
-        self._thread.start()
+        self._start_thread()
         try:
             await asyncio.wrap_future(self._opened)
         except asyncio.CancelledError:
@@ -81,6 +92,8 @@ class SqliteThread:
         async with self._slots:
             if self._is_closed:
                 raise Retriable(f"{self._path} is closed", hint="open the store again")
+            if self._thread is None:
+                self._start_thread()
             job = _Job(work, Future[_T]())
             self._queue.put(job)
             return await asyncio.wrap_future(job.future)
@@ -103,9 +116,9 @@ class SqliteThread:
     async def close(self) -> None:
         """Finish the queued jobs and close the connection."""
         self._is_closed = True
-        if self._thread.is_alive():
+        if self._thread is not None and self._thread.is_alive():
             self._queue.put(None)
-            await asyncio.to_thread(self._thread.join)
+            await run_to_end(asyncio.to_thread(self._thread.join))
 
     # --- in the thread ------------------------------------------------------------------------------------------------
 
@@ -113,21 +126,26 @@ class SqliteThread:
         with _registry_lock:
             _running.add(self)
         try:
-            self._serve()
+            if self._opened.done() or self._open():
+                self._serve()
         finally:
             with self._in_use:
                 self._disconnect()
             with _registry_lock:
                 _running.discard(self)
 
-    def _serve(self) -> None:
+    def _open(self) -> bool:
+        """Open the first connection, and return whether that has succeeded."""
         try:
             with self._in_use:
                 self._connected()
         except BaseException as error:  # noqa: BLE001  `start` raises it
             self._opened.set_exception(self._translate(error))
-            return
+            return False
         self._opened.set_result(None)
+        return True
+
+    def _serve(self) -> None:
         while (first := self._queue.get()) is not None:
             jobs, is_closing = self._collect(first)
             with self._in_use:
@@ -237,6 +255,8 @@ def _after_fork_in_parent() -> None:
 
 
 def _after_fork_in_child() -> None:
+    for thread in _running:
+        thread._leave_to_parent()  # noqa: SLF001
     _running.clear()
     _registry_lock.release()
 
