@@ -8,6 +8,7 @@ migration tools compare only tables, and a view that depends on no table blocks 
 from typing import Final
 
 from exactlog.sql.database import Database
+from exactlog.sql.row_security import row_security_of, rows_skipped
 
 TABLE: Final = "exactlog_projections"
 """Processors share this table, so that a migration that keeps it protects both."""
@@ -24,6 +25,10 @@ class StateTable:
 
     def exists(self) -> bool:
         return self._database.has_table(self._table)
+
+    def check_readable(self) -> None:
+        """See `RowSecurity.check_readable`."""
+        row_security_of(self._database, self._table).check_readable()
 
     def create(self) -> None:
         """Create the table. The caller holds an exclusive lock, because concurrent attempts can fail."""
@@ -63,7 +68,7 @@ class StateTable:
         statement = f"INSERT INTO {self._table} AS entry VALUES (?, ?, '') {upsert}"
         [(value,)] = self._database.execute(statement, [self._name, key]).fetchall()
         if not value:
-            self.remove(key)
+            self._try_to_remove(key)
         return value or None
 
     def put(self, key: str, value: str) -> None:
@@ -71,11 +76,20 @@ class StateTable:
         self._change(f"INSERT INTO {self._table} VALUES (?, ?, ?) {upsert}", key, value)
 
     def remove(self, key: str) -> bool:
-        """Delete an entry, and return whether it existed."""
-        return self._change(f"DELETE FROM {self._table} WHERE name = ? AND key = ?", key)
+        """Delete an entry, and return whether it existed. Raises `StoreAccessError` if it remains."""
+        is_removed = self._try_to_remove(key)
+        if not is_removed and self.get(key) is not None:
+            raise rows_skipped("DELETE", label=self._database.label, table=self._table)
+        return is_removed
 
     def clear(self) -> None:
+        """Delete all entries. Raises `StoreAccessError` if one remains, and the caller must then roll back."""
         self._change(f"DELETE FROM {self._table} WHERE name = ?")
+        if self.entries():
+            raise rows_skipped("DELETE", label=self._database.label, table=self._table)
+
+    def _try_to_remove(self, key: str) -> bool:
+        return self._change(f"DELETE FROM {self._table} WHERE name = ? AND key = ?", key)
 
     def _change(self, statement: str, *parameters: str) -> bool:
         return bool(self._database.execute(statement, [self._name, *parameters]).rowcount > 0)

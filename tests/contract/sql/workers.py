@@ -133,6 +133,10 @@ class ProjectionService(Service):
     def send(self, numbers, key=0):
         self._journals[self.name, str(key)].append(list(numbers))
 
+    def projection(self, url, **options):
+        """Return the projection for a call that handles no event."""
+        return self._journals.projection(self.name, self.name, lambda _event, _db: None, database=url, **options)
+
     def _unpack(self, event, db):
         return event.record.event, db
 

@@ -37,6 +37,7 @@ from exactlog.sql.database import Database
 from exactlog.sql.errors import LockTimeoutError, SerializationError
 from exactlog.sql.failures import translating_errors
 from exactlog.sql.isolation import in_original_scope
+from exactlog.sql.position_schemas import PositionSchemas
 from exactlog.sql.state_table import TABLE, StateTable
 
 _logger = logging.getLogger("exactlog.eos")
@@ -65,6 +66,7 @@ class SqlProgress:
         self._clean_at = 0.0
         self._is_cleaning_urgent = False
         self._has_warned = False
+        self._has_checked_schemas = False
         self._timeout: LockTimeoutError | None = None  # of the last call
 
     def run(self, work: Callable[[], Result]) -> Result:
@@ -126,6 +128,7 @@ class SqlProgress:
                 if not self._table.exists():
                     self._table.create()
             with self._database.transaction(self._name):
+                self._check_table()
                 return {each: self._table.get(_key(each)) for each in partitions}
 
         rows = self.run(read)
@@ -137,10 +140,18 @@ class SqlProgress:
 
         def read() -> dict[str, str]:
             with self._database.transaction(self._name):
+                self._check_table()
                 return self._table.entries() if self._table.exists() else {}
 
         rows = [(key.partition("/"), row) for key, row in self.run(read).items()]
         return {(topic, int(index)): decode_progress(row) for (topic, _, index), row in rows if index}
+
+    def _check_table(self) -> None:
+        """Report a policy or a search path that hides the positions, before they are taken for missing."""
+        self._table.check_readable()
+        if not self._has_checked_schemas:
+            PositionSchemas(self._database, name=self._name, owner=f"Group {self._group}").warn_of_doubts(_logger)
+            self._has_checked_schemas = True
 
     def warn_if_renamed(self, topics: Collection[str]) -> None:
         """Warn if only other groups have positions in a topic that this group starts to read from its beginning."""

@@ -37,6 +37,7 @@ from exactlog.sql.database import Database
 from exactlog.sql.errors import LockTimeoutError, SerializationError
 from exactlog.sql.failures import REPEATS_MAX, blaming_handler, check_in_transaction, translating_errors
 from exactlog.sql.isolation import in_original_scope
+from exactlog.sql.position_schemas import PositionSchemas
 from exactlog.sql.state_table import MARKER_PREFIX, TABLE, StateTable
 
 _log = logging.getLogger(__name__)
@@ -62,6 +63,7 @@ class SqlTarget:
 
     async def open(self, new: Header, update: Callable[[Header], Header]) -> None:
         """See `Target`."""
+        await self._run(self._check_first_start)
         try:
             await self._run(self._drop_stale_markers)
         except StoreAccessError as error:
@@ -78,6 +80,7 @@ class SqlTarget:
                     self._name,
                     error.__cause__,
                 )
+        await self._run(self._warn_of_schemas)  # last, because `reset` may create a tenant's tables
 
     async def check_positions(self) -> None:
         """Raise `CursorMismatch` if `has_lost_positions`."""
@@ -100,6 +103,7 @@ class SqlTarget:
     async def delete(self, topic: str) -> None:  # noqa: ARG002
         """See `Target`. The view stays."""
         await self._run(self._delete)
+        await self._run(self._warn_of_schemas)
 
     async def claim(self, partition: int) -> "_SqlClaim":
         """See `Target`."""
@@ -111,18 +115,20 @@ class SqlTarget:
 
     async def rebuild(self, new: Header) -> None:
         """See `Target`. The view is emptied in the same transaction."""
+        await self._run(self._check_first_start)
         await self._run(partial(self._rebuild, new))
+        await self._run(self._warn_of_schemas)
 
     async def wait_for_commits(self) -> None:
         """Do nothing, because a commit is visible immediately."""
 
     async def entries(self) -> dict[str, str]:
         """See `Target`."""
-        return await self._run(lambda: self._read(self._state.entries) if self._state.exists() else {})
+        return await self._run(lambda: self._read(self._state.entries) if self._has_table() else {})
 
     async def names(self) -> list[str]:
         """See `Target`."""
-        return await self._run(lambda: self._state.names_with(HEADER_KEY) if self._state.exists() else [])
+        return await self._run(lambda: self._state.names_with(HEADER_KEY) if self._has_table() else [])
 
     async def aclose(self) -> None:
         """See `Target`."""
@@ -170,7 +176,22 @@ class SqlTarget:
             return work()
 
     def _header(self) -> str | None:
-        return self._read(partial(self._state.get, HEADER_KEY)) if self._state.exists() else None
+        return self._read(partial(self._state.get, HEADER_KEY)) if self._has_table() else None
+
+    def _has_table(self) -> bool:
+        """Return whether the table of positions exists. Raise `StoreAccessError` if a policy hides all its rows."""
+        self._read(self._state.check_readable)
+        return self._state.exists()
+
+    def _schemas(self) -> PositionSchemas:
+        return PositionSchemas(self._database, name=self._name, owner=f"projection {self._name}", marker=self._marker)
+
+    def _check_first_start(self) -> None:
+        if self._header() is None:
+            self._read(lambda: self._schemas().check_first_start())
+
+    def _warn_of_schemas(self) -> None:
+        self._read(lambda: self._schemas().warn_of_doubts(_log))
 
     def _has_marker(self) -> bool:
         return self._database.has_table(self._marker)

@@ -6,9 +6,10 @@ rows into a new one, and an old table can be an outbox that was drained.
 
 from typing import Final
 
-from exactlog.journal.stores.postgres_format import TABLES as STORE_TABLES
 from exactlog.sql.database import Database
+from exactlog.sql.row_security import ALL_ROWS, row_security_of
 from exactlog.sql.state_table import MARKER_PREFIX
+from exactlog.sql.table_names import infrastructure_tables
 
 _RELATIONS_NEWEST_FIRST: Final = {
     "sqlite": """
@@ -24,9 +25,7 @@ _RELATIONS_NEWEST_FIRST: Final = {
 def stale_markers(database: Database) -> list[str]:
     """Return the markers that are older than every table, provided that all tables are empty."""
     relations = database.execute(_RELATIONS_NEWEST_FIRST[database.dialect]).fetchall()
-    ignored = {"alembic_version", "django_migrations"}
-    if set(STORE_TABLES) <= {name for name, _, _ in relations}:
-        ignored.update(STORE_TABLES)
+    ignored = infrastructure_tables(name for name, _, _ in relations)
     tables = {}
     markers: list[str] = []
     for name, quoted, is_view in relations:
@@ -37,6 +36,13 @@ def stale_markers(database: Database) -> list[str]:
             markers.clear()
     if all(name.startswith("exactlog_") for name in tables.values()):
         return []  # the database may only have held the positions of handlers whose effects are elsewhere
-    if markers and any(database.execute(f"SELECT 1 FROM {table} LIMIT 1").fetchall() for table in tables):  # noqa: S608  quoted
+    if markers and any(_may_have_rows(database, table) for table in tables):
         return []
     return markers
+
+
+def _may_have_rows(database: Database, table: str) -> bool:
+    """Return False only for an empty table. If a policy can hide its rows, only an empty file proves that."""
+    if row_security_of(database, table).condition("SELECT") != ALL_ROWS:
+        return bool(database.execute("SELECT 1 WHERE pg_relation_size(to_regclass(?)) > 0", [table]).fetchall())
+    return bool(database.execute(f"SELECT 1 FROM {table} LIMIT 1").fetchall())  # noqa: S608  quoted

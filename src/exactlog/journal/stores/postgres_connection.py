@@ -26,11 +26,18 @@ from exactlog.journal.stores.sql_connection import PAGE_BYTES_MAX, PAGE_ROWS_MAX
 from exactlog.journal.stores.sql_tables import HEADS
 from exactlog.sql.postgres_driver import is_pooled, psycopg
 from exactlog.sql.postgres_location import PostgresLocation
+from exactlog.sql.row_security import ALL_ROWS, POLICIES, Command, RowSecurity, rows_skipped
 
 _T = TypeVar("_T")
 
 STALL_MS_MAX: Final = 10_000
 """The server ends a session that is silent for this long in a transaction, which releases its lock."""
+POLICY_CHECK_S: Final = 5.0
+"""The time for which a connection relies on its check of row-level security."""
+_SECURED_TABLES: Final = (
+    "SELECT relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace "
+    "WHERE nspname = ? AND relname = ANY (?) AND relrowsecurity ORDER BY relname"
+)
 _CANCEL_S: Final = 2.0
 _CANCEL_PAUSE_S: Final = 0.05
 _INSERT_ROWS_MAX: Final = 256
@@ -55,6 +62,8 @@ class PostgresConnection:
 
     def __init__(self, location: PostgresLocation) -> None:
         self.schema = location.schema
+        self._label = str(location)
+        self._policies_due_at = 0.0
         self._timeout_ms = max(1, round(location.request_timeout_s * 1_000))
         self._pending: dict[Table, dict[Columns, bytes]] = {}
         self._pending_rows = self._pending_bytes = 0
@@ -95,6 +104,7 @@ class PostgresConnection:
     def run(self, work: Callable[["PostgresConnection"], _T]) -> _T:
         """Run a job, and commit its writes or roll them back."""
         try:
+            self._check_policies_if_due()
             result = work(self)
             self._flush()
             self._driver.commit()
@@ -157,6 +167,26 @@ class PostgresConnection:
             if self._pending_rows >= _INSERT_ROWS_MAX or self._pending_bytes >= _INSERT_BYTES_MAX:
                 self._start_insert()
 
+    def delete(self, table: str, condition: str, parameters: Columns) -> None:
+        """See `SqlConnection.delete`. Without row-level security, it needs only one statement."""
+        deletion = f"DELETE FROM {table} WHERE ({condition})"
+        secured = f"row_security_active('{self._qualified(table)}')"
+        ((is_secured,),) = self.execute(f"WITH done AS ({deletion} AND NOT {secured}) SELECT {secured}", parameters)
+        if is_secured:
+            self.check_reaches("DELETE", table, condition, parameters)
+            self.execute(deletion, parameters)
+
+    def check_reaches(self, command: Command, table: str, condition: str, parameters: Columns) -> None:
+        """Raise `StoreAccessError` if row-level security would make a command skip a row that meets a condition."""
+        security = self._row_security(table)
+        security.check_readable()
+        if (allowed := security.condition(command)) == ALL_ROWS:
+            return
+        wanted = _translated(f"SELECT 1 FROM {table} WHERE ({condition})", self.schema)  # a policy may contain a `?`
+        skipped = f"{wanted} AND ({allowed}) IS NOT TRUE LIMIT 1"
+        if self._driver.execute(skipped, _converted(parameters, escape_text)).fetchall():
+            raise rows_skipped(command, label=self._label, table=self._qualified(table))
+
     def lock(self, name: str) -> None:
         """See `SqlConnection.lock`. At a stricter isolation level, reads would miss the previous holder's writes."""
         self._before_statement(is_write=False)
@@ -165,6 +195,19 @@ class PostgresConnection:
     @property
     def _status(self) -> int:
         return self._driver.pgconn.transaction_status
+
+    def _qualified(self, table: str) -> str:
+        return f'"{self.schema}".{table}'
+
+    def _row_security(self, table: str) -> RowSecurity:
+        name = self._qualified(table)
+        return RowSecurity(self.execute(POLICIES, (name,)), label=self._label, table=name)
+
+    def _check_policies_if_due(self) -> None:
+        if time.monotonic() >= self._policies_due_at:
+            for (table,) in self.execute(_SECURED_TABLES, (self.schema, list(TABLES))):
+                self._row_security(table).check_readable()
+            self._policies_due_at = time.monotonic() + POLICY_CHECK_S
 
     def _begin(self) -> str:
         """Return the statements that begin a transaction. A session's setting would reach a pooler's other clients."""

@@ -4,9 +4,11 @@ import hashlib
 import re
 from typing import Final
 
+from exactlog.sql.table_names import STORE_TABLES
+
 SCHEMA_VERSION_KEY: Final = "exactlog-schema-version"
 SCHEMA_VERSION: Final = 1
-TABLES: Final = ("setting", "metajournal", "journal", "pointer2", "snapshot")
+TABLES: Final = STORE_TABLES
 
 CREATE_STATEMENTS: Final = (
     'CREATE TABLE {schema}.setting (key text COLLATE "C" PRIMARY KEY, value text NOT NULL)',

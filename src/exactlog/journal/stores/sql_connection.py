@@ -48,6 +48,9 @@ class SqlConnection(Protocol):
     def put(self, table: Table, rows: Iterable[Columns]) -> None:
         """Insert rows, replacing those with the same key. The ids in them are full ids."""
 
+    def delete(self, table: str, condition: str, parameters: Columns) -> None:
+        """Delete the rows that meet a condition. Raise `StoreAccessError` and delete none if one would remain."""
+
     def stored_id(self, key_id: str) -> str:
         """Return the value of the column `id` for a journal id, which may be too long for an index."""
 

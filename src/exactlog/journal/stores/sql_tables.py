@@ -238,17 +238,19 @@ def carry_out_step(connection: SqlConnection, key: JournalKey, step: Step) -> No
         case WriteRows(rows=rows, segment_size=segment_size):
             connection.put(EVENTS, (_event_columns(key, row, segment_size) for row in rows))
         case DeleteRows(range=deleted):
-            connection.execute(
-                "DELETE FROM journal WHERE topic = ? AND id = ? AND seq_nr BETWEEN ? AND ?",
+            connection.delete(
+                "journal",
+                "topic = ? AND id = ? AND seq_nr BETWEEN ? AND ?",
                 (*_stored(connection, key), deleted.first, deleted.last),
             )
         case PutHead(head=head):
             connection.put(HEADS, [(*key, *_head_columns(head))])
         case DropHead():
-            connection.execute("DELETE FROM metajournal WHERE topic = ? AND id = ?", _stored(connection, key))
+            connection.delete("metajournal", "topic = ? AND id = ?", _stored(connection, key))
         case DropSnapshots(place=position):
-            connection.execute(
-                'DELETE FROM snapshot WHERE topic = ? AND id = ? AND partition = ? AND "offset" <= ?',
+            connection.delete(
+                "snapshot",
+                'topic = ? AND id = ? AND partition = ? AND "offset" <= ?',
                 (*_stored(connection, key), *position),
             )
 
@@ -265,8 +267,9 @@ def drop_snapshots(
     connection: SqlConnection, key: JournalKey, *, from_seq_nr: int, to_seq_nr: int, to_timestamp_ms: int
 ) -> None:
     """Delete the snapshots in a range of numbers that were taken up to a time."""
-    connection.execute(
-        "DELETE FROM snapshot WHERE topic = ? AND id = ? AND seq_nr BETWEEN ? AND ? AND timestamp <= ?",
+    connection.delete(
+        "snapshot",
+        "topic = ? AND id = ? AND seq_nr BETWEEN ? AND ? AND timestamp <= ?",
         (*_stored(connection, key), from_seq_nr, to_seq_nr, to_timestamp_ms),
     )
 
@@ -279,9 +282,9 @@ def drop_some_rows(connection: SqlConnection, table: Table, topic: str) -> bool:
         (topic, DROPPED_ROWS_MAX),
     )
     if last is None:
-        connection.execute(f"DELETE FROM {table.name} WHERE topic = ?", (topic,))
+        connection.delete(table.name, "topic = ?", (topic,))
     else:
-        connection.execute(f"DELETE FROM {table.name} WHERE topic = ? AND id <= ?", (topic, last[0]))
+        connection.delete(table.name, "topic = ? AND id <= ?", (topic, last[0]))
     return last is not None
 
 
@@ -289,8 +292,8 @@ def drop_positions(connection: SqlConnection, topic: str) -> None:
     """Delete a topic's settings and pointers."""
     for (key,) in list(connection.execute("SELECT key FROM setting")):
         if is_setting_of(key, topic):
-            connection.execute("DELETE FROM setting WHERE key = ?", (key,))
-    connection.execute("DELETE FROM pointer2 WHERE topic = ?", (topic,))
+            connection.delete("setting", "key = ?", (key,))
+    connection.delete("pointer2", "topic = ?", (topic,))
 
 
 # --- columns ----------------------------------------------------------------------------------------------------------

@@ -29,6 +29,10 @@ class SqliteConnection(sqlite3.Connection):
         """See `SqlConnection.put`."""
         self.executemany(_insert_statement(table), rows)
 
+    def delete(self, table: str, condition: str, parameters: Columns) -> None:
+        """See `SqlConnection.delete`."""
+        self.execute(f"DELETE FROM {table} WHERE {condition}", parameters)  # noqa: S608  constants
+
     def stored_id(self, key_id: str) -> str:
         """Return the id, because SQLite's keys have no length limit."""
         return key_id
