@@ -139,6 +139,8 @@ class JsonSplitter:
 
     def _take_value(self, values: list[tuple[int, str]], *, is_last: bool) -> bool:
         text, start = self._text, self._position
+        if not is_last and start == 0 and self._scanned_length > _LARGE_VALUE_LENGTH and _is_cut_off(text):
+            return False
         try:
             _, end = _scan(text, start)
         except RecursionError:
@@ -163,6 +165,15 @@ class JsonSplitter:
 
     def _invalid(self, reason: str) -> InputError:
         return InputError(f"line {self._line} is not valid JSON: {reason}", hint=self._hint)
+
+
+def _is_cut_off(text: str) -> bool:
+    """Return whether a text is an unfinished value. `_scan` builds objects, which can take 30 times its memory."""
+    try:
+        msgspec.json.format(text.encode(), indent=-1)
+    except (msgspec.DecodeError, RecursionError) as error:
+        return "truncated" in str(error)
+    return False
 
 
 def _compact(value: str, line: int) -> bytes:
