@@ -2,6 +2,7 @@
 
 import gzip
 import logging
+import os
 import posixpath
 import re
 import shutil
@@ -16,7 +17,7 @@ from urllib.parse import unquote
 
 from msgspec import Struct
 from msgspec.structs import replace
-from pyarrow.fs import FileType
+from pyarrow.fs import FileInfo, FileType
 
 from exactlog.core.text.decoding import InputError
 from exactlog.pipeline.load.file_records import FOLDERS_MAX, FileIdentity
@@ -87,7 +88,10 @@ def find_files(addresses: Sequence[str]) -> list[SourceFile]:
         location = parse_location(address, what="source")
         if location.is_local:
             location = replace(location, path=posixpath.normpath(location.path))
-        root, found = _expand(location)
+        broken_links: set[str] = set()
+        root, found = _expand(location, broken_links)
+        for link in sorted(broken_links):
+            _log.warning("left out the link %s, because its target is missing; mount its disk, or delete it", link)
         roots.append(replace(location, path=root))
         if not found:
             hint = "Names that start with . or _ are skipped in directories and patterns."
@@ -158,45 +162,56 @@ def _unpack(packed: BinaryIO, copy: BinaryIO, location: Location) -> None:
         ) from error
 
 
-def _expand(location: Location) -> tuple[str, list[Location]]:
-    """Return the directory below which files are named, and the files."""
+def _expand(location: Location, broken_links: set[str]) -> tuple[str, list[Location]]:
+    """Return the directory below which files are named, and the files. Add the matching broken links to the set."""
     kind = location.info().type
     if kind == FileType.File:
         return posixpath.dirname(location.path), [location]
     if kind == FileType.Unknown:
         raise InputError(f"{location} is not a regular file", hint="Write a pipe with `exactlog produce`.")
     if kind == FileType.Directory:
-        return location.path, list(_matches(location, []))
+        return location.path, list(_matches(location, [], broken_links))
     parts = location.path.split("/")
     fixed = next((index for index, part in enumerate(parts) if index and _WILDCARD.search(part)), None)
     if fixed is None:
         raise InputError(f"{location} does not exist")
     root = replace(location, path="/".join(parts[:fixed]) or "/")
-    return root.path, list(_matches(root, parts[fixed:]))
+    return root.path, list(_matches(root, parts[fixed:], broken_links))
 
 
 def _is_empty_directory(location: Location) -> bool:
-    names = (each.path.removeprefix(location.path) for each in _matches(location, []))
+    names = (each.path.removeprefix(location.path) for each in _matches(location, [], set()))
     return location.info().type == FileType.Directory and all(map(is_unfinished, names))
 
 
-def _matches(folder: Location, patterns: Sequence[str]) -> Iterator[Location]:
+def _matches(folder: Location, patterns: Sequence[str], broken_links: set[str]) -> Iterator[Location]:
     """Yield the files that match one pattern for each level, and all files in directories that match."""
     entries = folder.list_entries()
     _reject_table(folder, {entry.base_name for entry in entries})
     pattern, *rest = patterns or ["*"]
     if pattern == "**" and rest:
-        yield from _matches(folder, rest)
+        yield from _matches(folder, rest, broken_links)
         rest = list(patterns)
-    for entry in entries:
+    for entry in (*entries, *_broken_links(folder)):
         name = entry.base_name
         is_hidden = name.startswith((".", "_")) and name[0] != pattern[0] and (entry.is_file or "=" not in name)
         if is_hidden or _DESKTOP_FILE.fullmatch(name) or not fnmatchcase(name, pattern):
             continue
         if entry.type == FileType.Directory:
-            yield from _matches(folder.child(name), rest)
+            yield from _matches(folder.child(name), rest, broken_links)
+        elif entry.type == FileType.NotFound:
+            broken_links.add(entry.path)
         elif entry.is_file and not rest:
             yield folder.child(name)
+
+
+def _broken_links(folder: Location) -> list[FileInfo]:
+    """List the links whose targets are missing, which Arrow omits."""
+    if not folder.is_local or not Path(folder.path).is_dir():
+        return []
+    with folder.errors("list"), os.scandir(folder.path) as entries:
+        links = [entry.path for entry in entries if entry.is_symlink()]
+        return [FileInfo(link, FileType.NotFound) for link in links if not Path(link).exists()]
 
 
 def _reject_table(folder: Location, names: set[str]) -> None:

@@ -37,6 +37,7 @@ from exactlog.core.model.errors import (
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, BatchHeader
+from exactlog.pipeline.locations import StorageError
 from exactlog.pipeline.read.corruption import damage_at
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Extent, Slice, VisibleBatch
@@ -49,6 +50,7 @@ from exactlog.storage.offline.directory_reader import DirectoryReader, TableView
 from exactlog.storage.offline.one_moment import views_at_one_moment
 from exactlog.storage.offline.time_travel import explaining_time
 from exactlog.storage.settings import FLUSH_MODE_KEY
+from exactlog.user_paths import is_present
 
 _IN_RECORDS: Final = frozenset(column.name for column in COLUMNS if column.is_in_records)
 
@@ -246,7 +248,7 @@ class PathSource:
                 f"{self._path} is not a partition or a data directory",
                 hint="a partition's directory is named topic=NAME-part=N; a data directory holds some of them",
             )
-        return [path for path in found if self._may_be_wanted(path)]
+        return [path for path in found if self._may_be_wanted(path) and _is_present(path)]
 
     def _may_be_wanted(self, directory: Path) -> bool:
         """Check a directory by its name. A long topic name is hashed, so it may match any topic."""
@@ -320,7 +322,7 @@ class PathSource:
         try:
             return self._reader.table(directory)
         except DamageError:
-            if directory.is_dir():
+            if _is_present(directory):
                 raise
             return None
 
@@ -457,6 +459,17 @@ def _halve(table: TableReader, piece: Slice, bytes_max: int) -> Iterator[Slice]:
             yield from _halve(table, replace(piece, start_offset=cut, first_row=None), bytes_max)
             return
     yield replace(piece, size_bytes=size)
+
+
+def _is_present(directory: Path) -> bool:
+    """Return whether a partition's directory exists. Raise `StorageError` if this process cannot reach its log."""
+    try:
+        return is_present(directory / DELTA_LOG_DIRECTORY) or directory.is_dir()
+    except OSError as error:
+        raise StorageError(
+            f"cannot reach the partition {directory}: {error.strerror}",
+            hint="Mount the disk that holds it, and let this user enter its directories.",
+        ) from error
 
 
 def _is_partition(path: Path) -> bool:

@@ -6,7 +6,9 @@ from typing import TYPE_CHECKING, Any, Protocol
 from urllib.parse import unquote, urlsplit
 
 from exactlog.pipeline.capabilities import checkpoint_package
+from exactlog.pipeline.locations import Location
 from exactlog.storage.fs.sync import sync_descriptor
+from exactlog.user_paths import is_present
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -71,11 +73,13 @@ class _LocalFiles:
 
     def read(self, name: str) -> str | None:
         path = self._root / name
-        return path.read_text() if path.is_file() else None
+        with Location(str(path)).errors("read"):
+            return path.read_text() if is_present(path) and path.is_file() else None
 
     def names_in(self, folder: str) -> list[str]:
         path = self._root / folder
-        return [each.name for each in path.iterdir()] if path.is_dir() else []
+        with Location(str(path)).errors("list"):
+            return [each.name for each in path.iterdir()] if is_present(path) and path.is_dir() else []
 
     def write(self, name: str, content: bytes) -> None:
         self._root.mkdir(parents=True, exist_ok=True)

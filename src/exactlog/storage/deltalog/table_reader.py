@@ -68,10 +68,12 @@ class StoredRecord(Struct, frozen=True):
 
 
 def find_tables(data_dir: Path) -> list[Path]:
-    """Return the partition directories of a data directory, sorted by name."""
-    paths = [path for path in data_dir.iterdir() if parse_partition_directory_name(path.name) is not None]
+    """Return the partition directories of a data directory, sorted by name, including unreachable ones."""
+    with os.scandir(data_dir) as entries:
+        names = [entry.name for entry in entries if entry.is_symlink() or entry.is_dir()]
+    paths = [data_dir / name for name in names if parse_partition_directory_name(name) is not None]
     unfinished = find_unfinished_partitions(OsFilesystem(), os.fspath(data_dir))
-    return sorted(path for path in paths if path.name not in unfinished and path.is_dir())
+    return sorted(path for path in paths if path.name not in unfinished)
 
 
 def open_table(path: Path, *, filesystem: Filesystem | None = None) -> "TableReader":

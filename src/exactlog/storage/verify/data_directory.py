@@ -100,6 +100,8 @@ def verify_data_directory(
     tables = []
     for name in partitions:
         table = journal.verify_table(name, is_deep=is_deep) if verified is None else verified.get(name)
+        if not filesystem.exists(f"{directory}/{name}") and name in filesystem.list_names(directory):
+            findings.add(_unreachable(name))
         if table is None or not filesystem.exists(f"{directory}/{name}"):
             continue  # deleted concurrently; if its topic still exists, it is reported as missing below
         tables.append(table)
@@ -317,6 +319,14 @@ def _check_owner(name: str, table: TableReport, topics: Mapping[str, CatalogTopi
         message = f"it belongs to topic id {table.topic_id}, but the catalog says {topic.topic_id}"
         kind = Kind.PARTITION_FOREIGN if topic.state is TopicState.LIVE else Kind.PARTITION_UNNAMED
         findings.add(make_finding(kind, name, message))
+
+
+def _unreachable(name: str) -> Finding:
+    return replace(
+        make_finding(Kind.PARTITION_MISSING, name, ""),
+        message="this partition cannot be reached, as with a link to a missing disk, so it was not verified",
+        next_step="mount the disk that holds it, let this user enter its directories, and verify again",
+    )
 
 
 def _check_missing(

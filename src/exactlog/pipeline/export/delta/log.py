@@ -23,6 +23,7 @@ from exactlog.pipeline.export.table.files import StoredFile, WrittenFile, sync_f
 from exactlog.pipeline.export.table.target import TargetError, make_directory, unknown_outcome
 from exactlog.pipeline.locations import Location, StorageError
 from exactlog.secret_text import first_line, safe_cause
+from exactlog.user_paths import is_present
 
 if TYPE_CHECKING:
     from deltalake import DeltaTable, Field, Schema
@@ -85,7 +86,8 @@ class DeltaLog:
         """Return whether the log has a file. It is empty while another run creates the table, or died doing so."""
         log = self.location.child(LOG)
         if self.location.is_local:
-            return any(Path(log.path).glob("*"))
+            with log.errors("list"):
+                return is_present(Path(log.path)) and Path(log.path).is_dir() and any(Path(log.path).iterdir())
         return log.child("_last_checkpoint").info().is_file or bool(log.list_entries())
 
     def load(self) -> None:
@@ -98,10 +100,20 @@ class DeltaLog:
         try:
             self._open()
         except LibraryError as error:
+            self._check_readable()
             raise TargetError(f"target {self.location} is not a Delta table: {first_line(error)}") from safe_cause(
                 error
             )
         self._stamp = self._commit_stamp()
+
+    def _check_readable(self) -> None:
+        """Raise `StorageError` for a local log that this user may not read, which the library reports as invalid."""
+        log = self.location.child(LOG)
+        if log.is_local and self.exists():
+            with log.errors("read"):
+                for path in Path(log.path).iterdir():
+                    if is_present(path) and path.is_file():
+                        path.open("rb").close()
 
     def _open(self, version: int | None = None) -> None:
         options = storage_options(self.location)
