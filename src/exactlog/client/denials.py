@@ -40,9 +40,10 @@ class Visibility(Enum):
         """Whether the user may not describe the topic."""
         return self in {Visibility.HIDDEN, Visibility.HIDDEN_OR_DELETED}
 
-    def explain(self, topic: str) -> str:
-        """Return the clause that names a denied topic, and the permission that its reader needs."""
-        return f"topic {topic} is {self.value} (the user needs {on_topic(Operation.READ, topic)})"
+    def explain(self, topic: str, operation: Operation = Operation.READ) -> str:
+        """Return the clause that names an unlisted topic, and the permission that its reader needs."""
+        state = "was hidden a moment ago" if self is Visibility.VISIBLE else f"is {self.value}"
+        return f"topic {topic} {state} (the user needs {on_topic(operation, topic)})"
 
 
 class SkippedCheck:

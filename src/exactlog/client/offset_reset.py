@@ -1,6 +1,6 @@
 """Resets the committed offsets of a consumer group, for the command line and for HTTP."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from msgspec import Struct
@@ -75,8 +75,10 @@ async def _find_empty_group(client: Client, group_id: str) -> GroupDescription |
     return described
 
 
-async def offsets_of(client: Client, group: GroupDescription) -> Mapping[TopicPartition, CommittedOffset]:
-    """Return a consumer group's committed offsets, or a share group's start offsets."""
+async def offsets_of(
+    client: Client, group: GroupDescription, partitions: Collection[TopicPartition] | None = None
+) -> Mapping[TopicPartition, CommittedOffset]:
+    """Return a consumer group's offsets as `list_committed_offsets` does, or all start offsets of a share group."""
     if group.share_offsets is not None:
         return group.share_offsets
-    return await client.list_committed_offsets(group.group_id)
+    return await client.list_committed_offsets(group.group_id, partitions=partitions)

@@ -52,10 +52,8 @@ async def translate_group(
     group_id = group.group_id
     if group.state != EMPTY:
         raise has_members(f"copy the offsets of group {group_id}")
-    committed = await offsets_of(source, group)
+    committed = await offsets_of(source, group, await _partitions_of(source, topics) if topics else None)
     if unknown := sorted(set(topics) - {each.topic for each in committed}):
-        with suppress(NotFoundError):  # the offsets of a topic that the user may not see are omitted too
-            await source.partition_count(unknown[0])
         raise NotFoundError(
             f"group {group_id} has no offsets in topic {unknown[0]}",
             hint=f"`exactlog group describe {group_id}` lists its offsets.",
@@ -69,11 +67,21 @@ async def translate_group(
     return translated
 
 
+async def _partitions_of(client: Client, topics: Collection[str]) -> list[TopicPartition]:
+    """Return the partitions of those topics that exist. A hidden one raises its denial."""
+    partitions = []
+    for topic in topics:
+        with suppress(NotFoundError):
+            described = await client.describe_topic(topic, configs="none")
+            partitions += [TopicPartition(topic, each.partition) for each in described.partitions]
+    return partitions
+
+
 async def _check_no_other_offsets(
     target: Client, group: GroupDescription, translated: Mapping[TopicPartition, TranslatedOffset]
 ) -> None:
     """Reject a group that may already run on the target, because it would then read records again."""
-    for partition, present in (await _stored_offsets(target, group)).items():
+    for partition, present in (await _stored_offsets(target, group, list(translated))).items():
         if partition in translated and present.offset != translated[partition].target:
             raise CopyDiffersError(
                 f"group {group.group_id} already has offset {present.offset} in {partition} on the target, and the "
@@ -82,9 +90,11 @@ async def _check_no_other_offsets(
             )
 
 
-async def _stored_offsets(target: Client, group: GroupDescription) -> Mapping[TopicPartition, CommittedOffset]:
+async def _stored_offsets(
+    target: Client, group: GroupDescription, partitions: Collection[TopicPartition]
+) -> Mapping[TopicPartition, CommittedOffset]:
     if group.share_offsets is None:
-        return await target.list_committed_offsets(group.group_id)
+        return await target.list_committed_offsets(group.group_id, partitions=partitions)
     try:
         present = (await target.describe_group(group.group_id)).share_offsets
     except NotFoundError:

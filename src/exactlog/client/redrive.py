@@ -155,11 +155,15 @@ class Redrive:
                 await self._resend({}, partition, producer)
 
     async def _load_progress(self, *, is_stable: bool) -> None:
-        committed = await self._client.list_committed_offsets(self._progress_id, is_stable=is_stable)
+        committed = await self._client.list_committed_offsets(
+            self._progress_id, is_stable=is_stable, partitions=list(self._plan.ends)
+        )
         for partition in self._plan.ends:
             self._progress[partition] = progress_in(committed, partition)
         if self._start is None:
-            await check_never_redriven(self._client, self._plan, self._plan.ends.keys() - committed.keys())
+            await check_never_redriven(
+                self._client, self._plan, self._plan.ends.keys() - committed.keys(), self._report
+            )
 
     async def _pass_expired_letters(self) -> None:
         for partition, log_start in (await offsets_at(self._client, self._plan.ends, EARLIEST)).items():

@@ -1,7 +1,7 @@
 """Stops a redrive whose progress may have expired, because it would resend the letters of earlier redrives."""
 
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Final
 
 from exactlog.client.ports import EARLIEST, Client, IsolationLevel
@@ -15,7 +15,9 @@ _RETENTION_KEY: Final = "offsets.retention.minutes"
 _RETENTION_MINUTES_DEFAULT: Final = 7 * 24 * 60
 
 
-async def check_never_redriven(client: Client, plan: RedrivePlan, partitions: Collection[TopicPartition]) -> None:
+async def check_never_redriven(
+    client: Client, plan: RedrivePlan, partitions: Collection[TopicPartition], report: Callable[[str], None]
+) -> None:
     """Raise `ConfigError` if one of these partitions, which have no progress, may have had some.
 
     Progress is newer than the letters that it covers. So it cannot have expired unless a letter is as old as the
@@ -26,7 +28,13 @@ async def check_never_redriven(client: Client, plan: RedrivePlan, partitions: Co
     if all(each.offset is not None for each in deleted.values()):
         return
     starts = await offsets_at(client, partitions, EARLIEST)
-    minutes = int(await client.describe_broker_config(_RETENTION_KEY) or _RETENTION_MINUTES_DEFAULT)
+    setting = await client.describe_broker_config(_RETENTION_KEY)
+    if setting is None:
+        report(
+            "the redrive assumes that the broker keeps its progress for seven days, because it cannot read "
+            f"{_RETENTION_KEY}: the user needs describe-configs on the cluster"
+        )
+    minutes = int(setting or _RETENTION_MINUTES_DEFAULT)
     limit_ms = (time.time() - 60 * minutes) * 1000
     async for at, records in client.consume_lists(starts, ends=plan.ends, isolation=IsolationLevel.READ_COMMITTED):
         for record in records:

@@ -1,19 +1,22 @@
 """Finds a group's dead letters, the partitions to which they may be resent, and the other readers of those."""
 
 import shlex
-from collections.abc import Collection, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
 
 from msgspec import Struct
 
+from exactlog.client.denials import is_denial
 from exactlog.client.groups import GroupDescription
 from exactlog.client.offset_reset import offsets_of
 from exactlog.client.ports import LATEST, Client, IsolationLevel, TopicDescription
+from exactlog.client.wire.rejections import denial
 from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
 from exactlog.core.group.limits import is_sink_record
-from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.errors import ConfigError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
+from exactlog.core.security.needs import on_group
 
 
 class RedrivePlan(Struct, frozen=True, kw_only=True):
@@ -100,24 +103,41 @@ async def topics_read_by(client: Client, group: GroupDescription) -> set[str]:
     return {each.topic for each in [*await offsets_of(client, group), *assigned]}
 
 
-async def other_readers(client: Client, plan: RedrivePlan) -> dict[str, set[str]]:
-    """Return the other groups that the user may see, each with the topics that it has in common with the group."""
-    topics = {each.topic for each in plan.sources}
+async def other_readers(client: Client, plan: RedrivePlan, report: Callable[[str], None]) -> dict[str, set[str]]:
+    """Return the other groups, each with the topics that it has in common with the group. Report any hidden ones."""
     readers = {}
-    for listing in await client.list_groups():
+    denials: list[KafkaError] = []
+    # A listing omits the groups that the user may not describe. A request for the name `*` is denied to such a user.
+    with _collecting_denial(denials):
+        await client.list_committed_offsets("*")
+    listings = await client.list_groups()
+    if not denials and all(each.group_id != plan.group_id for each in listings):  # it has just been withdrawn
+        denials.append(denial("list groups", on_group(Operation.DESCRIBE, "*")))
+    for listing in listings:
         if listing.group_id == plan.group_id or is_sink_record(listing.group_id):
             continue
-        try:
-            common = topics & await topics_read_by(client, await client.describe_group(listing.group_id))
-        except NotFoundError:
-            continue  # it was deleted after the listing
-        except KafkaError as error:
-            if error.kafka_error in (ErrorCode.GROUP_AUTHORIZATION_FAILED, ErrorCode.TOPIC_AUTHORIZATION_FAILED):
-                continue
-            raise
-        if common:
-            readers[listing.group_id] = common
+        with _collecting_denial(denials), suppress(NotFoundError):  # it may have been deleted after the listing
+            if common := await _sources_read_by(client, await client.describe_group(listing.group_id), plan):
+                readers[listing.group_id] = common
+    if denials:
+        report(f"cannot check whether hidden groups would also read the resent records: {denials[0]}")
     return readers
+
+
+async def _sources_read_by(client: Client, group: GroupDescription, plan: RedrivePlan) -> set[str]:
+    assigned = [each for member in group.members for each in member.assigned or ()]
+    offsets = await offsets_of(client, group, plan.sources)
+    return {each.topic for each in [*offsets, *assigned]} & {each.topic for each in plan.sources}
+
+
+@contextmanager
+def _collecting_denial(denials: list[KafkaError]) -> Iterator[None]:
+    try:
+        yield
+    except KafkaError as error:
+        if not is_denial(error):
+            raise
+        denials.append(error)
 
 
 async def _stable_ends(client: Client, topic: str) -> dict[TopicPartition, Offset]:

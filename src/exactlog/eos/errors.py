@@ -134,6 +134,13 @@ REBALANCING = frozenset(
     }
 )
 
+_NEEDS: dict[ErrorCode | None, str] = {
+    ErrorCode.TOPIC_AUTHORIZATION_FAILED: "read on the topics of its input, and write on the topics of its output",
+    ErrorCode.GROUP_AUTHORIZATION_FAILED: "read on the group",
+    ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED: "write on the transactional id",
+}
+"""The permissions behind each denial, which the client libraries do not name."""
+
 _NEW_PRODUCER = "close this producer and create one with the same transactional id"
 
 
@@ -145,6 +152,7 @@ def error_of(
     is_retriable: bool = False,
 ) -> TransactionError:
     """Return the exception for a failure that a client library reported."""
+    message = naming_permission(message, kafka_error)
     if kafka_error in FENCING:
         hint = "stop this process if another one has taken over; if its transaction timed out, create a new producer"
         return FencedError(message, kafka_error=kafka_error, hint=hint)
@@ -157,6 +165,11 @@ def error_of(
     is_expired = kafka_error is ErrorCode.INVALID_PRODUCER_ID_MAPPING
     hint = "the idle producer's transactional id had expired; run the block again" if is_expired else ""
     return AbortableError(message, kafka_error=kafka_error, hint=hint)
+
+
+def naming_permission(message: str, kafka_error: ErrorCode | None) -> str:
+    """Add the missing permission to the message of a denial."""
+    return f"{message} (the user needs {_NEEDS[kafka_error]})" if kafka_error in _NEEDS else message
 
 
 def code_of(number: object) -> ErrorCode | None:

@@ -207,7 +207,7 @@ async def _dead_letter_problem(client: Client, topic: str) -> str | None:
     """Check the two common mistakes. The broker reports all of them, but only after the group has a worker."""
     key = "errors.deadletterqueue.group.enable"
     try:
-        described = await client.describe_topic(topic, configs="optional")
+        described = await client.describe_topic(topic)
     except NotFoundError:
         return (
             f"the dead-letter topic {topic} does not exist yet; unless the broker creates it, create it with {key}=true"

@@ -10,14 +10,14 @@ from exactlog.cli.client import open_client, run_with_client, target_settings
 from exactlog.cli.client_properties import target_options
 from exactlog.cli.formats.output import Row, write_rows
 from exactlog.cli.settings import Command, Settings
-from exactlog.client.groups import GroupDescription, ShareOffset
+from exactlog.client.denials import is_denial
+from exactlog.client.groups import CommittedOffset, GroupDescription, ShareOffset
 from exactlog.client.offset_translation import TranslatedOffset, translate_group
 from exactlog.client.ports import Client
 from exactlog.client.redrive import progress_in
 from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
 from exactlog.core.group.limits import REDRIVE_SUFFIX
-from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import ExactlogError, KafkaError
+from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 
 _COLUMNS: Final = ("topic", "partition", "source_offset", "target_offset", "unread", "applied")
@@ -56,10 +56,12 @@ def copy_offsets(
             if group.share_offsets is not None:
                 await _copy_settings(settings, source, target, group_id, is_applied=not dry_run)
                 _report_repeats(settings, group.share_offsets, translated)
-            for topic in await _dead_letter_topics(source, group):
-                await _copy_redrive_progress(settings, source, target, group_id, topic=topic, is_applied=not dry_run)
+            for topic, committed in (await _redrive_offsets(settings, source, group)).items():
+                await _copy_redrive_progress(
+                    settings, source, target, group_id, topic=topic, committed=committed, is_applied=not dry_run
+                )
             if not offsets:
-                settings.say(f"group {group_id} has no offsets to copy")
+                settings.say(f"group {group_id} has no offsets to copy in the topics that this user may describe")
             elif not dry_run:
                 commit = target.commit_offsets if group.share_offsets is None else target.alter_share_offsets
                 await commit(group_id, offsets)
@@ -88,29 +90,47 @@ async def _copy_settings(
     settings.say(f"{'copied' if is_applied else 'would copy'} the settings {', '.join(sorted(copied))}")
 
 
-async def _dead_letter_topics(source: Client, group: GroupDescription) -> list[str]:
-    if group.share_offsets is not None:
-        topic = (await source.describe_group_configs(group.group_id)).get(DEAD_LETTER_TOPIC_KEY)
-        return [topic] if topic else []
+async def _redrive_offsets(
+    settings: Settings, source: Client, group: GroupDescription
+) -> dict[str, dict[TopicPartition, CommittedOffset]]:
+    """Return the progress of redrives in each dead-letter topic. Most groups have none, so a denial only warns."""
+    progress_id = group.group_id + REDRIVE_SUFFIX
+    risk = "If the group has had a redrive, the next one on the target runs finished jobs again"
     try:
-        return sorted({each.topic for each in await source.list_committed_offsets(group.group_id + REDRIVE_SUFFIX)})
+        await source.describe_group(progress_id)
+        committed = await source.list_committed_offsets(progress_id)
+    except NotFoundError:
+        return {}
     except KafkaError as error:
-        if error.kafka_error is ErrorCode.GROUP_AUTHORIZATION_FAILED:
-            return []  # most consumer groups have no redrives, so their move must not need this permission
-        raise
+        if not is_denial(error):
+            raise
+        settings.say(f"the progress of redrives is not copied: {error}. {risk}")
+        return {}
+    if not committed:
+        settings.say(
+            "the progress of redrives is not copied, because the dead-letter topic is hidden or deleted (the user "
+            f"needs read on the dead-letter topic). {risk}"
+        )
+    topics = {each.topic for each in committed}
+    if group.share_offsets is not None:
+        topics &= {(await source.describe_group_configs(group.group_id)).get(DEAD_LETTER_TOPIC_KEY)}
+    return {topic: {at: each for at, each in committed.items() if at.topic == topic} for topic in sorted(topics)}
 
 
 async def _copy_redrive_progress(
-    settings: Settings, source: Client, target: Client, group_id: str, *, topic: str, is_applied: bool
+    settings: Settings,
+    source: Client,
+    target: Client,
+    group_id: str,
+    *,
+    topic: str,
+    committed: Mapping[TopicPartition, CommittedOffset],
+    is_applied: bool,
 ) -> None:
     """Keep a redrive on the target from resending the copies of letters that were redriven on the source."""
     progress_id = group_id + REDRIVE_SUFFIX
     try:
-        committed = await source.list_committed_offsets(progress_id)
-        progress = [progress_in(committed, each) for each in committed if each.topic == topic]
-        if not progress:
-            return
-        if any(each.skipped for each in progress):
+        if any(progress_in(committed, each).skipped for each in committed):
             settings.say(f"a redrive has skipped letters in {topic}, and redrives on the target will leave them out")
         translated = await translate_group(source, target, await source.describe_group(progress_id), [topic])
         if is_applied:

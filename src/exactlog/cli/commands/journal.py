@@ -23,6 +23,7 @@ from exactlog.client.tasks import stop_task
 from exactlog.core.journal.errors import EventIdReused, JournalInputError
 from exactlog.core.journal.expectation import ANY, EXISTS, NO_STREAM, Expectation
 from exactlog.core.journal.keys import LogPosition
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
@@ -577,7 +578,7 @@ def lag(settings: Settings, /, *, store: str, prefixes: tuple[str, ...]) -> None
             wanted = {name for name in listed | replicated if name.startswith(prefixes)} if prefixes else replicated
             for name, visibility in (await visibility_of(client, opened, wanted - listed)).items():
                 if visibility.is_denied:
-                    settings.say(f"{visibility.explain(name)}, so its lag is not shown")
+                    settings.say(f"{visibility.explain(name, Operation.DESCRIBE)}, so its lag is not shown")
                 elif visibility is Visibility.VISIBLE:
                     listed.add(name)
             for name in sorted(wanted & listed):

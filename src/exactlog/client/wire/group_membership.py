@@ -14,7 +14,7 @@ from exactlog.client.groups import MemberSettings
 from exactlog.client.ports import ClientSettings
 from exactlog.client.tasks import stop_task
 from exactlog.client.wire import range_assignor
-from exactlog.client.wire.cluster import Cluster, Lane
+from exactlog.client.wire.cluster import Cluster, Lane, topic_error
 from exactlog.client.wire.coordinators import Coordinators
 from exactlog.client.wire.offsets import (
     LAST_VERSION_WITH_NAMES,
@@ -308,8 +308,11 @@ class GroupMembership:
         )
 
     async def _count_partitions(self, topics: Iterable[str]) -> dict[str, int]:
-        """Return each topic's partition count, or 0 if it does not exist."""
+        """Return each topic's partition count, or 0 if it does not exist. Raise the denial of a subscribed one."""
         known = await self._cluster.metadata(sorted(topics))
+        for topic in known.topics:
+            if topic.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED and topic.name in self._topics:
+                raise topic_error(topic.name or "", topic.error_code)
         counts = {topic.name: len(topic.partitions) for topic in known.topics if topic.name and not topic.error_code}
         return {topic: counts.get(topic, 0) for topic in topics}
 

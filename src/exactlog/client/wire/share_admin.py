@@ -1,5 +1,6 @@
 """Admin requests for share groups (KIP-932) and group settings. Each function makes one attempt."""
 
+import logging
 from collections.abc import Iterable, Mapping
 from typing import Final, TypeVar
 
@@ -41,6 +42,8 @@ from exactlog.core.protocol.messages.share_group_describe import (
     ShareGroupDescribeResponse,
 )
 from exactlog.core.security.needs import on_group, on_topic
+
+_log = logging.getLogger(__name__)
 
 Response = TypeVar("Response", bound=Message)
 
@@ -155,7 +158,11 @@ async def has_share_settings(coordinators: Coordinators, group_id: str, what: st
     if ApiKey.ALTER_SHARE_GROUP_OFFSETS not in connection.versions.served:
         return False
     result = await _describe_settings(coordinators, group_id, what)
-    if as_error_code(result.error_code) in {*NO_SUCH_GROUP, ErrorCode.GROUP_AUTHORIZATION_FAILED}:
+    if result.error_code == ErrorCode.GROUP_AUTHORIZATION_FAILED:
+        need = on_group(Operation.DESCRIBE_CONFIGS, group_id)
+        _log.warning("cannot check for a share group's settings, so this is a consumer group: the user needs %s", need)
+        return False
+    if as_error_code(result.error_code) in NO_SUCH_GROUP:
         return False
     coordinators.check(group_id, result.error_code, what, result.error_message)
     overrides = [each.name for each in result.configs if each.config_source == _GROUP_OVERRIDE_SOURCE]

@@ -20,7 +20,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Produ
 
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.confluent_client import MASKS_OF_FATAL_ERRORS, reported_error
-from exactlog.eos.errors import FatalError, FencedError, RetriableError, code_of
+from exactlog.eos.errors import FatalError, FencedError, RetriableError, code_of, naming_permission
 from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.batch import Output, output_bytes
 from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError, RestartNeededError
@@ -390,7 +390,7 @@ def raise_if_permanent(error: KafkaError, doing: str) -> None:
     """Raise `FatalError` if new clients would get the same error."""
     if error.name() in _PERMANENT:
         raise FatalError(
-            f"{doing}: {error.str()}",
+            naming_permission(f"{doing}: {error.str()}", code_of(error.code())),
             kafka_error=code_of(error.code()),
             hint="Correct the settings or the permissions, and start the processor again.",
         )

@@ -126,7 +126,7 @@ async def _confirm_redrive(exchange: Exchange) -> Response:
     plan = await plan_redrive(client, exchange.query(IdQuery).id)
     run = Redrive(client, plan, keep_first)
     await exchange.unless_disconnected(run.preview())
-    others = list(await other_readers(client, plan))
+    others = list(await other_readers(client, plan, notes.append))
     return render(exchange, "group_redrive", plan=plan, counts=run.counts, notes=notes, others=others)
 
 
