@@ -134,7 +134,7 @@ def replicate_journals(
             checkpoint=job_checkpoint, topics=found, options=options, store=opened, skipped=skipped, settings=settings
         )
         stream = _Stream(spark, options, connector, settings, location=job_checkpoint.location, is_endless=follow)
-        run = _Run(driver, found, stream, progress=progress, is_stopping=is_stopping)
+        run = _Run(driver, found, stream, store=opened, progress=progress, is_stopping=is_stopping)
         is_stopped = run.run()
         return _report(driver, settings.metrics, lag=run.lag(), is_stopped=is_stopped)
 
@@ -182,12 +182,14 @@ class _Run:
         topics: JournalTopics,
         stream: _Stream,
         *,
+        store: OpenedStore,
         progress: Callable[[str], None],
         is_stopping: Callable[[], bool],
     ) -> None:
         self._driver = driver
         self._topics = topics
         self._stream = stream
+        self._store = store
         self._progress = progress
         self._is_stopping = is_stopping
         self._names: list[str] = []
@@ -196,6 +198,7 @@ class _Run:
         """Run the job, and return whether a stop request ended it."""
         while not self._is_stopping():
             self._names = self._topics.found()
+            self._topics.warn_of_hidden(self._store, self._names)
             if self._names:
                 self._driver.begin(self._names)
                 self._progress(f"replicating {len(self._names)} topics: {', '.join(self._names)}")

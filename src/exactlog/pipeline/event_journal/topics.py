@@ -1,5 +1,6 @@
 """Finds the event journal topics of a log, and checks that a store can resume from its position in them."""
 
+import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from contextlib import closing
@@ -13,8 +14,10 @@ from exactlog.core.journal.read_plan import OffsetRange, head_lost
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.record_format import Record
+from exactlog.journal.log.store_positions import StorePositions
 from exactlog.pipeline.errors import CHECKS
 from exactlog.pipeline.event_journal.checkpoint import START_AGAIN, OtherQueryError, TopicIdentity
+from exactlog.pipeline.event_journal.store_cache import OpenedStore
 from exactlog.pipeline.event_journal.tasks import COLUMNS, records_of
 from exactlog.pipeline.read.arrow_rows import read_rows
 from exactlog.pipeline.read.broker_source import BrokerSource
@@ -23,11 +26,14 @@ from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.read.stream_offsets import OtherLogError
+from exactlog.pipeline.read.unlisted_topics import UnlistedTopics
 from exactlog.pipeline.schema import COLUMNS as LOG_COLUMNS
 from exactlog.pipeline.schema import arrow_schema
 
 if TYPE_CHECKING:
     import pyarrow as pa
+
+_log = logging.getLogger("exactlog.pipeline")
 
 
 class LogState(Struct, frozen=True):
@@ -54,12 +60,24 @@ class JournalTopics:
         self._options = options
         self._prefixes = CHECKS.names("topic_prefixes", prefixes) or ("",)
         self._source: BrokerSource | PathSource | None = None
+        self._unlisted = UnlistedTopics(_log.warning)
 
     def found(self) -> list[str]:
         """List the existing topics that should be replicated. Raises `NotFoundError`."""
         with closing(open_source(self._options, COLUMNS)) as source:
             names = {topic_partition.topic for topic_partition in source.extents()}
         return sorted(name for name in names if name.startswith(self._prefixes))
+
+    def warn_of_hidden(self, opened: OpenedStore, found: Collection[str]) -> None:
+        """Name the store's topics that should be replicated, and that are missing from `found` but not deleted."""
+        self._unlisted.note_listed(found)
+        topic_ids = {
+            name: opened.loop.wait(StorePositions.read(opened.store, name)).topic_id
+            for name in opened.loop.wait(opened.store.topics()).difference(found)
+            if name.startswith(self._prefixes) and self._options.selects_topic(name)
+        }
+        with closing(open_source(self._options, COLUMNS)) as source:
+            self._unlisted.warn_of_hidden(source, topic_ids, effect="it is not replicated")
 
     def narrow(self, names: Sequence[str]) -> None:
         """Set the topics for later polls."""

@@ -204,7 +204,7 @@ async def _compare(topic_partition: TopicPartition, store: str, bootstrap: str |
             end = 0 if pointer is None else pointer.offset + 1
             comparison = Comparison(topic_partition, stored, rebuilt, end=end)
             await comparison.rebuild_from_log(client)
-            return await comparison.run(await client.partition_count(topic_partition.topic))
+            return await comparison.run(await client.partition_count(topic_partition.topic, may_create=False))
 
 
 class Comparison:

@@ -6,6 +6,7 @@ docs/formats/export_state.md.
 """
 
 from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
 from typing import Final, TypeAlias
 from uuid import UUID
 
@@ -69,6 +70,22 @@ def read_state(lookup: EntryLookup, keys: Iterable[Key], topics: Collection[str]
 
     positions = {key: entry for key in keys if (entry := lookup(*key)) is not None}
     return ExportState(positions, facts(_ID_PREFIX), facts(_OPTIONS_PREFIX), facts(_MIRROR_PREFIX))
+
+
+def topics_in(offsets: Iterable[tuple[str, int]]) -> dict[str, str | None]:
+    """Return the id of each recorded topic, given the name and the offset of every entry.
+
+    The entry of a topic's name has only a part of its id, so the id is None unless the topic also has a position.
+    """
+    short_ids = {}
+    whole_ids = {}
+    for name, offset in offsets:
+        if name.startswith(_ID_PREFIX):
+            short_ids[name.removeprefix(_ID_PREFIX)] = offset
+        else:
+            with suppress(ValueError):  # The entry is another fact, and not a position.
+                whole_ids[short_topic_id(name)] = name
+    return {topic: whole_ids.get(short_id) for topic, short_id in short_ids.items()}
 
 
 def is_unchanged(lookup: EntryLookup, before: ExportState, reached: ExportState) -> bool:

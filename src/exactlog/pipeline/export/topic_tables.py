@@ -7,6 +7,7 @@ import fnmatch
 import logging
 import re
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Unpack
 
@@ -15,12 +16,14 @@ from msgspec.structs import replace
 
 from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.lag import HasOffsetLag
+from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.pipeline.errors import InvalidOptionError, explain
-from exactlog.pipeline.export.iceberg.catalog import table_name
+from exactlog.pipeline.export.iceberg.catalog import table_name, tables_in
 from exactlog.pipeline.export.mirror.notices import MirrorNotice
 from exactlog.pipeline.export.run.arguments import ExportArguments, export_settings
 from exactlog.pipeline.export.run.driver import Progress, target_of
 from exactlog.pipeline.export.run.following import TableJob, is_outage, run_passes
+from exactlog.pipeline.export.run.hidden_topics import HiddenTopicWatch, topics_stored_in
 from exactlog.pipeline.export.run.topic_names import topic_names
 from exactlog.pipeline.export.settings import ExportSettings
 from exactlog.pipeline.export.table.target import target_location
@@ -110,9 +113,13 @@ def export_topics(
 
 def _address_of(topic: str, root: str | Path, catalog: str | None) -> str:
     """Return the address of a topic's table. Only the job's arguments decide it, never a setting of the topic."""
-    if catalog is not None and isinstance(root, str) and "/" not in root:
+    if _is_namespace(root, catalog):
         return f"{root}.{table_name(topic)}"
     return target_location(root).child(topic).url
+
+
+def _is_namespace(root: str | Path, catalog: str | None) -> bool:
+    return catalog is not None and isinstance(root, str) and "/" not in root
 
 
 class _TopicJobs:
@@ -132,6 +139,7 @@ class _TopicJobs:
         self._root = root
         self._settings = settings
         self._progress = progress
+        self._hidden = HiddenTopicWatch(settings.options)
         self._has_listed = False
         self._is_waiting = False
 
@@ -139,6 +147,7 @@ class _TopicJobs:
         """Yield the jobs of the topics that match now, and close the others."""
         try:
             names = topic_names(self._settings.options)
+            self._warn_of_hidden_topics(names)
         except (ExactlogError, OSError) as error:
             if not (self._has_listed and is_outage(error, self._settings)):
                 raise
@@ -155,6 +164,30 @@ class _TopicJobs:
             if topic not in self.by_topic:
                 self.by_topic[topic] = self._new_job(topic)
             yield self.by_topic[topic]
+
+    def _warn_of_hidden_topics(self, listed: Sequence[str]) -> None:
+        if self._hidden.is_needed and not self._has_listed:
+            for name in self._tables_without_topic(listed):
+                address = _address_of(name, self._root, self._settings.table.catalog)
+                with closing(target_of(self._spark, address, self._settings)) as target:
+                    stored = topics_stored_in(target)
+                self._hidden.add({topic: stored[topic] for topic in filter(self._pattern.fullmatch, stored)})
+        for job in self.by_topic.values():
+            self._hidden.add(job.tally.exported.topic_ids)
+        self._hidden.check(listed)
+
+    def _tables_without_topic(self, listed: Sequence[str]) -> set[str]:
+        """Return the names under the target that may be the tables of unlisted topics."""
+        catalog = self._settings.table.catalog
+        try:
+            if catalog is not None and _is_namespace(self._root, catalog):
+                return set(tables_in(str(self._root), catalog)) - set(map(table_name, listed))
+            folders = {each.base_name for each in target_location(self._root).list_entries() if not each.is_file}
+        except ExactlogError as error:  # A user may be allowed to write the tables, but not to list them.
+            _log.warning("the export cannot check for tables whose topics are hidden: %s", error)
+            return set()
+        unlisted = filter(self._pattern.fullmatch, folders.difference(listed))
+        return {name for name in unlisted if reason_name_is_invalid(name) is None}
 
     def _wait(self, error: ExactlogError) -> None:
         if not self._is_waiting:

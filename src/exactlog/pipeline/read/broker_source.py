@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
+from exactlog.client.denials import Visibility
 from exactlog.client.ports import EARLIEST, LATEST, ClientSettings
 from exactlog.client.wire.admin import WireAdmin
 from exactlog.client.wire.cluster import describe, topic_error
@@ -106,6 +107,10 @@ class BrokerSource:
 
     def histories(self, topic_partitions: Collection[TopicPartition]) -> Mapping[TopicPartition, PartitionHistory]:
         return self._run(self._histories.describe_histories(topic_partitions))
+
+    def find_visibility(self, topic_ids: Mapping[str, str | None]) -> dict[str, Visibility]:
+        """Return whether each topic is hidden or deleted, given its name and any known id."""
+        return self._run(self._admin.find_visibility(topic_ids))
 
     def log_ends(self, topic_partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:
         """Return the high watermark of each partition."""

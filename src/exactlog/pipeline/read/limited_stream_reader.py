@@ -133,7 +133,7 @@ class StreamReader(BaseStreamReader, SupportsTriggerAvailableNow):
         for topic_partition, position in offset.positions.items():
             if topic_partition.topic in recreated:
                 positions[topic_partition] = position.moved_to(ReadPosition(0))
-            elif not self._is_selected(topic_partition):
+            elif not self._is_selected(topic_partition) or self._waits_for_permission(topic_partition, offset):
                 continue
             elif not self._exists(topic_partition, offset, extents):
                 self._report_deleted(topic_partition, position)

@@ -9,7 +9,9 @@ from collections.abc import Mapping
 from contextlib import closing
 from typing import Final
 
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.ids import TopicPartition
+from exactlog.core.security.needs import on_topic
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source_factory import open_source
@@ -18,9 +20,12 @@ _LIMITS: Final = ("retention.ms", "retention.bytes")
 
 
 def retention_warning(options: ReadOptions, partition: TopicPartition) -> str | None:
-    """Return a warning if the partition's topic deletes records by age or size, and its settings may be read."""
+    """Return a warning if the partition's topic deletes records by age or size, or if that is unknown."""
     with closing(open_source(options)) as source:
         settings = source.topic_settings(partition)
+    if not settings and not isinstance(source, PathSource):
+        need = on_topic(Operation.DESCRIBE_CONFIGS, partition.topic)
+        return f"cannot check that a stream's lookup topic keeps its records: the user needs {need}"
     if "delete" not in settings.get("cleanup.policy", "delete"):
         return None
     limits = _limits(settings)

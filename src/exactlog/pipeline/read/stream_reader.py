@@ -15,6 +15,7 @@ import pyspark
 from msgspec.structs import replace
 from pyspark.sql.datasource import DataSourceStreamReader, InputPartition
 
+from exactlog.client.denials import Visibility
 from exactlog.core.log.positions import (
     ChangeKind,
     LogChange,
@@ -32,6 +33,7 @@ from exactlog.pipeline.read.planning import plan_tasks, require_whole_partitions
 from exactlog.pipeline.read.read_options import absolute_path, parse_read_options
 from exactlog.pipeline.read.row_layout import ColumnPlan, RowLayout
 from exactlog.pipeline.read.source import Extent, Slice
+from exactlog.pipeline.read.stream_denials import explaining_denials, hidden_topic, position_dropped
 from exactlog.pipeline.read.stream_offsets import (
     START_AGAIN,
     OffsetRange,
@@ -44,9 +46,11 @@ from exactlog.pipeline.read.stream_offsets import (
     rejection,
 )
 from exactlog.pipeline.read.stream_source import StreamSource, open_stream_source
+from exactlog.pipeline.read.unlisted_topics import UnlistedTopics
 from exactlog.pipeline.schema import arrow_schema
 from exactlog.pipeline.session_zone import warn_of_zoneless_options
 from exactlog.pipeline.tasks import freeze_modules
+from exactlog.pipeline.worker_warnings import warn_from_worker
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -110,6 +114,8 @@ class BaseStreamReader(DataSourceStreamReader):
         self._histories: Mapping[TopicPartition, PartitionHistory] = {}
         self._is_frozen = False
         self._reported: dict[TopicPartition, LostRange | str] = {}
+        self._listed: set[str] = set()
+        self._unlisted = UnlistedTopics(warn_from_worker)
 
     def initialOffset(self) -> dict[str, Any]:  # noqa: N802  Spark's name
         with preserve_hints():
@@ -119,7 +125,7 @@ class BaseStreamReader(DataSourceStreamReader):
 
     def partitions(self, start: dict[str, Any], end: dict[str, Any]) -> list[InputPartition]:
         """Plan the tasks. Partitions with few new records share one, unless `minPartitions` requests more tasks."""
-        with preserve_hints():
+        with preserve_hints(), explaining_denials():
             first, last = parse_offset(start), parse_offset(end)
             extents = self._last_poll()
             ranges = self._ranges(first, last)
@@ -128,6 +134,8 @@ class BaseStreamReader(DataSourceStreamReader):
             recreated = self._check_same_log(last)
             pieces = []
             for topic_partition, found in ranges.items():
+                if (visibility := self._hidden(topic_partition, last)) is not None:
+                    raise hidden_topic(topic_partition.topic, visibility)
                 if topic_partition.topic in recreated or not self._exists(topic_partition, last, extents):
                     self._report(topic_partition, LostRange(*topic_partition, found.start, found.end))
                 else:
@@ -138,7 +146,7 @@ class BaseStreamReader(DataSourceStreamReader):
         warn_of_zoneless_options(self._options.zoneless_times)
         if not isinstance(partition, StreamTask):  # Spark passes a placeholder if no task was planned.
             return
-        with preserve_hints():
+        with preserve_hints(), explaining_denials():
             source = open_stream_source(self._options, self._layout.log_names)
             try:
                 self._check_task(source, partition)
@@ -175,6 +183,8 @@ class BaseStreamReader(DataSourceStreamReader):
         if self._extents is None or not self._is_frozen:
             extents = self._opened().extents()
             self._histories, self._extents = self._opened().histories(extents), extents
+            self._listed = {each.topic for each in extents}
+            self._unlisted.note_listed(self._listed)
         return self._extents
 
     def _last_poll(self) -> Mapping[TopicPartition, Extent]:
@@ -314,6 +324,25 @@ class BaseStreamReader(DataSourceStreamReader):
         is_unfiltered = not options.topics and options.topic_pattern is None
         return is_unfiltered or (options.selects_topic(topic_partition.topic) and options.selects(topic_partition))
 
+    def _hidden(self, topic_partition: TopicPartition, offset: StreamOffset) -> Visibility | None:
+        """Return None, unless the last poll has omitted a selected topic that is not known to be deleted."""
+        topic = topic_partition.topic
+        if topic in self._listed or not self._is_selected(topic_partition):
+            return None
+        visibility = self._unlisted.find(self._opened(), topic, offset.topic_ids.get(topic))
+        return None if visibility is Visibility.DELETED else visibility
+
+    def _waits_for_permission(self, topic_partition: TopicPartition, offset: StreamOffset) -> bool:
+        """Return whether a partition is hidden and keeps its position. With `failOnDataLoss`, raise instead."""
+        topic = topic_partition.topic
+        if (visibility := self._hidden(topic_partition, offset)) is None:
+            return False
+        if self._options.fail_on_data_loss:
+            raise hidden_topic(topic, visibility)
+        effect = "the stream keeps its position there, and continues with its other topics"
+        self._unlisted.warn_of_hidden(self._opened(), {topic: offset.topic_ids.get(topic)}, effect=effect)
+        return True
+
     def _exists(
         self, topic_partition: TopicPartition, offset: StreamOffset, extents: Mapping[TopicPartition, Extent]
     ) -> bool:
@@ -345,11 +374,16 @@ class UnlimitedStreamReader(BaseStreamReader):
 
     Every batch therefore ends at the end of the log, and its rows cannot be numbered. The reader cannot know which
     batch is the first, so each offset holds the stream's starting offsets. They are used only in the first batch.
+
+    A hidden topic's position is copied from the previous offset that this reader has seen. After a restart there is
+    none, so Spark stores an offset without that topic. The batch must then fail: once it had committed, the topic would
+    return as a new one, and be read from its start.
     """
 
     def __init__(self, schema: "StructType", options: Mapping[str, str], *, plan: ColumnPlan | None = None) -> None:
         super().__init__(schema, options, can_count_rows=False, plan=plan)
         self._begun: dict[TopicPartition, int] | None = None
+        self._previous = StreamOffset(positions={})
         limit = next((name for name in options if name.lower().endswith("pertrigger")), None)
         if limit is not None:
             with preserve_hints():
@@ -375,19 +409,31 @@ class UnlimitedStreamReader(BaseStreamReader):
                 )
                 for name, extent in extents.items()
             }
-            return self._offset(positions, begun=self._begun).document()
+            previous = self._previous
+            kept = {name: at for name, at in previous.positions.items() if self._waits_for_permission(name, previous)}
+            self._previous = self._offset(positions | kept, begun=self._begun, before=previous)
+            return self._previous.document()
 
     def _ranges(self, start: StreamOffset, end: StreamOffset) -> dict[TopicPartition, OffsetRange]:
+        self._previous = end
         if start.is_initial:
             return super()._ranges(start, end)
         extents = self._last_poll()
         for topic_partition in filter(self._is_selected, start.positions.keys() - end.positions.keys()):
+            self._check_not_dropped(topic_partition.topic, start, end)
             if not self._exists(topic_partition, start, {}):
                 self._report_deleted(topic_partition, start.positions[topic_partition])
         kept = {name: position for name, position in start.positions.items() if name in end.positions}
         joined = {name: self._joining_offset(name, start) if name in extents else 0 for name in end.positions}
         begun = {name: min(offset, end.positions[name].offset) for name, offset in joined.items()}
         return super()._ranges(replace(start, positions=kept), replace(end, begun=begun))
+
+    def _check_not_dropped(self, topic: str, start: StreamOffset, end: StreamOffset) -> None:
+        """Reject a batch whose end lacks a topic that still exists, even if the permission has returned since."""
+        if all(each.topic != topic for each in end.positions):
+            visibility = self._unlisted.find(self._opened(), topic, start.topic_ids.get(topic))
+            if visibility is not Visibility.DELETED:
+                raise position_dropped(topic, visibility)
 
 
 def unread(topic_partition: TopicPartition, position: Position, extent: Extent) -> Slice:

@@ -14,13 +14,14 @@ still commit whole and once. Three steps ensure that, and their order matters:
 import logging
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final, Self, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
 
+from exactlog.client.denials import Visibility
 from exactlog.client.ports import Client, ClientSettings
 from exactlog.client.transactions import (
     EMPTY,
@@ -286,6 +287,7 @@ def commit(
                 anchor = TopicPartition(topic, RECORD_PARTITION)
                 for group_id, (offset, metadata) in (await progress_in(client, topic)).items():
                     await producer.send_offsets(group_id, {anchor: Offset(offset)}, metadata=metadata)
+            await _check_progress_was_visible(client, options, transaction, topics - transaction.recorded.keys())
             await _verify_written_records(client, transaction, written)  # Last, because a zombie task may still write.
             await producer.commit()
         except KafkaError as error:
@@ -301,6 +303,28 @@ def commit(
     expired = [each for outcome in outcomes for each in outcome.expired]
     warn_of_expired_rows(expired, warn, bootstrap=options.bootstrap)
     return topics
+
+
+async def _check_progress_was_visible(
+    client: Client, options: WriteOptions, transaction: SinkTransaction, topics: Collection[str]
+) -> None:
+    """Verify that the sink really has no progress in these topics, for which `begin` found none.
+
+    `begin` cannot know all topics of a batch, so it lists the group's offsets, which omits those of a hidden topic. If
+    the permission returns before the tasks run, they write a batch that the topic may already have.
+    """
+    if options.group_id is None or not topics:
+        return
+    anchors = [TopicPartition(topic, RECORD_PARTITION) for topic in sorted(topics)]
+    if missed := parse_records(await client.list_committed_offsets(options.group_id, partitions=anchors)):
+        current = await client.describe_transaction(transaction.shared.transactional_id)
+        if current.producer_epoch != transaction.shared.producer_epoch:
+            raise ProducerFencedError(ErrorCode.PRODUCER_FENCED, "a later run has stored its progress")
+        raise KafkaError(
+            ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+            f"{_name(options)} could not read its progress, because {Visibility.VISIBLE.explain(min(missed))}",
+            hint=_RUN_AGAIN,
+        )
 
 
 def _recording_topics(

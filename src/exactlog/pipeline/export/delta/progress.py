@@ -65,6 +65,13 @@ def progress_transactions(reached: Mapping[tuple[str, int], ExportedUpTo], *, ba
     return transactions
 
 
+def stored_offsets(location: Location, version: int) -> list[tuple[str, int]]:
+    """List the name and the offset of each entry, or none if the table's checkpoint is in a form that hides them."""
+    tail = read_tail(location, version)
+    transactions = {} if tail is None else tail.transactions
+    return [(name.split("/")[1], value) for name, value in transactions.items() if name.startswith(f"{OFFSET_ID}/")]
+
+
 class _EpochField(NamedTuple):
     """Three facts in one identifier.
 

@@ -33,11 +33,12 @@ from exactlog.pipeline.export.delta.progress import (
     UPSERT_ID,
     DeltaProgress,
     progress_transactions,
+    stored_offsets,
 )
 from exactlog.pipeline.export.delta.store_check import check_conditional_writes
 from exactlog.pipeline.export.options import TableOptions
 from exactlog.pipeline.export.plan import ExportedUpTo
-from exactlog.pipeline.export.state import ExportState, Key, is_unchanged, read_state
+from exactlog.pipeline.export.state import ExportState, Key, is_unchanged, read_state, topics_in
 from exactlog.pipeline.export.table.checksum import MODULUS, hash_of_files
 from exactlog.pipeline.export.table.files import (
     FileLayout,
@@ -163,6 +164,12 @@ class DeltaTarget:
         if self._is_upsert and self._upserts is None:
             self._upserts = Upserts(self._location, self._layout)
             self._vacuum_upsert_state()
+
+    def stored_topics(self) -> dict[str, str | None]:
+        if not self._log.exists():
+            return {}
+        self._log.load()
+        return topics_in(stored_offsets(self._location, self._log.table.version()))
 
     def state(self, keys: Collection[Key], topics: Collection[str] = ()) -> ExportState:
         return read_state(self._entry, keys, topics)

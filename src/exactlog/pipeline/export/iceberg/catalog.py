@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
@@ -113,6 +113,18 @@ def open_catalog(address: TableAddress) -> "Catalog":
                 hint=f"Describe it in ~/.pyiceberg.yaml, set PYICEBERG_CATALOG__{name.upper()}__URI, or give its URL.",
             )
         return _open_configured(name, settings)
+
+
+def tables_in(namespace: str, catalog: str) -> list[str]:
+    """Return the names of the tables in a namespace, which may be missing. Raises as `open_catalog` does."""
+    from pyiceberg.exceptions import NoSuchNamespaceError  # noqa: PLC0415  optional dependency
+
+    address = TableAddress(tuple(namespace.split(".")), None, catalog)
+    with closing(open_catalog(address)) as opened, library_errors(f"list the tables of {namespace}"):
+        try:
+            return [identifier[-1] for identifier in opened.list_tables(address.identifier)]
+        except NoSuchNamespaceError:
+            return []
 
 
 def _open_configured(name: str, settings: dict[str, Any]) -> "Catalog":

@@ -48,7 +48,7 @@ from exactlog.pipeline.export.iceberg.schema import (
 )
 from exactlog.pipeline.export.iceberg.table import IcebergTable
 from exactlog.pipeline.export.options import TableOptions
-from exactlog.pipeline.export.state import ExportState, Key, is_unchanged, read_state
+from exactlog.pipeline.export.state import ExportState, Key, is_unchanged, read_state, topics_in
 from exactlog.pipeline.export.table.files import (
     FileLayout,
     StoredFile,
@@ -168,6 +168,12 @@ class IcebergTarget:
         self._opened = self._table.metadata
         self._store.publish()
         self._vacuum_upsert_state()
+
+    def stored_topics(self) -> dict[str, str | None]:
+        if not self._store.load():
+            return {}
+        entries = recorded_progress(self._table, shown=str(self._address)).partitions
+        return topics_in((key.rpartition("/")[0], each.offset) for key, each in entries.items())
 
     def state(self, keys: Collection[Key], topics: Collection[str] = ()) -> ExportState:
         progress = self._progress

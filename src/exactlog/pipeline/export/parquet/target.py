@@ -38,7 +38,7 @@ from exactlog.pipeline.export.columns.export_columns import ExportColumns
 from exactlog.pipeline.export.columns.names import DATE
 from exactlog.pipeline.export.options import TableOptions
 from exactlog.pipeline.export.plan import ExportedUpTo
-from exactlog.pipeline.export.state import ExportState, Key, is_unchanged, read_state
+from exactlog.pipeline.export.state import ExportState, Key, is_unchanged, read_state, topics_in
 from exactlog.pipeline.export.table.files import FileLayout, WrittenFile, require_visible, sync_files, sync_path
 from exactlog.pipeline.export.table.partitioning import initial_partitioning, table_layout
 from exactlog.pipeline.export.table.periods import parse_period
@@ -166,6 +166,10 @@ class ParquetTarget:
             dated = [columns.name_of(DATE)] if self._last.is_by_date else []
             require_same_partitions(self._path, self._last.partition_by or dated, partition_by)
         self._begin()
+
+    def stored_topics(self) -> dict[str, str | None]:
+        last = self._read_last()
+        return {} if last is None else topics_in((each.topic_id, each.offset) for each in last.reached)
 
     def state(self, keys: Collection[Key], topics: Collection[str] = ()) -> ExportState:
         return read_state(self._entry, keys, topics)

@@ -132,6 +132,9 @@ class ExportTarget(Protocol):
             SchemaDiffersError: the columns differ from the stored ones by more than new fields.
         """
 
+    def stored_topics(self) -> dict[str, str | None]:
+        """Return the id of each topic that the target records, if it is known. This changes nothing."""
+
     def state(self, keys: Collection[Key], topics: Collection[str] = ()) -> ExportState:
         """Return what the target records about some partitions and topics.
 
