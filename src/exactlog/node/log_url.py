@@ -1,5 +1,6 @@
 """Log URLs, which name running brokers, the directory of an embedded broker, or an in-memory broker."""
 
+import asyncio
 import os
 from typing import TYPE_CHECKING, TypeAlias
 
@@ -80,4 +81,12 @@ async def start_own_broker(location: InDirectory | InMemory, *, config_source: s
 
 async def stop_own_broker(node: "Node") -> None:
     """Stop an embedded broker, even if the caller is cancelled. It unlocks its directory after its last write."""
-    await run_to_end(node.stop())
+
+    async def stop() -> None:
+        try:
+            await node.stop()
+        except asyncio.CancelledError:  # an event loop cancels all its tasks when it ends
+            node.kill()
+            raise
+
+    await run_to_end(stop())
