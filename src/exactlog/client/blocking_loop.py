@@ -28,7 +28,7 @@ ITEMS_AT_A_TIME: Final = 100
 
 
 class ForkedError(ExactlogError):
-    """A blocking handle was used in a child process. Its event loop thread exists only in the parent."""
+    """A forked child used a handle whose event loop or threads run only in the parent."""
 
     code = "forked"
 

@@ -28,14 +28,3 @@ def _call_all() -> None:
 
 
 os.register_at_fork(after_in_child=_call_all)
-
-
-def unless_forked(cleanup: Callable[[], None]) -> Callable[[], None]:
-    """Wrap a finalizer or an exit handler, so that a forked child does not clean up after its parent."""
-    owner_pid = os.getpid()
-
-    def call() -> None:
-        if os.getpid() == owner_pid:
-            cleanup()
-
-    return call

@@ -1,6 +1,5 @@
 """A real broker, with sockets and files, that runs in a thread of the test process."""
 
-import tempfile
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -14,6 +13,7 @@ from exactlog.broker.handling.topic_creation import check_is_not_internal, confi
 from exactlog.broker.services import BrokerServices
 from exactlog.client.adapters import connect
 from exactlog.client.arguments import check_names, check_new_topic, check_number, check_pairs
+from exactlog.client.forks import call_in_each_child
 from exactlog.client.host_process import blocked_loop_advice
 from exactlog.client.interrupts import CloseGuard
 from exactlog.client.ports import ACKS_LEADER, Client, ClientSettings
@@ -34,6 +34,7 @@ from exactlog.testing.due_work import finish_due_work
 from exactlog.testing.faults import Faults
 from exactlog.testing.loop_thread import LoopDiedError, LoopThread, StalledError
 from exactlog.testing.security import Security
+from exactlog.testing.temporary_folder import TemporaryFolder
 from exactlog.testing.throwaway_node import Identity, ThrowawayNode
 from exactlog.testing.topic_records import TopicRecord, to_bytes, wait_for_records
 from exactlog.user_paths import user_path
@@ -127,7 +128,7 @@ class Broker:
         self._http_url: str | None = None
         self._given_data_dir = None if data_dir is None else user_path(data_dir)
         self._make_node = make_node or self._make_default_node
-        self._temporary: tempfile.TemporaryDirectory[str] | None = None
+        self._temporary: TemporaryFolder | None = None
         self._guard = CloseGuard()
         self._thread: LoopThread | None = None
         self._node: HostedNode | None = None
@@ -139,6 +140,8 @@ class Broker:
         if self.security is not None:
             self.security._use_clock(self.clock)  # noqa: SLF001  not for tests
         self.faults = Faults(lambda work: self._query_node(lambda node: work(node.services)))
+        self._inherited: list[object] = []
+        call_in_each_child(self._leave_to_parent)
 
     # Lifecycle
 
@@ -263,7 +266,7 @@ class Broker:
             return None
         if self._given_data_dir is not None:
             return self._given_data_dir
-        return None if self._temporary is None else Path(self._temporary.name)
+        return None if self._temporary is None else self._temporary.path
 
     def create_topic(self, name: str, partitions: int = 1, config: Mapping[str, ConfigValue] | None = None) -> None:
         """Create a topic. Clients can use it as soon as this returns.
@@ -391,6 +394,11 @@ class Broker:
 
     # Internals
 
+    def _leave_to_parent(self) -> None:
+        """In a forked child, count as stopped. The parent's objects are kept, so that no finalizer closes them."""
+        self._inherited += [self._thread, self._node]
+        self._thread = self._node = None
+
     def _stop(self) -> None:
         try:
             self._stop_node()
@@ -496,12 +504,12 @@ class Broker:
 
     def _data_dir(self) -> Path | None:
         if self._config.data_dir is not None and self._given_data_dir is None and self._temporary is None:
-            self._temporary = tempfile.TemporaryDirectory(prefix="exactlog-", ignore_cleanup_errors=True)
+            self._temporary = TemporaryFolder("exactlog-")
         return self.data_dir
 
     def _remove_temporary(self) -> None:
         if self._temporary is not None:
-            self._temporary.cleanup()
+            self._temporary.remove()
             self._temporary = None
 
 

@@ -95,8 +95,10 @@ class Cluster:
         self._network_lock = threading.Lock()
         self._isolated: set[int] = set()
         self._links: WeakKeyDictionary[socket.socket, set[int]] = WeakKeyDictionary()
+        self._owner_pid = os.getpid()
 
     def __enter__(self) -> Self:
+        self._owner_pid = os.getpid()
         self._root = Path(tempfile.mkdtemp(prefix="exactlog-cluster-"))
         try:
             if self.security is not None:
@@ -120,7 +122,9 @@ class Cluster:
         self.close()
 
     def close(self) -> None:
-        """Kill all members and delete their directories."""
+        """Kill all members and delete their directories. Do nothing in a forked child."""
+        if os.getpid() != self._owner_pid:
+            return
         for node_id in list(self._running):
             self.kill(node_id)
         if self._root is not None:

@@ -1,17 +1,12 @@
 """Certificates and users for a test broker, and the matching settings for its clients."""
 
 import os
-import shutil
 import ssl
-import tempfile
 import weakref
 from collections.abc import Mapping
 from datetime import UTC, datetime
-from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING
 
-from exactlog.client.forks import unless_forked
 from exactlog.core.config.broker_keys import SASL_MECHANISMS
 from exactlog.core.config.listeners import SecurityProtocol
 from exactlog.core.model.clock import Clock
@@ -19,6 +14,7 @@ from exactlog.core.model.errors import ConfigError
 from exactlog.core.security.credentials import SALT_BYTES, ScramMechanism, derive_credential
 from exactlog.core.security.security_state_format import SecurityState
 from exactlog.extras import install_hint
+from exactlog.testing.temporary_folder import TemporaryFolder
 
 if TYPE_CHECKING:
     from exactlog.testing.token_issuer import TokenIssuer
@@ -63,8 +59,8 @@ class Security:
         self.protocol = SecurityProtocol(protocol)
         self._has_acls = acls
         self._authority = trustme.CA()
-        self._directory = Path(tempfile.mkdtemp(prefix="exactlog-certificates-"))
-        weakref.finalize(self, unless_forked(partial(shutil.rmtree, self._directory, ignore_errors=True)))
+        self._folder = TemporaryFolder("exactlog-certificates-")
+        self._directory = self._folder.path
         self.ca_file = str(self._directory / "ca.pem")
         self._authority.cert_pem.write_to_path(self.ca_file)
         self._broker_file = self.certificate("broker")
