@@ -21,7 +21,7 @@ _LIBRARY: Final = """
     unit/test_errors* unit/test_discoverability*
 """
 """The rules that all libraries share."""
-_HANDLES: Final = "contract/outages contract/*abandoned* contract/*write_safeguards*"
+_HANDLES: Final = "contract/outages contract/interruptions contract/*abandoned* contract/*write_safeguards*"
 _JOURNAL: Final = f"""
     {_LIBRARY} {_HANDLES} contract/*raw_reads* simulation/test_sizes* unit/test_type_preparation*
     peers/*cassandra* peers/*event_journal* peers/*eventsourcing* peers/*postgresql*

@@ -223,6 +223,26 @@ async def test_expiring_session_is_renewed_once_before_waiting_requests(brokers,
     assert len(logins) == 2
 
 
+async def test_renewal_of_a_session_survives_the_cancellation_of_its_caller(brokers, monkeypatch):
+    lifetimes_ms = [1, HOUR_MS]
+
+    async def log_in(*_):
+        if len(lifetimes_ms) == 1:
+            first.cancel()
+        await asyncio.sleep(0.002)
+        return lifetimes_ms.pop(0)
+
+    monkeypatch.setattr(wire, "log_in", log_in)
+    settings = ClientSettings(properties={"security.protocol": "SASL_PLAINTEXT", **SCRAM})
+    connection = await wire.WireConnection.open(Address("127.0.0.1", brokers["PLAINTEXT"].port), settings)
+    requests = [connection.request(MetadataRequest(), MetadataResponse, version=12) for _ in range(2)]
+    first, second = map(asyncio.create_task, requests)
+    assert (await second).brokers
+    await connection.close()
+    assert first.cancelled()
+    assert lifetimes_ms == []
+
+
 @pytest.mark.parametrize(
     ("properties", "named"),
     [

@@ -1,5 +1,6 @@
 """`exactlog.errors` has every public error, and the libraries' errors share its base classes."""
 
+import pickle
 import re
 from functools import cache
 from importlib import import_module
@@ -8,6 +9,7 @@ from pkgutil import resolve_name
 import pytest
 
 from exactlog import errors
+from exactlog.journal import Journals
 from tests.architecture.tree import PROJECT
 
 GUIDES = PROJECT / "docs"
@@ -92,3 +94,29 @@ def test_base_class_catches_the_errors_of_every_library(base, subclasses):
     ]
 
     assert missed == []
+
+
+@pytest.mark.parametrize("name", errors.__all__)
+def test_error_keeps_its_class_message_and_attributes_when_pickled(name):
+    kind = getattr(errors, name)
+    error = kind.__new__(kind)
+    errors.ExactlogError.__init__(error, "cannot write", hint="repeat it")
+    error.retryable = not kind.retryable
+
+    copy = pickle.loads(pickle.dumps(error))
+
+    assert type(copy) is kind
+    assert (str(copy), copy.hint, copy.__notes__) == ("cannot write", "repeat it", ["hint: repeat it"])
+    assert copy.retryable == error.retryable
+
+
+async def test_conflict_keeps_its_events_when_pickled():
+    async with Journals.open("memory:") as journals:
+        await journals["carts", "ann"].append([{"item": 1}])
+        await journals["carts", "ann"].append([b"raw", "text"], headers={"by": "bob"})
+        await journals["carts", "ann"].append([{"item": 2}])
+        with pytest.raises(errors.Conflict) as raised:
+            await journals["carts", "ann"].append(["late"], 1)
+
+    assert raised.value.events
+    assert vars(pickle.loads(pickle.dumps(raised.value))) == vars(raised.value)

@@ -3,9 +3,11 @@
 import asyncio
 import itertools
 
+import anyio
 import pytest
 
 from exactlog.client.adapters import connect
+from exactlog.client.cancellation import run_to_end
 from exactlog.client.tasks import all_of
 from exactlog.core.model.errors import UnavailableError
 from exactlog.core.record.batch_builder import NewRecord
@@ -45,3 +47,39 @@ async def test_all_of_does_not_replace_a_cancellation_with_a_child_error(turns):
         raise UnavailableError("away")
 
     assert await cancel_after(asyncio.create_task(all_of([fail(), asyncio.Event().wait()])), turns)
+
+
+async def test_all_of_raises_anyios_own_cancellation_although_its_last_work_has_ended():
+    async def cancel():
+        asyncio.get_running_loop().call_soon(scope.cancel)
+
+    with anyio.CancelScope() as scope:
+        await all_of([asyncio.Event().wait(), cancel()])
+
+    assert scope.cancelled_caught
+
+
+async def test_run_to_end_is_not_cancelled_again_in_every_iteration_under_anyio():
+    caller, cancellations = asyncio.current_task(), []
+
+    async def work():
+        for _ in range(50):
+            await asyncio.sleep(0)
+        cancellations.append(caller.cancelling())
+
+    with anyio.CancelScope() as scope:
+        scope.cancel()
+        await run_to_end(work())
+
+    assert scope.cancelled_caught
+    assert cancellations == [1]
+
+
+async def test_run_to_end_cancels_each_wait_after_the_grace():
+    async def hang_twice():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.Event().wait()
+
+    assert await cancel_after(asyncio.create_task(run_to_end(hang_twice(), grace_s=0)), 2)

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import socket
 import struct
+from functools import partial
 
 import pytest
 
@@ -126,7 +127,7 @@ async def test_request_timeout_closes_the_connection():
             await ask_metadata(connection)
 
 
-async def test_cancelled_request_closes_the_connection():
+async def test_cancelled_request_closes_a_connection_without_other_callers():
     cluster = ToyCluster()
     async with connected(cluster) as connection:
         cluster.scripts[ApiKey.METADATA].append(lambda *_: None)
@@ -136,6 +137,18 @@ async def test_cancelled_request_closes_the_connection():
         with pytest.raises(asyncio.CancelledError):
             await asking
         assert connection.is_closed
+
+
+async def test_cancelled_request_keeps_its_deadline():
+    cluster = ToyCluster()
+    async with connected(cluster) as connection:
+        cluster.scripts[ApiKey.METADATA].extend([lambda *_: None] * 2)
+        request = partial(connection.request, MetadataRequest(topics=()), MetadataResponse, version=12)
+        cancelled, other = (asyncio.create_task(request(timeout_ms=limit_ms)) for limit_ms in (20, 100_000))
+        await asyncio.sleep(0)
+        cancelled.cancel()
+        with pytest.raises(UnavailableError, match="within 20 ms"):
+            await other
 
 
 async def test_lost_connection_fails_all_pending_requests():

@@ -1,15 +1,13 @@
 """Table handles in a forked child process."""
 
 import gc
-import os
-import signal
 import threading
 
 import pytest
 
 from exactlog.log import Committed, open_partition
 from exactlog.storage import fault_points
-from tests.support.other_processes import opens_elsewhere
+from tests.support.other_processes import in_a_fork, opens_elsewhere
 
 
 @pytest.fixture(autouse=True)
@@ -21,24 +19,6 @@ def nothing_stays_armed():
 @pytest.fixture
 def path(tmp_path):
     return tmp_path / "data" / "topic=orders-part=0"
-
-
-def in_a_fork(attempt):
-    """Run `attempt` in a forked child, and return the name of its exception or "". A child that hangs is killed."""
-    receiver, sender = os.pipe()
-    child = os.fork()
-    if child == 0:
-        signal.alarm(20)
-        try:
-            attempt()
-        except Exception as error:  # noqa: BLE001  the parent receives its name
-            os.write(sender, type(error).__name__.encode())
-        os._exit(0)
-    os.close(sender)
-    with os.fdopen(receiver) as told:
-        name = told.read()
-    assert os.waitpid(child, 0)[1] == 0, "the fork was killed"
-    return name
 
 
 def test_forked_child_cannot_use_a_writable_handle_or_take_the_lock(path):
