@@ -32,7 +32,8 @@ from pyspark.sql.types import ArrayType, StructType
 
 from exactlog.pipeline.capabilities import is_connect
 from exactlog.pipeline.errors import preserve_hints
-from exactlog.pipeline.tasks import freeze_modules
+from exactlog.pipeline.tasks import freeze_modules, map_in_arrow
+from exactlog.pipeline.typed.value_schema import quote
 from exactlog.pipeline.write.computations import OWNER, STAMP, Stamps, stamped
 from exactlog.pipeline.write.partitioner import partitions_of_keys
 from exactlog.pipeline.write.pieces import joined, split
@@ -105,14 +106,18 @@ class Routing:
         return (batch.drop_columns([OWNER, *self._sort_columns]) for batch in self._routed(rows))
 
     def _with_sort_columns(self, df: DataFrame) -> DataFrame:
-        copies = [sf.col(column).alias(name) for name, column in self._sort_columns.items()]
+        """Copy the columns of `order_by`. A name with a dot is a nested field unless a column has that name."""
+        copies = [
+            sf.col(quote(column) if column in df.columns else column).alias(name)
+            for name, column in self._sort_columns.items()
+        ]
         return df.select("*", *copies) if copies else df
 
     def _sorted(self, numbered: DataFrame) -> DataFrame:
         return numbered.sortWithinPartitions(*self._sort_columns, _POSITION).drop(_POSITION)
 
     def _by_owner(self, df: DataFrame, schema: StructType) -> DataFrame:
-        rows = _numbered(df.mapInArrow(self._stamped, schema.add(STAMP, "long")))
+        rows = _numbered(map_in_arrow(df, self._stamped, schema.add(STAMP, "long")))
         if hasattr(type(rows), "repartitionById"):
             return rows.repartitionById(self.owner_count, OWNER)
         return rows.repartition(self.owner_count, OWNER)  # Spark 4.0 hashes the owner, which balances less evenly.
