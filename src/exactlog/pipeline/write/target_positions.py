@@ -9,6 +9,7 @@ See docs/formats/spark_sink_state.md.
 
 import hashlib
 from collections.abc import Collection
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -16,7 +17,7 @@ from msgspec import Struct
 
 from exactlog.client.ports import Client
 from exactlog.core.log.positions import MISSING_PARTITION, PartitionHistory, ReadPosition, check_written
-from exactlog.core.model.errors import DamageError
+from exactlog.core.model.errors import DamageError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.write.batch_record import TARGET_CHANGED_HINT, TargetChangedError, parse_records
 from exactlog.pipeline.write.checkpoint_files import CheckpointFiles
@@ -114,6 +115,9 @@ class TargetPositions:
 async def _histories(client: Client, topics: Collection[str]) -> dict[TopicPartition, PartitionHistory]:
     """Return the histories of those topics that exist."""
     listed = await client.list_topics(names=topics) if topics else ()
+    for name in set(topics).difference(topic.name for topic in listed):
+        with suppress(NotFoundError):  # This raises a denial, because a hidden topic has lost nothing.
+            await client.describe_topic(name, configs="none")
     return await client.describe_histories(
         [TopicPartition(topic.name, partition) for topic in listed for partition in range(topic.partition_count)]
     )
