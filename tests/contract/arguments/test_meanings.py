@@ -11,9 +11,11 @@ import pandas as pd
 import pyarrow as pa
 import pydantic
 import pytest
+from django.db.models import QuerySet
 from eventsourcing.application import Application
 from eventsourcing.domain import Aggregate
 from pyspark.sql import Row
+from sqlalchemy.engine.result import result_tuple
 
 from exactlog import pipeline
 from exactlog.backup import create_backup, list_cuts, restore_backup, verify_backup
@@ -44,6 +46,19 @@ class Account(Aggregate):
 
 class Model(pydantic.BaseModel):
     name: str
+
+
+class Names(pydantic.RootModel[list[str]]):
+    def __iter__(self):
+        return iter(self.root)
+
+
+def django_query(rows):
+    """Return a query that has already fetched its rows, so that it needs no database."""
+    query = QuerySet()
+    query._fields = ("name",)
+    query._result_cache = rows
+    return query
 
 
 @pytest.fixture(scope="module")
@@ -96,6 +111,7 @@ def test_frame_or_single_value_in_place_of_a_list_is_rejected_and_stores_nothing
     write, read = store
     frames = [pd.DataFrame(COLUMNS), pa.table(COLUMNS), pa.record_batch(COLUMNS)]
     singles = [Payment("ann", "100"), Row(name="ann"), Model(name="ann"), {"name": "ann"}, "ann", b"ann", 7]
+    singles += [pydantic.RootModel(["ann"]), result_tuple(["name"])(["ann"])]
     for given in frames + singles:
         with pytest.raises((TypeError, ExactlogError), match=f"must be a list, not {type(given).__name__}"):
             write(given)
@@ -106,6 +122,7 @@ def test_tuple_column_and_iterator_are_sequences_of_records_without_a_warning(st
     write, read = store
     names = COLUMNS["name"]
     forms = [names, tuple(names), iter(names), pd.DataFrame(COLUMNS)["name"], dict.fromkeys(names).keys()]
+    forms += [Names(names), django_query(names)]
     for given in forms:
         write(given)
     assert (read(), logged()) == (names * len(forms), [])

@@ -13,7 +13,6 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.time_units import reason_time_is_implausible
 
 _PLAIN_COLLECTIONS: Final = frozenset({list, tuple, frozenset})  # They skip the other tests, which are slow.
-_MARKS_OF_FIELDS: Final = ("_fields", "model_dump", "__fields__")  # a named tuple, a pydantic model, a Spark row
 _SINGLE_HINT: Final = "put a single value in a list: [value]"
 _FRAME_HINT: Final = "a frame yields its columns, so pass a list with one item for each row"
 
@@ -85,7 +84,7 @@ class ArgumentChecks(NamedTuple):
         if type(values) in _PLAIN_COLLECTIONS:
             return
         self.collection(name, values)
-        if isinstance(values, Mapping) or any(hasattr(values, mark) for mark in _MARKS_OF_FIELDS):
+        if isinstance(values, Mapping) or _yields_fields(values):
             raise self._not_a_list(name, values, _SINGLE_HINT)
 
     def ordered_items(self, name: str, values: object) -> None:
@@ -118,6 +117,17 @@ class ArgumentChecks(NamedTuple):
 def is_unordered(values: object) -> bool:
     """Return whether a collection may yield its items in another order in the next run."""
     return isinstance(values, set | frozenset) and len(values) > 1
+
+
+def _yields_fields(values: object) -> bool:
+    """Recognize a named tuple, a row of Spark or SQLAlchemy, and a pydantic model without an `__iter__` of its own."""
+    if isinstance(values, tuple):
+        return hasattr(values, "_fields") or hasattr(values, "__fields__")
+    kind = values.__class__
+    if getattr(kind, "_fields", None):  # A Django query has `_fields` too, but not on its class.
+        return True
+    iterating = next((each for each in kind.__mro__ if "__iter__" in vars(each)), object)
+    return iterating.__name__ == "BaseModel" and iterating.__module__.startswith("pydantic.")
 
 
 def _is_frame(values: object) -> bool:
