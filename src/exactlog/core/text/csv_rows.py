@@ -16,6 +16,8 @@ _SAMPLE_ROWS: Final = 200
 _ONE_COLUMN_ROWS: Final = 3
 _DOUBTFUL_ROWS: Final = 10
 _LAYOUT_HINT: Final = "If the header or the separator was not recognized, set --skip-lines or --separator."
+_WIDTH_HINT: Final = "Quote a field that contains the separator, and check that the file is complete."
+_SHOWN_HEADER_LENGTH_MAX: Final = 200
 _DECLARATION: Final = re.compile(r'"?sep=(.)"?\n?')  # Excel's way to state the separator
 _NUMBER: Final = re.compile(r"\s*[-+]?[0-9]+([.,][0-9]+)*\s*")
 _TOTAL: Final = re.compile(r"\s*(grand |sub)?totals?:?\s*", re.IGNORECASE)
@@ -73,6 +75,7 @@ class CsvReader:
         self._offer = offer
         self._note = note
         self._has_seen_total = False
+        self._layout_hint = _LAYOUT_HINT
         self.layout: CsvLayout | None = None
         self._separator = separator
         self._skip_lines = skip_lines
@@ -91,7 +94,9 @@ class CsvReader:
             if self.layout is None:
                 found = _find_table(self._text[:end], self._separator, self._skip_lines)
                 if found is not None and (is_last or _is_settled(found[1])):
-                    self.layout = _layout_of(*found, is_header_stated=self._skip_lines is not None)
+                    self.layout = _layout_of(lines, *found, is_header_stated=self._skip_lines is not None)
+                    separator, (header, *data) = found
+                    self._layout_hint = _row_names_hint(header, data, separator) or _LAYOUT_HINT
                     if self._skip_lines is None:
                         _reject_ambiguous_title(lines, self.layout, found[1])
                     self._line = self.layout.header_line
@@ -128,8 +133,7 @@ class CsvReader:
                     raise InputError(
                         f"line {line} has {len(cells)} field(s), but the header in line {layout.header_line} has "
                         f"{width}, separated by {layout.separator!r}",
-                        hint=f"Quote a field that contains the separator, and check that the file is complete. "
-                        f"{_LAYOUT_HINT}",
+                        hint=f"{_WIDTH_HINT} {self._layout_hint}",
                     )
                 if not self._has_seen_total and _TOTAL.fullmatch(cells[0]):
                     self._has_seen_total = True
@@ -250,7 +254,40 @@ def _labels_numbers(row: _Row, data: Sequence[_Row]) -> bool:
     return any(labels) and not any(map(_NUMBER.fullmatch, labels))
 
 
-def _layout_of(separator: str, rows: list[_Row], *, is_header_stated: bool) -> CsvLayout:
+def _row_names_hint(header: _Row, data: Sequence[_Row], separator: str) -> str | None:
+    """Explain a header that has one name too few for every row. `--skip-lines` would make the first row the header.
+
+    The reader cannot add the name itself, because an unquoted decimal comma in each row looks the same.
+    """
+    if not header.cells or {len(row.cells) for row in data} != {len(header.cells) + 1}:
+        return None
+    if _labels_numbers(data[0], data[1:]):  # That row is the real header, below a title.
+        return None
+    names = ["" if "row" in header.cells else "row", *header.cells]
+    corrected = separator.join('"' + name.strip().replace('"', '""') + '"' for name in names)
+    if len(corrected) > _SHOWN_HEADER_LENGTH_MAX:
+        corrected = f"{corrected[:_SHOWN_HEADER_LENGTH_MAX]}..."
+    return (
+        "If the first column holds row names, which R writes without a column name, change the header in line "
+        f"{header.line} to {corrected}"
+    )
+
+
+def _data_as_header_hint(lines: list[str], separator: str, rows: list[_Row]) -> str:
+    skipped = rows[0].line - 1
+    hint = f"Add a line of column names, or confirm this header with --skip-lines {skipped}."
+    if not skipped:
+        return hint
+    above = lines[skipped - 1]
+    if not _DECLARATION.fullmatch(above):  # A header with one name too few can look like a title.
+        title = _Row(skipped, next(csv.reader([above], delimiter=separator)))
+        hint = _row_names_hint(title, rows, separator) or hint
+    if separator == ",":  # The skipped line may be the header of one column.
+        hint = f"If the file has one column of numbers with a comma, pass --separator ';'. Otherwise: {hint}"
+    return hint
+
+
+def _layout_of(lines: list[str], separator: str, rows: list[_Row], *, is_header_stated: bool) -> CsvLayout:
     header = rows[0]
     width = min(len(header.cells), max(row.extent for row in rows))
     cells = header.cells[:width]
@@ -258,9 +295,7 @@ def _layout_of(separator: str, rows: list[_Row], *, is_header_stated: bool) -> C
     names = [cell.strip().strip('"') if has_spaces else cell.strip() for cell in cells]
     for name, count in Counter(filter(None, names)).items():
         if not is_header_stated and _NUMBER.fullmatch(name) and not _YEAR.fullmatch(name):
-            hint = f"Add a line of column names, or confirm this header with --skip-lines {header.line - 1}."
-            if separator == "," and header.line > 1:  # The skipped line may be the header of one column.
-                hint = f"If the file has one column of numbers with a comma, pass --separator ';'. Otherwise: {hint}"
+            hint = _data_as_header_hint(lines, separator, rows)
             raise InputError(f"line {header.line} looks like data, not a header: it has the number {name}", hint=hint)
         if count > 1:
             raise InputError(

@@ -14,6 +14,7 @@ _NUMBER_TAIL: Final = re.compile(r"[-+.eE0-9]*\Z")
 _VALUE_END: Final = re.compile(r"[ \t]*(\n|\Z)")
 _DOCUMENT_START: Final = re.compile(r"\[[ \t]*[\n{\]]")
 _UNDECIDED_START: Final = re.compile(r"\[[ \t]*\Z")
+_ERROR_POSITION: Final = re.compile(r" \(byte ([0-9]+)\)\Z")  # msgspec counts from the start of the value
 _LARGE_VALUE_LENGTH: Final = 1024 * 1024
 # Only the end of a value is needed. `len` avoids Python's limit on the digits of an integer.
 _scan: Final = json.JSONDecoder(parse_int=len, parse_float=len).raw_decode
@@ -180,4 +181,11 @@ def _compact(value: str, line: int) -> bytes:
     try:
         return msgspec.json.format(value.encode(), indent=-1)
     except (msgspec.DecodeError, RecursionError) as error:  # such as NaN, which only Python's parser accepts
-        raise InputError(f"line {line} is not valid JSON: {error}") from None
+        reason = str(error)
+        if position := _ERROR_POSITION.search(reason):
+            content = value.encode()
+            start = int(position[1])
+            line += content.count(b"\n", 0, start)
+            found = content[start:].decode(errors="replace")[:20].partition("\n")[0]
+            reason = f"{reason[: position.start()].removeprefix('JSON is malformed: ')} at {found!r}"
+        raise InputError(f"line {line} is not valid JSON: {reason}") from None

@@ -181,3 +181,38 @@ def test_one_column_with_unquoted_commas_is_rejected_until_an_option_decides(siz
 )
 def test_unambiguous_title_is_skipped(text):
     assert [row["name"] for _, row in feed(CsvReader(), text)] == ["Ann"]
+
+
+@pytest.mark.parametrize("size", [1, None])
+@pytest.mark.parametrize(
+    ("header", "row", "corrected"),
+    [
+        ('"day","ppm"', '"1","2026-03-02",412', '"row","day","ppm"'),
+        ("row\tcity", "ann\tA\tOslo", '""\t"row"\t"city"'),
+        ('"ppm"', '"1",412', '"row","ppm"'),
+    ],
+)
+def test_header_with_one_name_too_few_is_rejected_with_its_correction(header, row, corrected, size):
+    with pytest.raises(InputError) as caught:
+        feed(CsvReader(), f"{header}\n{row}\n{row}\n", size)
+
+    assert "row names" in caught.value.hint
+    assert "--skip-lines" not in caught.value.hint
+    assert caught.value.hint.endswith(corrected)
+    assert len(feed(CsvReader(), f"{corrected}\n{row}\n{row}\n", size)) == 2
+
+
+@pytest.mark.parametrize("text", ["a,b\n1,2\n3,4,5\n", "Sales,March\nid,name,sum\n1,ann,5\n"])
+def test_stray_separator_or_wide_title_is_not_blamed_on_row_names(text):
+    with pytest.raises(InputError) as caught:
+        feed(CsvReader(), text)
+
+    assert "row names" not in caught.value.hint
+
+
+@pytest.mark.parametrize("number", ["NaN", "-Infinity"])
+def test_number_that_json_lacks_is_reported_in_its_own_line(number):
+    text = f'[\n{{\n"name": "日本日本 NaN",\n"sum":\n{number}\n}}\n]'
+
+    with pytest.raises(InputError, match=rf"^line 5 .*{number.lstrip('-')}"):
+        JsonSplitter(Arrays.ALL).feed_compact(text, is_last=True)
