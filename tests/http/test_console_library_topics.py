@@ -2,9 +2,11 @@
 
 import pytest
 
+from exactlog.client import TopicPartition
 from exactlog.core.group.share.dead_letter_format import processor_letter_headers
 from exactlog.core.wal.log_entry_format import LogKey, encode_log_key
-from tests.http.support import commit_offset
+from exactlog.wal import Wal
+from tests.http.support import commit_offset, with_client
 from tests.http.test_console_lists import text_of
 from tests.http.test_console_records import submit
 
@@ -46,3 +48,47 @@ def test_edit_cannot_turn_a_plain_record_into_an_action(broker, http, topic):
     response = submit(http, f"{topic}/resend?{FIRST}", key="ann", value="", headers='journal.action={"purge":{}}')
 
     assert (response.status, len(broker.records(topic))) == (400, 1)
+
+
+def test_list_labels_a_journal_once_it_has_an_action_and_its_page_has_no_form(broker, http, topic):
+    name = f"{topic}_data_1"
+    broker.produce(name, "plain", partition=0)
+    assert not any(label in text_of(http, f"/topics?search={name}") for label in ("event journal", "WAL"))
+    assert "Produce a record" in text_of(http, f"/topics/{name}")
+
+    broker.produce(name, None, key="ann", headers=PURGE, partition=0)
+
+    assert "event journal" in text_of(http, f"/topics?search={name}")
+    assert "Produce a record" not in text_of(http, f"/topics/{name}?key=no-match")
+
+
+def test_list_labels_both_topics_of_an_empty_region(broker, http, topic):
+    with Wal.open_sync(broker.bootstrap_servers, namespace=topic) as wal:
+        wal.open_region(1, create=True)
+
+    for name in (f"{topic}_data_1", f"{topic}_meta_1"):
+        assert "WAL" in text_of(http, f"/topics?search={name}")
+        assert "Produce a record" not in text_of(http, f"/topics/{name}")
+
+
+def test_lists_label_the_groups_that_are_not_consumers(broker, http, topic):
+    name = f"{topic}-job"
+    for group in (name, f"exactlog-reader-{name}", f"exactlog-sink-{name}", f"{name}.exactlog-redrive"):
+        commit_offset(broker, group, topic, 0)
+
+    text = text_of(http, f"/groups?search={name}")
+
+    assert [text.count(label) for label in ("lag report", "sink or load progress", "redrive progress")] == [1, 1, 1]
+    assert "lag report" in text_of(http, f"/topics/{topic}/consumers")
+
+
+def test_page_says_that_records_were_deleted_only_if_none_is_left(broker, http, topic):
+    def says_so(query=""):
+        return "its records were deleted" in text_of(http, f"/topics/{topic}{query}")
+
+    assert not says_so()
+    broker.produce(topic, "old", partition=0)
+    with_client(broker.bootstrap_servers, lambda client: client.delete_records({TopicPartition(topic, 0): 1}))
+    assert says_so()
+    broker.produce(topic, "new", partition=0)
+    assert not any(map(says_so, ["", "?key=no-match", "?from=2"]))

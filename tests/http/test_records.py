@@ -295,3 +295,11 @@ def test_shutdown_ends_streams_and_a_restart_keeps_the_url():
         broker.restart()
 
         assert http.values("t") == ["kept"]
+
+
+@pytest.mark.parametrize("path", ["partitions/0/batch", "records"])
+def test_bare_array_is_rejected_with_the_object_to_send(http, topic, path):
+    response = http.post(f"topics/{topic}/{path}", [{"value": "tea"}])
+
+    assert response.status == 400
+    assert '{"records": [...]}' in response.json["hint"]

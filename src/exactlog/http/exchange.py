@@ -15,6 +15,7 @@ from exactlog.http.activity import Activity
 from exactlog.http.caller import Caller
 from exactlog.http.item_counts import check_item_counts
 from exactlog.http.limits import BODY_BYTES_IN_FLIGHT_MAX, BODY_BYTES_MAX, RECEIVE_TIMEOUT_S
+from exactlog.http.operations.library_topics import LibraryTopics
 from exactlog.http.operations.reads import Waits
 from exactlog.http.operations.transaction_runner import TransactionRunner
 from exactlog.http.pacing import Pacer
@@ -41,6 +42,7 @@ class ServerState(msgspec.Struct):
     trends: Trends
     waits: Waits = msgspec.field(default_factory=Waits)
     transactions: TransactionRunner = msgspec.field(default_factory=TransactionRunner)
+    library_topics: LibraryTopics = msgspec.field(default_factory=LibraryTopics)
     requests_in_flight: int = 0
     body_bytes_in_flight: int = 0
 
@@ -90,9 +92,7 @@ class Exchange(msgspec.Struct):
         try:
             return msgspec.json.decode(text, type=prepared(kind))
         except msgspec.ValidationError as error:
-            is_content = re.search(r"\.(key|value|headers)\b[^`]*`$", str(error))
-            hint = _CONTENT_HINT if is_content else "/openapi.json describes the request."
-            raise invalid(f"invalid body: {error}", hint) from error
+            raise invalid(f"invalid body: {error}", _validation_hint(text, kind, error)) from error
         except msgspec.DecodeError as error:
             raise _syntax_error(text, error) from error
         except RecursionError as error:
@@ -186,6 +186,13 @@ def _json_text(body: bytes) -> str:
     if not text or text.isspace():
         raise invalid("the body is empty", "Send a JSON object. /openapi.json describes the request.")
     return text
+
+
+def _validation_hint(text: str, kind: type, error: msgspec.ValidationError) -> str:
+    if text.lstrip().startswith("[") and "records" in getattr(kind, "__struct_fields__", ()):
+        return 'Put the array into an object: {"records": [...]}.'
+    is_content = re.search(r"\.(key|value|headers)\b[^`]*`$", str(error))
+    return _CONTENT_HINT if is_content else "/openapi.json describes the request."
 
 
 def _syntax_error(text: str, error: msgspec.DecodeError) -> ProblemError:

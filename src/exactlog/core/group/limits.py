@@ -30,6 +30,15 @@ def purpose_note(group_id: str) -> str | None:
     return SINK_RECORD_NOTE if is_sink_record(group_id) else None
 
 
+def purpose_label(group_id: str) -> str | None:
+    """Return the short form of `purpose_note`, for a list."""
+    if is_lag_report(group_id):
+        return "lag report"
+    if group_id.endswith(REDRIVE_SUFFIX):
+        return "redrive progress"
+    return "sink or load progress" if is_sink_record(group_id) else None
+
+
 def is_sink_record(group_id: str) -> bool:
     """Return whether a group's offsets are the record of a sink or a load, and so are not positions in a topic."""
     return group_id.startswith(SINK_PREFIX)

@@ -1,6 +1,7 @@
 """The names and configs of a region's topics, `<namespace>_data_<region>` and `<namespace>_meta_<region>`."""
 
 import re
+from collections.abc import Mapping
 from typing import Final
 
 from msgspec import Struct
@@ -69,6 +70,12 @@ def region_of_topic(namespace: str, topic: str) -> int | None:
     """Return the region that a topic belongs to, or None if it is not a topic of this namespace."""
     match = re.fullmatch(rf"{re.escape(namespace)}_(?:data|meta)_(0|[1-9][0-9]{{0,19}})", topic)
     return None if match is None or int(match[1]) > REGION_MAX else int(match[1])
+
+
+def was_created_by_wal(topic: str, own_configs: Mapping[str, str]) -> bool:
+    """Return whether a topic has both the name and the settings that a WAL gives its topics."""
+    wanted = META_TOPIC_CONFIGS if is_meta_topic(topic) else DATA_TOPIC_CONFIGS
+    return wanted.items() <= own_configs.items() and region_of_topic(topic.rsplit("_", 2)[0], topic) is not None
 
 
 def endangering_settings(configs: dict[str, str | None]) -> dict[str, str]:

@@ -23,7 +23,7 @@ from exactlog.http.console.rendering import ROWS, render, topic_name
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.limits import MIB
 from exactlog.http.models import Count, Input, Order, PartitionIndex, ShortText
-from exactlog.http.operations import browsing, reads, versions
+from exactlog.http.operations import browsing, reads, topics, versions
 from exactlog.http.operations.log_scan import ALL_STATES, DATA_STATES, Found
 from exactlog.http.operations.record_decoding import DecodedParts, RecordDecoder
 from exactlog.http.operations.selection import Selection, parse_cursor, print_cursor
@@ -103,6 +103,8 @@ async def _records(exchange: Exchange) -> Response:
     with suppress(ExactlogError):  # the records say why they are not decoded, and a write reports it too
         subjects = await subjects_of(caller, name)
     in_use = (decoder.version_of(each.value, f"{name}-value") for each in decoded.values())
+    kind = kind_among(name, (each.record for _, each in page.found))
+    kind = kind or exchange.server.library_topics.kind_of(caller, topic)
     return render(
         exchange,
         "records",
@@ -117,11 +119,17 @@ async def _records(exchange: Exchange) -> Response:
         previous_cursor=previous and print_cursor(previous),
         next_cursor=following and print_cursor(following),
         log=log,
-        kind=kind_among(name, (each.record for _, each in page.found)),
+        kind=kind,
+        has_deleted=not page.found and _has_deleted_records(caller, topic, query.partition),
         decoded=decoded,
         owners=await _owners(caller, (each for _, each in page.found)),
-        may_write=may_write(caller, topic),
+        may_write=kind is None and may_write(caller, topic),
     )
+
+
+def _has_deleted_records(caller: Caller, topic: Topic, partition: int | None) -> bool:
+    logs = (caller.open_log(key) for key in topics.partitions_of(topic) if partition in (None, key.partition))
+    return any(log is not None and log.table.deleted_records_end > 0 for log in logs)
 
 
 def _selection_of(query: _BrowserQuery, now_ms: int) -> Selection:

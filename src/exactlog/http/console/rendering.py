@@ -10,6 +10,7 @@ from msgspec import Struct
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from exactlog import __version__
+from exactlog.core.group.limits import purpose_label
 from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.http.console import change_events, charts, formats
 from exactlog.http.console.rights import Rights
@@ -139,5 +140,5 @@ def _environment() -> Environment:
         change_events.summary,
     )
     environment.filters.update({function.__name__: function for function in filters})
-    environment.globals.update(version=__version__, missing=formats.MISSING, charts=charts)
+    environment.globals.update(version=__version__, missing=formats.MISSING, charts=charts, purpose_label=purpose_label)
     return environment

@@ -101,12 +101,16 @@ async def _topics(exchange: Exchange) -> Response:
     keys = [topics.partitions_of(topic) for topic in page.items]
     await caller.open([key for of_topic in keys for key in of_topic], wait_s=OPENING_WAIT_S)
     partitions = [[topics.describe_partition(caller, key) for key in of_topic] for of_topic in keys]
+    kinds = []
+    for topic in page.items:
+        await exchange.server.pacer.pause()
+        kinds.append(exchange.server.library_topics.kind_of(caller, topic))
     return render(
         exchange,
         "topics",
         query=query,
         page=page,
-        rows=zip(page.items, partitions, strict=True),
+        rows=zip(page.items, partitions, kinds, strict=True),
         defaults=caller.services.config.topic_defaults,
         retentions_ms=RETENTION_CHOICES_MS,
     )
