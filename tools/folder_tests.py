@@ -45,7 +45,8 @@ ELSEWHERE: Final = {
     "broker/schemas": "registry",
     "broker/security": "security",
     "broker/shares": "durability/*share* compatibility/*dead_letters* security/*dead_letter*",
-    "broker/state": "http/*fetch_budget* property/*fetch_session* property/*first_sequences*",
+    "broker/handling": "durability/*reserve*",
+    "broker/state": "contract/*expired* http/*fetch_budget* property/*fetch_session* property/*first_sequences*",
     "cli": """
         architecture/*flags* compatibility/*public_api* registry/*command* security/*commands* contract/arguments
         contract/*entry_points* contract/*raw_reads* contract/routes peers/*copy_settings* unit/tools/*cli_page*
@@ -74,13 +75,13 @@ ELSEWHERE: Final = {
     "core/wal": f"unit/wal {_WAL}",
     "demo": "packaging",
     "eos": f"contract/positions simulation/test_processor* {_LIBRARY} contract/*raw_reads* contract/test_send*",
-    "eos/processing": "contract/sql compatibility/*processor*",
+    "eos/processing": "contract/*expired* contract/sql compatibility/*processor*",
     "http": "registry security/*http* compatibility/*public_api* contract/routes",
     "inputs": "unit/cli/*input_formats* unit/cli/*produce* unit/pipeline/jobs/*load* property/*file_loads*",
     "journal": _JOURNAL,
     "journal/commit": "conformance/eventsourcing",
     "journal/eventsourcing": "conformance/eventsourcing",
-    "journal/projections": "contract/sql contract/test_send*",
+    "journal/projections": "contract/*expired* contract/sql contract/test_send*",
     "log": f"""
         property/*table_model* property/*time_travel* contract/positions compatibility/*stored_data* {_LIBRARY}
         contract/*write_safeguards*

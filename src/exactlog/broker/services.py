@@ -18,6 +18,7 @@ from exactlog.broker.running_config import RunningConfig
 from exactlog.broker.security.access import AccessControl
 from exactlog.broker.state.batch_slices import BatchSlices
 from exactlog.broker.state.direct_appends import DirectAppends
+from exactlog.broker.state.expired_writes import ExpiredWrites
 from exactlog.broker.state.fetch_budget import FetchBudget
 from exactlog.broker.state.fetch_sessions import Sessions
 from exactlog.broker.state.first_sequences import FirstSequences
@@ -210,6 +211,7 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     """None without `schema.registry.enable`."""
     corrupt_fetches: Counter = field(default_factory=Counter)
     first_sequences: FirstSequences = field(default_factory=FirstSequences)
+    expired_writes: ExpiredWrites = field(default_factory=ExpiredWrites)
     batch_slices: BatchSlices = field(default_factory=BatchSlices)
     long_work: LongWork = field(default_factory=LongWork)
     """Validates and decodes single batches."""

@@ -2,6 +2,7 @@
 
 import io
 import os
+import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import PurePath
 from typing import BinaryIO, Final
@@ -9,6 +10,7 @@ from typing import BinaryIO, Final
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.progress import Progress
 from exactlog.client.ports import Client
+from exactlog.client.retention_check import RetentionCheck
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError, NotFoundError
 from exactlog.core.topic_kinds import FORWARDED_ADVICE, TopicKind, TopicSampler, is_returned_action
@@ -72,11 +74,13 @@ class RecordSource:
         *,
         progress: Progress | None = None,
         say: Callable[[str], None] = lambda _: None,
+        retention: RetentionCheck | None = None,
     ) -> None:
         self.options = options
         self.progress = progress or Progress("records")
         self._reader = reader
         self._say = say
+        self._retention = retention
         self._partition_count = 1
         self._sampler = TopicSampler()
         self._has_returned_action = False
@@ -101,6 +105,9 @@ class RecordSource:
                 await self._create_missing_topic(client)
             if may_create and self.options.partition is None:
                 await self._check_partition(client, max((record.partition or 0 for record in records), default=0))
+            if self._retention is not None and self.options.has_json_values:  # only JSON records have timestamps
+                now_ms = time.time_ns() // 1_000_000
+                self._retention.note(self.options.topic, (each.record for each in records), now_ms=now_ms)
             yield records
             count += len(records)
             self.progress.update(count, done=self._reader.bytes_read)

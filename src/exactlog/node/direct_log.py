@@ -1,10 +1,11 @@
 """Direct appends to an embedded broker: a function call on its own event loop, without a socket."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from exactlog.broker.handling.reserve_use import may_use_reserve
 from exactlog.broker.state.direct_appends import DirectBatch, DirectResult
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.client.direct_appends import DirectAppendResult, DirectlyAppended, Outdated
@@ -39,15 +40,9 @@ class _Pending:
 
 
 class DirectLog:
-    """Creates the direct writers of a started node.
+    """Creates the direct writers of a started node."""
 
-    Args:
-        frees_space: returns whether a topic's records permit deletions, as a WAL's marks do. They may use the disk
-            reserve, because the program could otherwise never free its own disk.
-    """
-
-    def __init__(self, node: "Node", *, frees_space: Callable[[str], bool] = lambda _topic: False) -> None:
-        self._frees_space = frees_space
+    def __init__(self, node: "Node") -> None:
         self._services = node.services
         self._pending: set[_Pending] = set()
         self._watching = asyncio.ensure_future(self._watch(node))
@@ -102,7 +97,8 @@ class DirectLog:
         needs_schemas = config.confluent_key_schema_validation or config.confluent_value_schema_validation
         if needs_schemas or self._services.is_internal(topic.name) or len(batch) > config.max_message_bytes:
             return False
-        if self._services.admit(config, len(batch)) is not None and not self._frees_space(topic.name):
+        shortage = self._services.admit(config, len(batch))
+        if shortage is not None and not may_use_reserve(shortage, topic.name, batch):
             return False
         rules = record_rules(config, now_ms_min=now_ms, now_ms_max=now_ms)
         return isinstance(validate_quickly(batch, header, rules, RequestBudget(quick_bytes=len(batch))), ValidRecords)

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Self
 from exactlog.client.adapters import connect
 from exactlog.client.direct_appends import DirectWriter
 from exactlog.client.ports import ClientSettings
-from exactlog.core.wal.region_topics import is_meta_topic
 from exactlog.node.direct_log import DirectLog
 from exactlog.node.log_url import InDirectory, start_own_broker, stop_own_broker
 from exactlog.wal.client_backend import ClientBackend, transaction_timeout_ms
@@ -23,7 +22,7 @@ class EmbeddedBackend(ClientBackend):
         client = connect(f"kafka://{node.bootstrap_servers}", settings)
         super().__init__(client, transaction_timeout_ms=transaction_timeout_ms(settings))
         self._node = node
-        self._direct = DirectLog(node, frees_space=is_meta_topic)
+        self._direct = DirectLog(node)
 
     @classmethod
     async def start(cls, directory: Path, settings: ClientSettings | None = None) -> Self:

@@ -39,6 +39,7 @@ from exactlog.broker.handling.pending_produce import (
     rejection,
     respond,
 )
+from exactlog.broker.handling.reserve_use import may_use_reserve
 from exactlog.broker.handling.transactional_produce import (
     TransactionalBatch,
     append_in_transaction,
@@ -171,6 +172,7 @@ def _validate(produce: PendingProduce, validation: _Validation) -> None:
                 continue
             verdict = _check_request(produce, topic, part) or _check_batch(produce, validation, topic, part)
             if isinstance(verdict, ValidRecords):
+                _check_age(produce, topic, verdict.header, validation.now_ms)
                 _accept(produce, validation, part, partition, verdict)
             elif verdict is None:
                 produce.reserve()
@@ -188,7 +190,7 @@ def _check_request(produce: PendingProduce, topic: Topic, part: PartitionProduce
     ):
         return InvalidRecords(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Cannot write to internal topic '{topic.name}'.")
     shortage = context.broker.admit(topic.config, len(part.records or b""), needs_replicas=acks == -1)
-    if shortage is not None:
+    if shortage is not None and not may_use_reserve(shortage, topic.name, part.records or b""):
         return shortage
     if part.conditions is not None or part.direct is not None:
         return check_conditional_request(produce.request, part, context)
@@ -241,6 +243,12 @@ def _with_schemas(rules: RecordRules, topic: Topic, state: RegistryState) -> Rec
             state, topic.name, "value", config.confluent_value_subject_name_strategy.rpartition(".")[2]
         )
     return replace(rules, key_schemas=keys, value_schemas=values)
+
+
+def _check_age(produce: PendingProduce, topic: Topic, header: BatchHeader, now_ms: int) -> None:
+    if 0 <= topic.config.retention_ms < now_ms - header.base_timestamp:
+        broker = produce.context.broker
+        broker.expired_writes.note(broker.topics, topic, (header.base_timestamp, header.max_timestamp), now_ms=now_ms)
 
 
 def _accept(

@@ -2,7 +2,8 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import aclosing
 from itertools import groupby
 from typing import TYPE_CHECKING, BinaryIO, Final, assert_never, get_args
 
@@ -12,7 +13,7 @@ from msgspec.structs import replace
 
 from exactlog.cli.arguments.input_options import input_options, standard_input
 from exactlog.cli.arguments.registry_option import registry_option, schema_file_option
-from exactlog.cli.client import run_with_client
+from exactlog.cli.client import Result, bootstrap_of, open_client, run_with_client
 from exactlog.cli.errors import InvalidUsageError, PartlyDoneError, PayloadDiffersError, VersionConflictError
 from exactlog.cli.formats.output import OutputClosed, Row, RowPrinter, discard_output, flush_output
 from exactlog.cli.progress import Progress
@@ -20,6 +21,7 @@ from exactlog.cli.record_source import ArgumentReader, RecordSource, check_value
 from exactlog.cli.settings import Command, Settings, split_assignment
 from exactlog.client.ports import Client
 from exactlog.client.produced import ProducedRecord
+from exactlog.client.retention_check import RetentionCheck
 from exactlog.client.tasks import all_of
 from exactlog.client.transactions import OutcomeUnknownError, TransactionalProducer
 from exactlog.core.codec.compression import Compression
@@ -186,18 +188,27 @@ def produce(
     options = replace(options, encoding=_encoding(settings, options, registry, value=value_schema, key=key_schema))
     output = settings.output_of_records()
     with Progress.of(settings, "records", total=reader.size(), is_wanted=not is_typed) as progress:
-        source = RecordSource(reader, options, progress=progress, say=settings.say)
+        retention = RetentionCheck(lambda: open_client(settings), settings.say, bootstrap_of(settings))
+        source = RecordSource(reader, options, progress=progress, say=settings.say, retention=retention)
         if transactions is not None:
             with RowPrinter(output, heading=_TRANSACTION_HEADING, line_of=_transaction_line_of) as printer:
-                run_with_client(settings, lambda client: produce_in_transactions(client, source, transactions, printer))
+                _run(settings, retention, lambda client: produce_in_transactions(client, source, transactions, printer))
         elif is_conditional:
             conditions = ConditionOptions(expected_version=expect_version, txn_id=txn_id)
-            row = run_with_client(settings, lambda client: append_lines(client, source, conditions))
+            row = _run(settings, retention, lambda client: append_lines(client, source, conditions))
             with RowPrinter(output, heading=_APPEND_HEADING, line_of=_append_line_of) as printer:
                 printer.write(row)
         else:
             with RowPrinter(output, heading=_HEADING, line_of=_line_of) as printer:
-                run_with_client(settings, lambda client: produce_lines(client, source, printer))
+                _run(settings, retention, lambda client: produce_lines(client, source, printer))
+
+
+def _run(settings: Settings, retention: RetentionCheck, write: Callable[[Client], Awaitable[Result]]) -> Result:
+    async def write_and_finish_check(client: Client) -> Result:
+        async with aclosing(retention):
+            return await write(client)
+
+    return run_with_client(settings, write_and_finish_check)
 
 
 def _encoding(

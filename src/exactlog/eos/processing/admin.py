@@ -82,6 +82,17 @@ class TopicAdmin:
             return {}
         return {name: entry.value for name, entry in entries.items()}
 
+    def readable_configs(self, topics: Collection[str]) -> dict[str, dict[str, str]]:
+        """Return the settings of several topics with one request. A denied topic is left out, without a warning."""
+        resources = [ConfigResource("topic", topic) for topic in topics]
+        found = {}
+        for resource, request in self._connected().describe_configs(resources, request_timeout=TIMEOUT_S).items():
+            try:
+                found[resource.name] = {name: entry.value for name, entry in self._result(request).items()}
+            except KafkaException as error:
+                _logger.debug("The processor cannot read the settings of topic %s: %s", resource.name, error)
+        return found
+
     def describe(self, topic: str) -> Any:
         requests = self._connected().describe_topics(TopicCollection([topic]), request_timeout=TIMEOUT_S)
         return self._result(requests[topic])

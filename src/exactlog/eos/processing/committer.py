@@ -67,6 +67,7 @@ class BatchCommitter:
             each.partition.handled.popleft()
         if part:
             self._run.failures = self._run.poll_overruns = 0
+        self._run.retention.note(outputs)
 
     def _count_rejection(self, pending: PendingRecord, error: OutputRejectedError) -> None:
         """Replace a record's output once it has used its retries."""

@@ -54,6 +54,7 @@ def run(job: ProcessorJob, submit: SubmitCoroutine, *, follow: bool) -> None:
             state = RunState(job, PositionTracker(job, admin, histories, sql.progress), sql, sql)
             if job.may_refill:
                 refill = DatabaseRefill(job, sql, admin, histories)
+        stack.callback(state.retention.close)
         _run_loops(state, admin, refill, follow=follow)
 
 

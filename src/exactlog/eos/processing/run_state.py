@@ -8,6 +8,7 @@ from exactlog.eos.blocks import retry_pause_s
 from exactlog.eos.processing.backlog import InitialBacklog
 from exactlog.eos.processing.call_pool import CallPool
 from exactlog.eos.processing.calls import HandlerCaller
+from exactlog.eos.processing.output_retention import OutputRetention
 from exactlog.eos.processing.positions import PositionTracker
 from exactlog.eos.processing.settings import ProcessorJob
 
@@ -28,6 +29,10 @@ class RunState:
     failures: int = 0
     poll_overruns: int = 0
     sampler: TopicSampler = field(default_factory=TopicSampler)
+    retention: OutputRetention = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.retention = OutputRetention(self.job.settings.admin)
 
     def back_off(self) -> None:
         self.failures += 1

@@ -14,7 +14,7 @@ because every position since then is newer than that entry.
 
 import logging
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from exactlog.client.denials import SkippedCheck, is_denial, warn_of_hidden_settings
 from exactlog.client.ports import EARLIEST, Client
 from exactlog.client.replication import check_replication_factor
+from exactlog.client.retention_check import RetentionCheck
 from exactlog.client.transactions import CAUSED_BY_ONE_RECORD
 from exactlog.core.journal.conflict import Conflict
 from exactlog.core.journal.errors import ForkedJournalError, JournalInputError
@@ -78,6 +79,7 @@ class TopicTarget:
         self._name = name
         self._positions = TopicPartition(TOPIC_PREFIX + name, 0)
         self._thread = HandlerThread(f"projection-{name}")
+        self._retention = RetentionCheck(parts.brokers, _log.warning)
         self._retrying: _TopicClaim | None = None
         self._settings_check = SkippedCheck()
 
@@ -178,9 +180,10 @@ class TopicTarget:
 
     async def aclose(self) -> None:
         """See `Target`."""
-        await self._thread.close()
-        if self._retrying is not None:
-            await self._retrying.release()
+        async with aclosing(self._retention):
+            await self._thread.close()
+            if self._retrying is not None:
+                await self._retrying.release()
 
     def _id(self, writer: int | str) -> str:
         return f"projection-{self._name}-{writer}"
@@ -210,7 +213,9 @@ class TopicTarget:
         return [partition for partition in partitions if self._id(partition) in found]
 
     async def _claim(self, partition: int, transactional_id: str) -> "_TopicClaim":
-        claim = _TopicClaim(self._parts, self._thread, self._positions, partition, transactional_id)
+        claim = _TopicClaim(
+            self._parts, self._thread, self._positions, partition, transactional_id, retention=self._retention
+        )
         await claim.take()
         claim.entries = await self._read(await self._parts.log.end(self._positions))
         claim.progress = decode_progress(claim.entries.get(position_key(partition)))
@@ -280,12 +285,20 @@ class _TopicClaim:
     """A `Claim` that holds for as long as this worker has the partition's transactional id."""
 
     def __init__(
-        self, parts: Parts, thread: HandlerThread, positions: TopicPartition, partition: int, transactional_id: str
+        self,
+        parts: Parts,
+        thread: HandlerThread,
+        positions: TopicPartition,
+        partition: int,
+        transactional_id: str,
+        *,
+        retention: RetentionCheck,
     ) -> None:
         self.progress: Progress | None = None
         self.entries: dict[str, str] = {}  # as they were when the id was taken
         self._parts = parts
         self._thread = thread
+        self._retention = retention
         self._positions = positions
         self._partition = partition
         self._id = transactional_id
@@ -327,6 +340,8 @@ class _TopicClaim:
             if _is_caused_by_handler(error):
                 raise RejectedError(error) from error
             raise
+        for topic, sent in transaction.sent.items():
+            self._retention.note(topic, (each.record for each in sent), now_ms=self._parts.clock.now_ms())
         return entries
 
     async def execute(self, transaction: Transaction, entries: Mapping[str, str | None]) -> None:

@@ -12,12 +12,11 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 
 from exactlog.client.ports import TopicDescription
+from exactlog.core.log.expired_writes import RECENT_MS, expiry_age_ms
 
 if TYPE_CHECKING:
     from exactlog.pipeline.write.encode import Int64s
 
-_RECENT_MS: Final = 60_000
-"""Newer rows are not checked, so that a stream which keeps up sends no further request."""
 _DEFAULT_RETENTION_MS: Final = 7 * 24 * 3_600_000
 
 
@@ -40,10 +39,12 @@ class ExpiredRowCounter:
 
     def add(self, topic: str, timestamps_ms: "Int64s") -> None:
         ages_ms = self._now_ms - timestamps_ms[timestamps_ms >= 0]  # A copied record may have no timestamp.
-        if not (ages_ms > _RECENT_MS).any():
+        if not (ages_ms > RECENT_MS).any():
             return
         if topic not in self._retentions_ms:
-            self._retentions_ms[topic] = _retention_ms(self._describe(topic))
+            self._retentions_ms[topic] = expiry_age_ms(
+                {each.name: each.value for each in self._describe(topic).configs}
+            )
         retention_ms = self._retentions_ms[topic]
         limit_ms = _DEFAULT_RETENTION_MS if retention_ms is None else retention_ms
         if limit_ms >= 0:
@@ -67,13 +68,3 @@ def warn_of_expired_rows(expired: Iterable[ExpiredRows], warn: Callable[[str], N
             f"{count} row(s) written to topic {topic} have timestamps older than {limit}, so the broker may delete "
             f"them within minutes; to keep them, run `{command}` now"
         )
-
-
-def _retention_ms(topic: TopicDescription) -> int | None:
-    """Return the age at which a written timestamp expires, -1 if it never does, or None if that is unknown."""
-    settings = {entry.name: entry.value for entry in topic.configs if entry.value is not None}
-    if "retention.ms" not in settings:
-        return None
-    deletes = "delete" in settings.get("cleanup.policy", "delete")
-    keeps_timestamps = settings.get("message.timestamp.type") != "LogAppendTime"
-    return int(settings["retention.ms"]) if deletes and keeps_timestamps else -1
