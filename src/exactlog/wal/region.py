@@ -400,15 +400,21 @@ class Region(Generic[Payload]):
         await self._applier.finish()
         if self._saving_marks is not None:
             await stop_task(self._saving_marks)
+        # In an outage, the append, the search for its outcome and the abort would each take a deadline.
+        deadline_s = deadline_s_of(self._backend)
+        close_timeout_s = deadline_s
         try:
             if writer.replayed_since or writer.marks_since:
                 await writer.settle()
                 await self._applier.finish()  # the function of a write that was in doubt may mark too
-                await writer.write_snapshot()
-        except ExactlogError as error:  # no data is lost; at worst, marked entries are replayed
-            _log.log(self._level_of_lost_snapshot(), "region %s was closed without a snapshot: %s", self.region, error)
+                async with asyncio.timeout(deadline_s):
+                    await writer.write_snapshot()
+        except (ExactlogError, TimeoutError) as error:  # no data is lost; at worst, marked entries are replayed
+            reason = str(error) or f"the broker did not confirm it within {deadline_s:g} s"
+            _log.log(self._level_of_lost_snapshot(), "region %s was closed without a snapshot: %s", self.region, reason)
+            close_timeout_s = deadline_s / 10
         finally:
-            await writer.close()
+            await writer.close(timeout_s=close_timeout_s)
 
     def _level_of_lost_snapshot(self) -> int:
         """Return the log level. A fenced owner cannot write a snapshot, which is normal in a handover."""

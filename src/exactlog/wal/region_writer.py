@@ -142,11 +142,17 @@ class RegionWriter:
             async with self._lock.turn():
                 await self._settle()
 
-    async def close(self) -> None:
-        """Release the writer after the current append."""
+    async def close(self, *, timeout_s: float) -> None:
+        """Release the writer after the current append. The timeout limits the abort of a failed transaction."""
         async with self._lock.turn_to_close():
             self.is_closed = True
-            await self._writer.close()
+            try:
+                async with asyncio.timeout(timeout_s):
+                    await self._writer.close()
+            except TimeoutError:
+                _log.warning(
+                    "region %s may have left a transaction open, which its next owner aborts", self._topics.region
+                )
 
     # ---------------------------------------------------------------------------------------------------------
 

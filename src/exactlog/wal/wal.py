@@ -16,6 +16,7 @@ from exactlog.client.loop_binding import LoopBinding
 from exactlog.client.outage_lock import OutageLock
 from exactlog.client.ports import ClientSettings
 from exactlog.client.replication import check_replication_factor
+from exactlog.client.tasks import all_of
 from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.wal.errors import RegionClosedError, RegionFenced
@@ -169,8 +170,8 @@ class Wal(Generic[Payload]):
         async with contextlib.AsyncExitStack() as stack:
             if isinstance(self._where, str):
                 stack.push_async_callback(backend.close)
-            for region in list(self._locks):  # includes regions that are still opening
-                stack.push_async_callback(self.close_region, region)
+            # The regions close concurrently, because each can wait for a whole deadline in an outage.
+            await all_of(map(self.close_region, self._locks))  # includes regions that are still opening
 
     # --- regions ---------------------------------------------------------------------------------------------
 

@@ -6,6 +6,7 @@ from operator import add
 from typing import NamedTuple
 
 from exactlog.client.adapters import connect
+from exactlog.client.cancellation import END_GRACE_S
 from exactlog.client.ports import ClientSettings
 from exactlog.core.wal.limits import ENTRY_BYTES_MAX, PENDING_BYTES_MAX
 from exactlog.errors import OutcomeUnknownError, Retriable, UnavailableError
@@ -101,6 +102,30 @@ class Closing:
             world.check(outcomes[2:] == [None, None] and not second.is_usable, "a close gave up", outcomes)
 
 
+class ClosingAll(NamedTuple):
+    """A workload in which a WAL is closed while each of its regions needs a snapshot."""
+
+    outage_of: str
+    has_direct_appends: bool
+
+    async def run(self, world):
+        world.calm_down()
+        async with ClientBackend(connect(world.broker.url, SETTINGS)) as backend, Wal.open(backend) as wal:
+            if not self.has_direct_appends:
+                backend._direct_writer = lambda _: None
+            regions = [await wal.open_region(number, create=True) for number in range(8)]
+            for region in regions:
+                await region.write(1, [b"entry"])
+            outage = asyncio.ensure_future(world.run_outage(self.outage_of, 6 * DEADLINE_S))
+            await asyncio.sleep(0)
+            call = await world.call("close", wal.close())
+            await outage
+            deadlines = (call.end - call.start) / DEADLINE_S
+            world.check(call.error is None and not any(each.is_usable for each in regions), "a close gave up", call)
+            abort_grace = 0 if self.has_direct_appends else END_GRACE_S / DEADLINE_S
+            world.check(0.99 <= deadlines <= 1.2 + abort_grace, "the close did not take one deadline", call)
+
+
 async def _call_each(calls):
     for call in dict.fromkeys(calls):
         await call()
@@ -122,4 +147,9 @@ CASES = {
         for outage_of in ("broker", "network")
     },
     "wal_closing": Closing(),
+    **{
+        f"wal_closing_all-{outage_of}-{appends}": ClosingAll(outage_of, has_direct_appends=appends == "direct")
+        for outage_of in ("broker", "network")
+        for appends in ("direct", "transactions")
+    },
 }
