@@ -11,6 +11,7 @@ from eventsourcing.domain import Aggregate
 from eventsourcing.persistence import DatabaseError, DataError, InterfaceError, StoredEvent
 
 from exactlog.client import connect
+from exactlog.journal import Journals
 from exactlog.testing import Broker
 from tests.support.broker_fixtures import CHECKS_REPLICAS
 from tests.support.waiting import async_wait_until
@@ -45,6 +46,19 @@ def test_event_of_wrong_type_is_rejected(application, field):
     with pytest.raises(DataError):
         application.recorder.insert_events([StoredEvent(**fields)])
     assert application.recorder.max_notification_id() is None
+
+
+def test_copy_warns_of_deleted_events_only_outside_an_application(application, env, tmp_path, caplog):
+    application.save(Aggregate())
+    topic = env["EXACTLOG_TOPIC"]
+    with Journals.open_sync(env["EXACTLOG_URL"], store=f"sqlite:///{tmp_path}/store.db") as journals:
+        journals.copy(topic, f"{topic}-copy")
+        assert "deleted events" not in caplog.text
+
+        journals[f"{topic}-plain", "ann"].append([1, 2])
+        journals[f"{topic}-plain", "ann"].delete(1)
+        journals.copy(f"{topic}-plain", f"{topic}-plain-copy")
+        assert "deleted events" in caplog.text
 
 
 def test_replication_factor_is_used_for_the_new_topic(env):

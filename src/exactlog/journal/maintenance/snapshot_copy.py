@@ -5,7 +5,7 @@ the records that the restored log shares with the lost one. When it was taken do
 """
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -21,6 +21,7 @@ from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.entities.snapshot_checks import remove_if_overtaken
 from exactlog.journal.log.store_binding import describe, histories_of
 from exactlog.journal.log.store_positions import StorePositions
+from exactlog.journal.maintenance.erasure import NOTIFICATIONS_ID
 from exactlog.journal.maintenance.log_acceptance import stored_heads
 from exactlog.journal.parts import Parts
 from exactlog.journal.scans.subscription_states import committed_actions
@@ -62,14 +63,15 @@ async def copy_snapshots(parts: Parts, topic: str, source: JournalStore) -> int:
         await _plan(parts, positions, TopicPartition(topic, number), history)
         for number, history in (await histories_of(parts.client, found)).items()
     ]
-    count, uncovered = 0, []
+    count, keys, uncovered = 0, [], []
     for plan in plans:
         await parts.topics.bind_store(plan.topic_partition, plan.shared_end)
         for shared in await _shared_journals(parts, plan):
+            keys.append(shared.key)
             count += await _copy(parts, source, plan, shared)
             if await _is_uncovered(parts.store, shared.key, shared.state):
                 uncovered.append(shared.key)
-    if uncovered:
+    if uncovered and not belong_to_eventsourcing(keys):
         _log.warning(
             "%d journal(s), such as %s, have deleted events that no snapshot covers; if they are entities, also copy "
             "the snapshots from a backup of the store",
@@ -77,6 +79,14 @@ async def copy_snapshots(parts: Parts, topic: str, source: JournalStore) -> int:
             uncovered[0],
         )
     return count
+
+
+def belong_to_eventsourcing(keys: Iterable[JournalKey]) -> bool:
+    """Return whether a topic's journals are those of an `eventsourcing` application, which needs no store's snapshots.
+
+    Its journals start above number 1, which looks like a delete, and it keeps its own snapshots as events.
+    """
+    return any(key.id == NOTIFICATIONS_ID or key.id.startswith("$tracking/") for key in keys)
 
 
 async def _plan(

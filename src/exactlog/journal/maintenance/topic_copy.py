@@ -22,6 +22,7 @@ from exactlog.journal.log.store_binding import TopicInfo, checked_topic
 from exactlog.journal.log.topic_guard import NEVER_EXPIRE, create_topic
 from exactlog.journal.maintenance.copy_remnants import record_source
 from exactlog.journal.maintenance.copy_source import CopySource
+from exactlog.journal.maintenance.snapshot_copy import belong_to_eventsourcing
 from exactlog.journal.parts import Parts
 
 _log = logging.getLogger(__name__)
@@ -149,7 +150,7 @@ async def _copy_snapshots(old: Parts, new: Parts, target: str, journals: dict[Jo
             await new.store.save_snapshot(copied_key, replace(row, record_id=journal.copied_id, place=position))
             count += 1
             row = await old.store.latest_snapshot(key, record_id=state.record_id, to_seq_nr=row.seq_nr - 1)
-    if uncovered:
+    if uncovered and not belong_to_eventsourcing(journals):
         _log.warning(
             "%d journal(s), such as %s, have deleted events that no snapshot covers; if they are entities, copy again "
             "with the store that has their snapshots",
