@@ -1,7 +1,7 @@
 """Parses the `KEY=VALUE` arguments that configure a topic or a broker."""
 
 from exactlog.cli.settings import split_assignment
-from exactlog.core.text.quantities import duration_in_ms
+from exactlog.core.model.time_units import duration_in_ms
 
 
 def split_setting(assignment: str) -> tuple[str, str]:

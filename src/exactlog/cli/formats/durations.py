@@ -4,7 +4,7 @@ import re
 from typing import Final
 
 from exactlog.cli.errors import InvalidUsageError
-from exactlog.core.text.quantities import UNITS_MS, duration_in_ms
+from exactlog.core.model.time_units import UNITS_MS, duration_in_ms
 
 _SECONDS: Final = re.compile(r"[0-9]{1,9}(\.[0-9]+)?")
 _TIMEOUT_MS_MAX: Final = 24 * 86_400_000  # requests carry it as a 32-bit number

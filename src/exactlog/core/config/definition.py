@@ -13,6 +13,7 @@ from typing import Final, assert_never
 from msgspec import Struct
 
 from exactlog.core.model.cluster_formats import ClusterFormat
+from exactlog.core.model.time_units import duration_in_ms
 
 ConfigValue = bool | int | float | str | tuple[str, ...]
 
@@ -22,7 +23,7 @@ LONG_MAX: Final = 2**63 - 1
 _TIME_UNITS: Final = {"ms": "milliseconds", "seconds": "seconds", "minutes": "minutes", "hours": "hours"}
 _DURATION_HINT: Final = (
     "Use whole milliseconds, such as 86400000 for a day. "
-    "The exactlog command also accepts the units s, m, h and d, such as 365d."
+    "The units s, m, h and d, such as 365d, work only on the command line."
 )
 _TYPO_SIMILARITY: Final = 0.8
 _WORD_SIMILARITY: Final = 0.5  # "sm" and "ms" just qualify
@@ -175,8 +176,13 @@ def parse_config_value(key: ConfigKey, text: str) -> Parsed | InvalidConfig:
     if fault is None and not isinstance(value, _NotOfType):
         return Parsed(value)
     is_duration = isinstance(value, _NotOfType) and key.name.endswith(".ms") and text.strip()[:1].isdigit()
-    hint = _DURATION_HINT if is_duration else ""
+    hint = _duration_hint(text.strip()) if is_duration else ""
     return InvalidConfig(f"Invalid value {text} for configuration {key.name}: {fault}", (key.name,), hint)
+
+
+def _duration_hint(text: str) -> str:
+    duration_ms = duration_in_ms(text)
+    return _DURATION_HINT if duration_ms is None else f"Use whole milliseconds here: write {duration_ms} for {text}."
 
 
 def format_config_value(value: ConfigValue) -> str:

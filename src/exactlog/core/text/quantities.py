@@ -6,12 +6,10 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from exactlog.core.model.ids import TimestampMs
-from exactlog.core.model.time_units import reason_time_is_implausible
+from exactlog.core.model.time_units import duration_in_ms, reason_time_is_implausible
 
-UNITS_MS: Final = {"ms": 1, "s": 1_000, "min": 60_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 TIME_HINT: Final = "Use a time such as 2026-11-27T10:00:00Z (UTC by default) or -1h30m, or milliseconds since 1970."
 
-_DURATION_PART: Final = r"([0-9]{1,15})(ms|s|min|m|h|d)"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -20,13 +18,6 @@ def whole_number(text: str) -> int | None:
     if re.fullmatch(r"[0-9]{1,19}", text) and int(text) < 2**63:
         return int(text)
     return None
-
-
-def duration_in_ms(text: str) -> int | None:
-    """Convert a duration such as `90s` or `1h30m`. Return None for any other text."""
-    if not re.fullmatch(f"({_DURATION_PART})+", text):
-        return None
-    return sum(int(count) * UNITS_MS[unit] for count, unit in re.findall(_DURATION_PART, text))
 
 
 def relative_time_in_ms(text: str) -> int | None:

@@ -20,8 +20,9 @@ from exactlog.core.config.definition import nearest_name
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
+from exactlog.core.model.time_units import duration_in_ms
 from exactlog.core.model.topic_name import SCHEMAS_TOPIC, is_internal
-from exactlog.core.text.quantities import TIME_HINT, duration_in_ms, time_in_ms, whole_number, zoneless_time
+from exactlog.core.text.quantities import TIME_HINT, time_in_ms, whole_number, zoneless_time
 from exactlog.pipeline.capabilities import has_admission_control
 from exactlog.pipeline.connection import Connection, connection_to, split_client_options
 from exactlog.pipeline.errors import CHECKS

@@ -115,3 +115,12 @@ def test_hint_suggests_only_a_close_name():
 def test_invalid_config_prints_its_reason_and_hint():
     assert str(InvalidConfig("no", ("k",), "Do x")) == "no. Do x"
     assert str(InvalidConfig("no", ("k",))) == "no"
+
+
+def test_duration_with_a_unit_is_rejected_with_its_milliseconds():
+    key = ConfigKey(name="retention.ms", type=ConfigType.LONG, default=0, documentation="")
+
+    hint = parse_config_value(key, "30d").hint
+
+    assert "2592000000" in hint
+    assert "command" not in hint
