@@ -17,7 +17,7 @@ from exactlog.sql.runner import HandlerRunner, HandlerThread
 from exactlog.user_paths import user_path
 
 _BUSY_TIMEOUT_MS: Final = 5_000
-PRAGMAS: Final = ("journal_mode = WAL", "synchronous = FULL", "secure_delete = ON")
+PRAGMAS: Final = ("journal_mode = WAL", "synchronous = FULL", "fullfsync = ON", "secure_delete = ON")
 HAS_TABLE: Final = "SELECT 1 FROM sqlite_master WHERE name = ?"
 DENIED: Final = {sqlite3.SQLITE_READONLY, sqlite3.SQLITE_PERM}
 OUTAGES: Final = {
