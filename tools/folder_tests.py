@@ -28,6 +28,7 @@ _JOURNAL: Final = f"""
     simulation/test_commands* simulation/test_feeds* conformance/event_journal contract/*journal* contract/positions
     property/*journal* property/*event_classes* property/*erasure* property/*replicators* property/*request_faults*
     compatibility/*applications* compatibility/*erased* compatibility/*store* compatibility/*projection*
+    contract/*lost_writes*
 """
 _WAL: Final = f"""
     {_LIBRARY} {_HANDLES} contract/*raw_reads* contract/*wal* contract/positions

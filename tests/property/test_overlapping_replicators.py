@@ -20,6 +20,8 @@ from tests.support.overlapping_replicators import CASSANDRA_CALLS, Stalls, repli
 class LastWriteWins:
     """One partition of a store with Cassandra's rule: the highest timestamp wins, and a tombstone wins a tie."""
 
+    server = None
+
     def __init__(self, seed):
         self._chance = random.Random(seed)
         self._pointer, self._times = None, WriteTimes()
@@ -32,14 +34,16 @@ class LastWriteWins:
     async def pointer(self, _):
         return None if self._pointer is None else PointerRow(offset=self._pointer, created_ms=0, updated_ms=0)
 
-    async def raise_pointer(self, _, offset, *, now_ms):
+    stored_pointer = pointer
+
+    async def raise_pointer(self, _, offset, *, now_ms, guard):
         self._pointer = max(offset, self._pointer or 0)
 
     async def write_times(self, topic_partition, *, last):
         pointer = -1 if self._pointer is None else self._pointer
         if last > pointer:
             self._times = self._times.extended(last + 1, pointer=pointer, now_us=self._chance.randint(1, 1000))
-        return self._times, await self.pointer(topic_partition)
+        return self._times, await self.stored_pointer(topic_partition)
 
     async def head_with_write_time(self, key):
         written_us, head = _winner(self._heads[key])
@@ -54,7 +58,7 @@ class LastWriteWins:
             if row is not None and row.record_id == head.record_id:
                 yield row
 
-    async def carry_out_step(self, key, _, at_us, step):
+    async def carry_out_step(self, key, _, at_us, step, _guard):
         match step:
             case WriteRows(rows=rows):
                 for row in rows:
@@ -80,6 +84,6 @@ async def test_cassandra_writer_is_safe_under_any_overlap():
 
 async def test_sqlite_store_is_safe_under_any_overlap(tmp_path):
     async with SqliteJournalStore(tmp_path / "journals.db") as store:
-        stalls = Stalls(store, ["pointer", "raise_pointer", "apply_batches"])
+        stalls = Stalls(store, ["stored_pointer", "raise_pointer", "apply_batches"])
         for seed in range(60):
             await replicate_with_overlap(store, stalls, seed=seed, topic=f"overlap-{seed}")

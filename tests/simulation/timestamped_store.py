@@ -20,6 +20,9 @@ from exactlog.journal.stores.write_path import TopicTier
 
 
 class TimestampedStore(MemoryJournalStore):
+    server = None
+    stored_pointer = MemoryJournalStore.pointer
+
     def __init__(self, world, *, segment_size):
         super().__init__(segment_size=segment_size)
         self._world = world
@@ -30,6 +33,10 @@ class TimestampedStore(MemoryJournalStore):
     def topic(self, topic):
         return TopicTier(topic, partial(CassandraPartition, self, segment_size=self._segment_size))
 
+    async def raise_pointer(self, topic_partition, offset, *, now_ms, guard):
+        guard.check(self.server, self._pointers.get(topic_partition))
+        await super().raise_pointer(topic_partition, offset, now_ms=now_ms)
+
     async def write_times(self, topic_partition, *, last):
         return WriteTimes(end=last + 1, runs=(Run(0, 1),)), await self.pointer(topic_partition)
 
@@ -38,7 +45,7 @@ class TimestampedStore(MemoryJournalStore):
         head = await self.head(key)
         return 0, head, 0 if head is None else self._head_versions[key][0]
 
-    async def carry_out_step(self, key, _segment, at_us, step):
+    async def carry_out_step(self, key, _segment, at_us, step, _guard):
         world = self._world
         parts = _by_segment(step)
         world.random.shuffle(parts)

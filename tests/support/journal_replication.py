@@ -193,15 +193,15 @@ def parts_of(step, part):
 
 
 class CrashingCoroutine(Crashing):
-    """Like `Crashing`, for a store whose steps are coroutines."""
+    """Like `Crashing`, for a store whose steps are coroutines that also take a guard."""
 
-    async def __call__(self, *place_and_step):
+    async def __call__(self, *arguments):
         if self.left is None:
-            return await self.carry_out(*place_and_step)
+            return await self.carry_out(*arguments)
         if self.left == 0:
-            *place, step = place_and_step
+            *place, step, guard = arguments
             for part in parts_of(step, self.part):
-                await self.carry_out(*place, part)
+                await self.carry_out(*place, part, guard)
             raise CrashError
         self.left -= 1
-        return await self.carry_out(*place_and_step)
+        return await self.carry_out(*arguments)

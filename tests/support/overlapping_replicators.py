@@ -16,7 +16,7 @@ from exactlog.testing.journal_store_contract.action_script import ActionScript, 
 from tests.support.naive_journal import journal_after
 
 IDS = ("a", "b")
-CASSANDRA_CALLS = ("pointer", "raise_pointer", "write_times", "head_with_write_time", "carry_out_step")
+CASSANDRA_CALLS = ("stored_pointer", "raise_pointer", "write_times", "head_with_write_time", "carry_out_step")
 _replicator = ContextVar("replicator", default=None)
 
 

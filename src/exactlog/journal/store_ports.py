@@ -51,7 +51,7 @@ class EventualJournal(Protocol):
     """The read side of a store.
 
     Reads must be monotonic: once `pointer` has returned offset n, later calls of `head` and `rows` reflect every action
-    of that partition up to n.
+    of that partition up to n. If the database has lost some of them, `head` raises `Retriable` until they are back.
     """
 
     async def pointer(self, topic_partition: TopicPartition) -> PointerRow | None:
@@ -157,7 +157,11 @@ class KeyJournal(Protocol):
 
 
 class PartitionJournal(Protocol):
-    """Writes the journals of one partition. Only the replicator that is assigned the partition uses it."""
+    """Writes the journals of one partition. Only the replicator that is assigned the partition uses it.
+
+    If the database may have lost this object's writes, `apply_all` and moves of the pointer raise `Retriable`. The
+    caller then calls `pointer`, and resumes from there.
+    """
 
     async def pointer(self) -> PointerRow | None:
         """Return the partition's replication progress, or None if nothing is replicated."""

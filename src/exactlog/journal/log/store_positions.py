@@ -76,6 +76,11 @@ class StorePositions(Struct, frozen=True):
         topic_id = await store.setting(TOPIC_ID_SETTING.format(topic=topic))
         return cls(topic, pointer_ends, snapshot_ends, topic_id, epochs, dict(zip(partitions, ends, strict=True)))
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether the store has nothing of the topic."""
+        return not (self.pointer_ends or self.snapshot_ends or self.topic_id)
+
     def of(self, partition: int) -> ReadPosition:
         """Return the position up to which the store's content depends on a partition."""
         offset = max(ends.get(partition, 0) for ends in (self.pointer_ends, self.snapshot_ends, self.applied_ends))

@@ -12,6 +12,7 @@ from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey
 from exactlog.core.model.errors import KafkaError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.store_binding import describe
+from exactlog.journal.log.store_positions import StorePositions
 from exactlog.journal.parts import Parts
 from exactlog.journal.store_ports import IdentifiedStore, JournalStore
 
@@ -29,8 +30,13 @@ async def erase_from_sources(parts: Parts, topic: str, key_ids: Sequence[str]) -
     """Delete these journals' rows of each deleted source of a topic, and warn about the other sources."""
     for source in await _sources_of(parts.store, topic):
         if await _is_deleted(parts, source):
+            # To a process that has read a retired topic, a further read would look like a loss of the store's writes.
+            is_retired = (await StorePositions.read(parts.store, source)).is_empty
             for key_id in key_ids:
-                await _purge_rows(parts, JournalKey(source, key_id))
+                key = JournalKey(source, key_id)
+                if not is_retired:
+                    await _purge_rows(parts, key)
+                await parts.store.delete_snapshots(key, to_seq_nr=SEQ_NR_MAX)
         else:
             _log.warning(
                 "topic %s was copied from %s, which may still have the erased events; erase them there too, or retire "
@@ -70,4 +76,3 @@ async def _purge_rows(parts: Parts, key: JournalKey) -> None:
             applied = max(applied, pointer.offset)
         writer = store.topic(key.topic).partition(head.place.partition).key(key.id)
         await writer.apply([PurgeBatch(offset=applied + 1)], now_ms=parts.clock.now_ms())
-    await store.delete_snapshots(key, to_seq_nr=SEQ_NR_MAX)

@@ -29,7 +29,7 @@ async def plan_retirement(parts: Parts, topic: str) -> Retirement:
         StoreMismatch: the log and the store have different topics of this name, and both have data.
     """
     positions = await StorePositions.read(parts.store, check_topic(topic))
-    is_in_store = bool(positions.pointer_ends or positions.snapshot_ends or positions.topic_id)
+    is_in_store = not positions.is_empty
     try:
         found = await describe(parts.client, topic)
     except NotFoundError:

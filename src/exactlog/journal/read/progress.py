@@ -33,10 +33,14 @@ class ReadProgress:
         self._wanted = wanted
         self._current_state = current_state
 
+    def lacks(self, newest: int) -> bool:
+        """Return whether a source's last event is still to be returned. Unlike other numbers, it cannot be a gap."""
+        return self.last < newest <= self._wanted.last
+
     @property
     def lacks_newest(self) -> bool:
-        """Whether the journal's last event is still to be returned. Unlike other numbers, it cannot be a gap."""
-        return self.last < self._wanted.last == self._state.seq_nr
+        """Whether the journal's last event is still to be returned."""
+        return self.lacks(self._state.seq_nr)
 
     @property
     def remaining(self) -> SeqRange:

@@ -76,14 +76,15 @@ class EventReader:
         while attempts < _ATTEMPTS_MAX:
             returned_to = progress.last
             try:
-                if plan.store is not None:
-                    assert view.stored.head is not None
-                    async for row in self._from_store(key, view.stored.head, progress):
+                head = None if plan.store is None else view.stored.head
+                if head is not None:
+                    async for row in self._from_store(key, head, progress):
                         yield row
-                async for row in self._rest(key, plan, view, progress):
-                    yield row
-                if not progress.lacks_newest:
-                    return
+                if head is None or not progress.lacks(head.seq_nr):  # otherwise the store has lost rows since the view
+                    async for row in self._rest(key, plan, view, progress):
+                        yield row
+                    if not progress.lacks_newest:
+                        return
             except HeadLost:
                 if await store_lacks_records(self._log, self._store, [view.topic_partition]):
                     raise

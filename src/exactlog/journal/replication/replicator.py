@@ -29,7 +29,7 @@ from exactlog.client.doubtful_arguments import check_limits
 from exactlog.client.groups import MemberSettings
 from exactlog.client.ports import AuthenticationError, Client, ConsumedRecord
 from exactlog.client.tasks import all_of
-from exactlog.core.journal.errors import HeadLost
+from exactlog.core.journal.errors import HeadLost, Retriable
 from exactlog.core.journal.projection_format import TOPIC_PREFIX
 from exactlog.core.journal.read_plan import head_lost
 from exactlog.core.journal.validation import check_topic_prefixes
@@ -51,6 +51,7 @@ from exactlog.journal.replication.partition_replicator import PartitionReplicato
 from exactlog.journal.replication.quarantine import QuarantinedRecord, SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.store_ports import IdentifiedStore, JournalStore
+from exactlog.journal.stores.lost_writes import offset_of, rolled_back
 
 _log = logging.getLogger(__name__)
 
@@ -65,7 +66,7 @@ class ReplicatorSettings(Struct, frozen=True, kw_only=True):
         group_prefix: a topic's consumer group is this prefix plus the topic name. The default is `replicator-<store
             id>-`. Replicators of different stores must not share a prefix. Clones of a disk image or a PostgreSQL data
             directory have the same store id, so give them different prefixes.
-        discovery_ms: the interval between checks for new topics.
+        discovery_ms: the interval between checks for new topics, and for writes that the store has lost.
         poll_records_max: the most records that are applied together.
         poll_bytes_max: the limit for the value bytes of those records.
         linger_ms: the shortest interval between two small fetches. Records that trickle in are then applied together,
@@ -260,6 +261,8 @@ class _TopicReplicator:
         self._partitions: dict[TopicPartition, PartitionReplicator] = {}
         self._skipped: dict[TopicPartition, list[int]] = {}
         self._waiting_to: dict[TopicPartition, int] = {}  # the end of the records that a HeadLost has held back
+        self._started_from: dict[TopicPartition, int] = {}  # the pointer when each partition was last assigned
+        self._check_pointers_at = 0.0
         self._lock = asyncio.Lock()
         self._unapplied: defaultdict[TopicPartition, list[Record]] = defaultdict(list)
         self._poll = _Count()  # of `_unapplied`
@@ -307,6 +310,7 @@ class _TopicReplicator:
                 self._report(self._topic, error)
             self._shared.metrics.restarts.inc()
             self._partitions.clear()
+            self._started_from.clear()
             self._waiting_to.clear()
             self._unapplied.clear()
             self._unmarked.clear()
@@ -343,13 +347,31 @@ class _TopicReplicator:
             self._started_at = None
         with timed(self._times.seek):
             log_start = await self._log.start(topic_partition)
-            journal = self._shared.store.topic(topic_partition.topic).partition(topic_partition.partition)
-            pointer = await journal.pointer()
+            self._started_from[topic_partition] = await self._stored_offset(topic_partition)
         self._polled_at = time.monotonic()
-        start = 0 if pointer is None else pointer.offset + 1
+        start = self._started_from[topic_partition] + 1
         if start < log_start:
             self._report(topic_partition, head_lost(topic_partition, start, log_start))
         return Offset(start)
+
+    async def _stored_offset(self, topic_partition: TopicPartition) -> int:
+        journal = self._shared.store.topic(topic_partition.topic).partition(topic_partition.partition)
+        return offset_of(await journal.pointer())
+
+    async def _check_pointers(self) -> None:
+        """Raise `Retriable` if a pointer has moved back. An idle partition has no write that would notice it."""
+        reached = dict(self._started_from)
+        for topic_partition, partition in self._partitions.items():
+            if partition.pointer is not None:
+                reached[topic_partition] = max(reached[topic_partition], partition.pointer)
+        try:
+            stored = await all_of(map(self._stored_offset, reached))
+        except Retriable as error:  # nothing waits to be written, and a restart's backoff would delay the next check
+            _log.info("cannot check the pointers of topic %s, and will try again: %s", self._topic, error)
+            return
+        for topic_partition, offset in zip(reached, stored, strict=True):
+            if offset < reached[topic_partition]:
+                raise rolled_back(topic_partition)
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -427,6 +449,9 @@ class _TopicReplicator:
         fetch, self._fetch = self._fetch, _Count()
         await self._apply()
         await self._retry_stopped_partitions()
+        if now() >= self._check_pointers_at:
+            await self._check_pointers()
+            self._check_pointers_at = now() + self._settings.discovery_ms / 1000
         if 0 < fetch.records < self._settings.poll_records_max and fetch.value_bytes < _BACKLOG_BYTES:
             await asyncio.sleep(next_fetch_at - now())
         self._polled_at = time.monotonic()

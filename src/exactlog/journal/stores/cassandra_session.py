@@ -19,12 +19,15 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.extras import install_hint
 from exactlog.journal.stores.cassandra_location import CassandraLocation
 from exactlog.journal.stores.errors import DriverMissingError, StoreRejectedError
+from exactlog.journal.stores.lost_writes import RollbackGuard
 
 try:
     from cassandra import (
         ConsistencyLevel,
         CoordinationFailure,
         OperationTimedOut,
+        ReadFailure,
+        ReadTimeout,
         RequestValidationException,
         Timeout,
         Unauthorized,
@@ -40,10 +43,10 @@ try:
         ResultSet,
         Session,
     )
-    from cassandra.connection import ConnectionException
-    from cassandra.policies import DCAwareRoundRobinPolicy, TokenAwarePolicy
+    from cassandra.connection import Connection, ConnectionException, EndPoint
+    from cassandra.policies import ConstantReconnectionPolicy, DCAwareRoundRobinPolicy, TokenAwarePolicy
     from cassandra.protocol import OverloadedErrorMessage, SyntaxException
-    from cassandra.query import PreparedStatement, Statement, tuple_factory
+    from cassandra.query import PreparedStatement, SimpleStatement, Statement, tuple_factory
 except ImportError as error:
     raise DriverMissingError(
         "a Cassandra store needs the package cassandra-driver",
@@ -61,6 +64,8 @@ BACKOFF_SECONDS: Final = 0.05
 """The pause before the second attempt. It doubles for each further one, with up to 50% jitter."""
 IN_FLIGHT_MAX: Final = 64
 """The limit for concurrent requests of one store, so that a long poll does not overload the nodes."""
+RECONNECT_SECONDS: Final = 2
+"""The pause between attempts to reach a node that is down. The driver's own doubles up to ten minutes."""
 
 _TRANSIENT: Final = (
     ConnectionException,
@@ -73,10 +78,30 @@ _TRANSIENT: Final = (
 )
 
 
+class _WatchedCluster(Cluster):  # type: ignore[misc]
+    """Notices each new connection to a known node, before the driver can send a request on it.
+
+    The driver's events for nodes come too late for that. They are also missing if it merely replaces a connection.
+    """
+
+    def __init__(self, *arguments: object, **options: object) -> None:
+        self.server = object()
+        self._reached: set[EndPoint] = set()
+        super().__init__(*arguments, **options)
+
+    def connection_factory(self, endpoint: EndPoint, *arguments: object, **options: object) -> Connection:
+        connection = super().connection_factory(endpoint, *arguments, **options)
+        if not connection.is_control_connection:
+            if endpoint in self._reached:
+                self.server = object()
+            self._reached.add(endpoint)
+        return connection
+
+
 class CassandraSession:
     """A session with one Cassandra cluster."""
 
-    def __init__(self, location: CassandraLocation, cluster: Cluster, session: Session) -> None:
+    def __init__(self, location: CassandraLocation, cluster: _WatchedCluster, session: Session) -> None:
         self.location = location
         self._cluster = cluster
         self._session = session
@@ -97,11 +122,12 @@ class CassandraSession:
         )
         cluster = None
         try:
-            cluster = Cluster(  # resolves the host names
+            cluster = _WatchedCluster(  # resolves the host names
                 list(location.contact_points),
                 port=location.contact_points[0][1],
                 auth_provider=auth,
                 ssl_context=context,
+                reconnection_policy=ConstantReconnectionPolicy(RECONNECT_SECONDS, max_attempts=None),
                 execution_profiles={EXEC_PROFILE_DEFAULT: profile},
             )
             session = await asyncio.to_thread(cluster.connect)
@@ -113,6 +139,16 @@ class CassandraSession:
                 hint="check the address, the user, the password and the TLS options",
             ) from error
         return cls(location, cluster, session)
+
+    @property
+    def server(self) -> object:
+        """A value that changes when a node may have restarted. See `lost_writes.py`."""
+        return self._cluster.server
+
+    @property
+    def has_default_partitioner(self) -> bool:
+        """Whether tokens are the signed 64-bit numbers of Murmur3."""
+        return str(self._cluster.metadata.partitioner).endswith("Murmur3Partitioner")
 
     async def close(self) -> None:
         """Close all connections."""
@@ -126,9 +162,12 @@ class CassandraSession:
         prepared.is_idempotent = True  # lets the driver retry on another node
         return prepared
 
-    async def execute(self, statement: Statement) -> Sequence[Row]:
-        """Execute a statement and return all its rows. After a `Retriable` error it may still have taken effect."""
-        page = await self._page(statement, None)
+    async def execute(self, statement: Statement, guard: RollbackGuard | None = None) -> Sequence[Row]:
+        """Execute a statement and return all its rows. After a `Retriable` error it may still have taken effect.
+
+        A write that depends on earlier ones passes its `guard`, so that no attempt is sent after a restart.
+        """
+        page = await self._page(statement, None, guard)
         rows = list(page.current_rows)
         while page.paging_state is not None:
             page = await self._page(statement, page.paging_state)
@@ -145,12 +184,12 @@ class CassandraSession:
             if paging_state is None:
                 return
 
-    async def execute_all(self, statements: Sequence[Statement]) -> None:
+    async def execute_all(self, statements: Sequence[Statement], guard: RollbackGuard | None = None) -> None:
         """Execute statements concurrently. Even if one fails, none is still in flight when this returns."""
         if len(statements) == 1:  # the usual case, which needs no task
-            await self.execute(statements[0])
+            await self.execute(statements[0], guard)
         else:
-            await all_of(map(self.execute, statements))
+            await all_of(self.execute(statement, guard) for statement in statements)
 
     async def execute_once(self, cql: str, parameters: Sequence[object] = ()) -> Sequence[Row]:
         """Execute a statement without retries, such as a schema change or a lock operation.
@@ -171,8 +210,12 @@ class CassandraSession:
 
     # --- retries ------------------------------------------------------------------------------------------------------
 
-    async def _page(self, statement: Statement, paging_state: bytes | None) -> ResultSet:
+    async def _page(
+        self, statement: Statement, paging_state: bytes | None, guard: RollbackGuard | None = None
+    ) -> ResultSet:
         async def request() -> ResultSet:
+            if guard is not None:
+                guard.check_server(self.server)
             return await _result_of(self._session.execute_async(statement, paging_state=paging_state))
 
         async with self._request_slots().turn():
@@ -185,6 +228,8 @@ class CassandraSession:
             tries_left -= 1
             try:
                 return await request()
+            except Retriable:  # from a guard
+                raise
             except _TRANSIENT as error:
                 if tries_left == 0:
                     raise self._translate(error) from error
@@ -209,6 +254,11 @@ class CassandraSession:
         return self._slots
 
 
+def is_abandoned_read(error: Retriable) -> bool:
+    """Return whether a node gave up on a query, as it does after too many tombstones or too much time."""
+    return isinstance(error.__cause__, ReadFailure | ReadTimeout)
+
+
 async def _result_of(future: ResponseFuture) -> ResultSet:
     """Await a driver future, whose callbacks run in a driver thread."""
     loop = asyncio.get_running_loop()
@@ -230,4 +280,4 @@ async def _result_of(future: ResponseFuture) -> ResultSet:
     return await result
 
 
-__all__ = ["CassandraSession", "PreparedStatement", "Row", "Statement"]
+__all__ = ["CassandraSession", "PreparedStatement", "Row", "SimpleStatement", "Statement", "is_abandoned_read"]

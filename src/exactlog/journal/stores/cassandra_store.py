@@ -41,6 +41,7 @@ from exactlog.core.journal.segments import event_segments, head_segments
 from exactlog.core.journal.write_times_format import WriteTimes, decode_write_times, encode_write_times
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.stores.cassandra_location import CassandraLocation
+from exactlog.journal.stores.cassandra_pages import FIRST_PAGE_EVENTS, event_pages, partition_keys
 from exactlog.journal.stores.cassandra_schema import CassandraSchema
 from exactlog.journal.stores.cassandra_session import CassandraSession
 from exactlog.journal.stores.cassandra_tables import (
@@ -64,6 +65,7 @@ from exactlog.journal.stores.event_journal_store_format import (
     incarnation_key,
     is_setting_of,
 )
+from exactlog.journal.stores.lost_writes import ReturnedPointers, RollbackGuard
 from exactlog.journal.stores.write_path import TopicTier, check_segment_size
 
 CONCURRENT_SEGMENTS_MAX: Final = 32
@@ -98,6 +100,7 @@ class CassandraJournalStore:
         self._connect = connect
         self._opened: tuple[CassandraSession, CassandraTables] | None = None
         self._now_us = 0
+        self._returned = ReturnedPointers()
 
     async def __aenter__(self) -> Self:
         """Connect and migrate the tables.
@@ -141,6 +144,11 @@ class CassandraJournalStore:
             raise Retriable(f"{self._location} is not open", hint="open the store with `async with` first")
         return self._opened
 
+    @property
+    def server(self) -> object:
+        """See `CassandraSession.server`."""
+        return self._session.server
+
     async def store_id(self) -> UUID:
         """See `IdentifiedStore.store_id`."""
         return UUID(await self.setting(STORE_ID_SETTING) or await self.put_setting(STORE_ID_SETTING, str(uuid4())))
@@ -174,6 +182,10 @@ class CassandraJournalStore:
 
     async def pointer(self, topic_partition: TopicPartition) -> PointerRow | None:
         """See `EventualJournal.pointer`."""
+        return await self._returned.read(topic_partition, self.stored_pointer)
+
+    async def stored_pointer(self, topic_partition: TopicPartition) -> PointerRow | None:
+        """See `GuardedTables.stored_pointer`."""
         rows = await self._session.execute(self._tables.bound("pointer", *topic_partition))
         return pointer_of(rows[0]) if rows else None
 
@@ -184,8 +196,13 @@ class CassandraJournalStore:
 
     async def head(self, key: JournalKey) -> HeadRow | None:
         """See `EventualJournal.head`."""
-        _, head = await self.located_head(key)
-        return head
+        while True:
+            server = self.server
+            if returned := self._returned.unconfirmed(key.topic, server):
+                self._returned.confirm(key.topic, server, returned, await self.pointers(key.topic))
+            _, head = await self.located_head(key)
+            if self.server is server:  # otherwise a restarted node may have returned the row
+                return head
 
     async def located_head(self, key: JournalKey) -> tuple[int, HeadRow | None]:
         """Return the head row's bucket and the row. Without a row, return the bucket for a new one."""
@@ -212,7 +229,8 @@ class CassandraJournalStore:
         segments = await self._segments(key, within, head.segment_size)
         at, concurrency = 0, 1
         while at < len(segments):
-            ahead = [self._pages(key, segment, within) for segment in segments[at : at + concurrency]]
+            first_rows = max(1, FIRST_PAGE_EVENTS // concurrency)
+            ahead = [self._pages(key, segment, within, first_rows) for segment in segments[at : at + concurrency]]
             at += concurrency
             is_empty = True
             for first_page, pages in zip(await all_of(map(anext, ahead)), ahead, strict=True):
@@ -271,22 +289,26 @@ class CassandraJournalStore:
         """See `ReplicatedJournal.topic`."""
         return TopicTier(topic, partial(CassandraPartition, self, segment_size=self._segment_size))
 
-    async def raise_pointer(self, topic_partition: TopicPartition, offset: int, *, now_ms: int) -> None:
+    async def raise_pointer(
+        self, topic_partition: TopicPartition, offset: int, *, now_ms: int, guard: RollbackGuard | None = None
+    ) -> None:
         """Create the pointer, or move it forward.
 
         A replicator that has lost its partition without noticing may still call this with an old offset. The statements
         are conditional, so the pointer never moves back.
         """
         tables, session = self._tables, self._session
-        pointer = await self.pointer(topic_partition)
+        pointer = await self.stored_pointer(topic_partition)
+        if guard is not None:
+            guard.check(self.server, pointer)
         if pointer is None:
             created = tables.bound("create_pointer", *topic_partition, offset, now_ms, now_ms)
-            ((is_created, *_),) = await session.execute(created)
+            ((is_created, *_),) = await session.execute(created, guard)
             if is_created:
                 return
         elif pointer.offset >= offset:
             return
-        await session.execute(tables.bound("move_pointer", offset, now_ms, *topic_partition, offset))
+        await session.execute(tables.bound("move_pointer", offset, now_ms, *topic_partition, offset), guard)
 
     def key_journal(self, key: JournalKey, context_at: Callable[[int], PlanContext]) -> CassandraKeyJournal:
         """See `WrittenTables.key_journal`."""
@@ -301,23 +323,25 @@ class CassandraJournalStore:
         for after_us, step in enumerate(steps):
             await self.carry_out_step(key, segment, at_us + after_us, step)
 
-    async def carry_out_step(self, key: JournalKey, segment: int, at_us: int, step: Step) -> None:
+    async def carry_out_step(
+        self, key: JournalKey, segment: int, at_us: int, step: Step, guard: RollbackGuard | None = None
+    ) -> None:
         """Execute one step with write timestamp `at_us`. `segment` is the head row's bucket."""
         tables, session = self._tables, self._session
         match step:
             case WriteRows():
-                await session.execute_all(list(tables.put_rows(key, step, at_us=at_us)))
+                await session.execute_all(list(tables.put_rows(key, step, at_us=at_us)), guard)
             case DeleteRows(range=deleted, segment_size=size):
                 segments = await self._segments(key, deleted, size)
                 for chunk in _chunks(segments):
                     await session.execute_all(
-                        [tables.drop_segment(key, number, size, deleted, at_us=at_us) for number in chunk]
+                        [tables.drop_segment(key, number, size, deleted, at_us=at_us) for number in chunk], guard
                     )
             case PutHead(head=head):
-                await session.execute(tables.put_head(key, segment, head, at_us=at_us))
+                await session.execute(tables.put_head(key, segment, head, at_us=at_us), guard)
             case DropHead():  # in both buckets, or a hidden duplicate would become visible
                 keys = [(key.topic, number, key.id) for number in self._head_segments(key)]
-                await session.execute_all([tables.bound("drop_head", at_us, *row_key) for row_key in keys])
+                await session.execute_all([tables.bound("drop_head", at_us, *row_key) for row_key in keys], guard)
             case DropSnapshots(place=position):
                 await self._drop_snapshots(
                     key, lambda found: found.partition == position.partition and found.offset <= position.offset
@@ -345,12 +369,12 @@ class CassandraJournalStore:
             key: text for key, text in await session.execute(tables.bound("settings")) if is_setting_of(key, topic)
         }
         at_us = await self._after_all_writes(topic, settings)
-        for listing, topic_column, deletion in (
-            ("head_segments", 0, "drop_heads"),
-            ("event_segments", 1, "drop_segment"),
-            ("snapshot_journals", 1, "drop_snapshots"),
+        for table, topic_column, deletion in (
+            ("metajournal", 0, "drop_heads"),
+            ("journal", 1, "drop_segment"),
+            ("snapshot", 1, "drop_snapshots"),
         ):
-            async for page in session.pages(tables.bound(listing)):
+            async for page in partition_keys(session, table):
                 await session.execute_all(
                     [tables.bound(deletion, at_us, *row) for row in page if row[topic_column] == topic]
                 )
@@ -361,6 +385,7 @@ class CassandraJournalStore:
                 await session.execute(tables.bound("drop_setting", key))
         for partition in await self.pointers(topic):
             await session.execute(tables.bound("drop_pointer", topic, partition))
+        self._returned.forget(topic)
 
     async def _after_all_writes(self, topic: str, settings: Mapping[str, str]) -> int:
         """Reserve a timestamp above those of a topic's rows, and below those of a later topic with the same name."""
@@ -384,7 +409,7 @@ class CassandraJournalStore:
         key = WRITE_TIMES_SETTING.format(topic=topic_partition.topic, partition=topic_partition.partition)
         for _ in range(_SWAPS_MAX):
             stored = await self.setting(key)  # before the pointer, which then covers every run that has been dropped
-            pointer = await self.pointer(topic_partition)
+            pointer = await self.stored_pointer(topic_partition)
             times = decode_write_times(stored)
             if last < times.end or (pointer is not None and last <= pointer.offset):
                 return times, pointer
@@ -434,9 +459,9 @@ class CassandraJournalStore:
         return segment in rest and (await self.located_head(key))[0] == segment
 
     async def _head_segments_of(self, topic: str) -> Sequence[int]:
-        found: list[int] = []
-        async for page in self._session.pages(self._tables.bound("head_segments")):
-            found += (segment for name, segment in page if name == topic)
+        found: set[int] = set()
+        async for page in partition_keys(self._session, "metajournal"):
+            found.update(segment for name, segment in page if name == topic)
         return sorted(found)
 
     async def _segments(self, key: JournalKey, seq_range: SeqRange, segment_size: int) -> Sequence[int]:
@@ -444,15 +469,17 @@ class CassandraJournalStore:
         segments = event_segments(seq_range, segment_size)
         if len(segments) <= SEGMENTS_WALKED_MAX:
             return segments
-        found: list[int] = []
-        async for page in self._session.pages(self._tables.bound("event_segments")):
-            found += (number for key_id, topic, number in page if (topic, key_id) == key and number in segments)
+        found: set[int] = set()
+        async for page in partition_keys(self._session, "journal"):
+            found.update(number for key_id, topic, number in page if (topic, key_id) == key and number in segments)
         return sorted(found)
 
-    async def _pages(self, key: JournalKey, segment: int, within: SeqRange) -> AsyncIterator[Sequence[EventRow]]:
+    async def _pages(
+        self, key: JournalKey, segment: int, within: SeqRange, first_rows: int
+    ) -> AsyncIterator[Sequence[EventRow]]:
         """Yield a segment's rows in pages. There is always a first page, which may be empty."""
         statement = self._tables.bound("events", key.id, key.topic, segment, within.first, within.last)
-        async for page in self._session.pages(statement):
+        async for page in event_pages(self._session, statement, first_rows=first_rows):
             yield [event_of(row) for row in page]
 
     async def _drop_snapshots(self, key: JournalKey, is_dropped: Callable[[FoundSnapshot], bool]) -> None:

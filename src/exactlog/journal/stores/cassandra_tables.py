@@ -58,7 +58,6 @@ STATEMENTS: Final[Mapping[str, str]] = {
     "put_head": "INSERT INTO {keyspace}.metajournal (topic, segment, id, created_date, {head}) VALUES ({x16}) "
     "USING TIMESTAMP ?",
     "drop_head": "DELETE FROM {keyspace}.metajournal USING TIMESTAMP ? WHERE {of_head}",
-    "head_segments": "SELECT DISTINCT topic, segment FROM {keyspace}.metajournal",
     "ids": "SELECT id FROM {keyspace}.metajournal WHERE topic = ? AND segment = ?",
     "due": "SELECT id, expire_on, seq_nr, record_id FROM {keyspace}.metajournal "
     "WHERE topic = ? AND segment = ? AND expire_on <= ? ALLOW FILTERING",  # filters within one Cassandra partition
@@ -66,7 +65,6 @@ STATEMENTS: Final[Mapping[str, str]] = {
     "put_event": "INSERT INTO {keyspace}.journal (id, topic, segment, {event}) VALUES ({x17}) USING TIMESTAMP ?",
     "drop_events": "DELETE FROM {keyspace}.journal USING TIMESTAMP ? WHERE {of_events} AND seq_nr >= ? AND seq_nr <= ?",
     "drop_segment": "DELETE FROM {keyspace}.journal USING TIMESTAMP ? WHERE {of_events}",
-    "event_segments": "SELECT DISTINCT id, topic, segment FROM {keyspace}.journal",
     "pointer": "SELECT offset, created, updated FROM {keyspace}.pointer2 WHERE {of_pointer}",
     "pointers": "SELECT topic, partition, offset, created, updated FROM {keyspace}.pointer2",
     "create_pointer": "INSERT INTO {keyspace}.pointer2 (topic, partition, offset, created, updated) "
@@ -86,7 +84,6 @@ STATEMENTS: Final[Mapping[str, str]] = {
     "swap_setting": "UPDATE {keyspace}.setting SET value = ? WHERE key = ? IF value = ?",
     "put_setting": "INSERT INTO {keyspace}.setting (key, value) VALUES (?, ?) USING TIMESTAMP ?",
     "settings": "SELECT key, value FROM {keyspace}.setting",
-    "snapshot_journals": "SELECT DISTINCT id, topic FROM {keyspace}.snapshot",
     "drop_heads": "DELETE FROM {keyspace}.metajournal USING TIMESTAMP ? WHERE topic = ? AND segment = ?",
     "drop_snapshots": "DELETE FROM {keyspace}.snapshot USING TIMESTAMP ? WHERE {of_snapshots}",
     "drop_pointer": "DELETE FROM {keyspace}.pointer2 WHERE {of_pointer} IF EXISTS",

@@ -10,6 +10,9 @@ arrive at any later time. Three rules make them harmless:
 
 A lightweight transaction on the head row would not be enough. It protects neither the event rows from a late purge, nor
 a purged journal from a late insert.
+
+By default, a node acknowledges a write before it syncs it. Suppose that a crash takes back a journal's event rows, and
+the writer then stores the head row. A replay would skip those events for good. So each step passes the writer's guard.
 """
 
 from collections import OrderedDict
@@ -18,6 +21,7 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from exactlog.core.journal.batches import Batch, PurgeBatch
+from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.key_journal import plan_batches
 from exactlog.core.journal.key_plan import KeyPlan, PlanContext
 from exactlog.core.journal.keys import JournalKey
@@ -35,14 +39,19 @@ from exactlog.core.journal.write_times_format import WriteTimes
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.store_ports import Outcomes
-from exactlog.journal.stores.write_path import PartitionTier, WrittenTables, after_pointer, apply_each
+from exactlog.journal.stores.lost_writes import RollbackGuard
+from exactlog.journal.stores.write_path import GuardedPartition, GuardedTables, after_pointer, apply_each
 
 CACHED_HEADS_MAX: Final = 10_000
 """The most head rows that a replicator caches per partition, about 8 MB."""
 
 
-class TimestampedTables(WrittenTables, Protocol):
+class TimestampedTables(GuardedTables, Protocol):
     """The operations of `CassandraJournalStore` that a writer uses."""
+
+    @property
+    def server(self) -> object:
+        """A value that changes when a node may have restarted."""
 
     async def write_times(self, topic_partition: TopicPartition, *, last: int) -> tuple[WriteTimes, PointerRow | None]:
         """Return the timestamps of the offsets after the pointer and up to `last`, and the pointer."""
@@ -53,7 +62,7 @@ class TimestampedTables(WrittenTables, Protocol):
     async def advance_clock(self, scope: str, to_us: int) -> None:
         """Keep the timestamps that are assigned from now on above `to_us`."""
 
-    async def carry_out_step(self, key: JournalKey, segment: int, at_us: int, step: Step) -> None:
+    async def carry_out_step(self, key: JournalKey, segment: int, at_us: int, step: Step, guard: RollbackGuard) -> None:
         """Execute one step with this write timestamp."""
 
 
@@ -63,7 +72,7 @@ class _StoredHead(NamedTuple):
     written_us: int
 
 
-class CassandraPartition(PartitionTier):
+class CassandraPartition(GuardedPartition):
     """A `BulkJournal` that caches the head rows that it has written, across polls.
 
     A cached row stays right whatever other replicators write, because this object sees every later action of the
@@ -76,12 +85,19 @@ class CassandraPartition(PartitionTier):
         super().__init__(tables, topic_partition, segment_size=segment_size)
         self._heads: OrderedDict[str, _StoredHead] = OrderedDict()  # least recently written first
 
+    def resume_from(self, pointer: PointerRow | None) -> None:
+        """See `GuardedPartition.resume_from`."""
+        super().resume_from(pointer)
+        self.forget_heads()  # the store may have lost them
+
     async def apply_all(self, batches: Mapping[str, Sequence[Batch]], *, now_ms: int) -> Outcomes:
         """See `BulkJournal.apply_all`."""
         listed = [batch for of_key in batches.values() for batch in of_key]
         first = min((one.offset if isinstance(one, PurgeBatch) else one.first_offset for one in listed), default=0)
         last = max((one.offset for one in listed), default=-1)
+        server = self._tables.server  # first, because a restart can also take back the assigned timestamps
         times, before = await self._tables.write_times(self._topic_partition, last=last)
+        self._guard.check(server, before)
         if before is not None and before.offset >= first:  # the cached rows lack the actions that are skipped
             self.forget_heads()
         context, is_overtaken = self._context_at(now_ms), True
@@ -92,7 +108,7 @@ class CassandraPartition(PartitionTier):
             # If a successor has purged a journal meanwhile, this poll has restarted it from the middle. Those writes
             # lose against the tombstone, but the cached row would fail the expectation of a conditional purge and live
             # on. The successor moves the pointer before such a purge.
-            pointer = await self.pointer()
+            pointer = await self._tables.stored_pointer(self._topic_partition)
             is_overtaken = pointer is not None and pointer.offset >= first
         finally:
             if is_overtaken:
@@ -117,7 +133,7 @@ class CassandraPartition(PartitionTier):
         if steps and at_us(last := batches[-1].offset) > times.at_us(last):
             await self._tables.advance_clock(key.topic, at_us(last))
         for offset, step in steps:
-            await self._tables.carry_out_step(key, stored.segment, at_us(offset), step)
+            await self._tables.carry_out_step(key, stored.segment, at_us(offset), step, self._guard)
         if plan.head is not None and (plan.steps or cached is not None):
             written_us = at_us(plan.head.offset) if plan.steps else stored.written_us
             self._heads[key_id] = _StoredHead(stored.segment, plan.head, written_us)
@@ -133,7 +149,11 @@ class CassandraKeyJournal:
 
     async def apply(self, batches: Sequence[Batch], *, now_ms: int) -> KeyPlan:
         """See `KeyJournal.apply`."""
-        outcome = (await self._partition.apply_all({self._key_id: batches}, now_ms=now_ms))[self._key_id]
+        try:
+            outcome = (await self._partition.apply_all({self._key_id: batches}, now_ms=now_ms))[self._key_id]
+        except Retriable:
+            self._partition.resume_from(None)  # the caller repeats the batches, and has no pointer to read again
+            raise
         if isinstance(outcome, ExactlogError):
             raise outcome
         return outcome

@@ -10,10 +10,7 @@ from typing import Final, Self
 from uuid import UUID, uuid4, uuid5
 
 from exactlog.core.journal.errors import Retriable
-from exactlog.core.journal.keys import JournalKey
-from exactlog.core.journal.rows import SEGMENT_SIZE_DEFAULT, HeadRow, PointerRow
-from exactlog.core.model.ids import TopicPartition
-from exactlog.journal.stores import sql_tables as tables
+from exactlog.core.journal.rows import SEGMENT_SIZE_DEFAULT
 from exactlog.journal.stores.event_journal_store_format import STORE_ID_SETTING
 from exactlog.journal.stores.postgres_connection import PostgresConnection
 from exactlog.journal.stores.postgres_pool import PostgresPool
@@ -48,8 +45,6 @@ class PostgresJournalStore(SqlJournalStore):
         self._location = location
         self._may_create = may_create
         self._pools: tuple[PostgresPool, PostgresPool] | None = None
-        self._highest_pointers: dict[TopicPartition, int] = {}  # that `pointer` has returned
-        self._checked_on: dict[str, object] = {}  # by topic, the server that was last seen to have those pointers
 
     async def __aenter__(self) -> Self:
         """Connect, and create or check the tables.
@@ -99,40 +94,6 @@ class PostgresJournalStore(SqlJournalStore):
     async def drop_statistics(self) -> None:
         """See `SamplingStore`."""
         await self._writer.run(drop_statistics)
-
-    async def pointer(self, topic_partition: TopicPartition) -> PointerRow | None:
-        """See `EventualJournal.pointer`."""
-        highest = self._highest_pointers.get(topic_partition, -1)
-        pointer = await super().pointer(topic_partition)
-        offset = -1 if pointer is None else pointer.offset
-        if offset < highest:  # restored into the running server
-            self._checked_on.pop(topic_partition.topic, None)
-        self._highest_pointers[topic_partition] = max(offset, self._highest_pointers.get(topic_partition, -1))
-        return pointer
-
-    async def head(self, key: JournalKey) -> HeadRow | None:
-        """See `EventualJournal.head`. Raises `Retriable` while a failover or restore has left the store behind."""
-
-        def select(connection: PostgresConnection) -> HeadRow | None:
-            server = connection.server
-            if self._checked_on.get(key.topic) != server:
-                self._check_not_behind(connection, key.topic)
-                self._checked_on[key.topic] = server
-            return tables.select_head(connection, key)
-
-        return await self._reader.run(select)
-
-    def _check_not_behind(self, connection: PostgresConnection, topic: str) -> None:
-        """Keep reads monotonic, because callers combine a head row with a pointer that they have cached."""
-        returned = dict(self._highest_pointers)  # first, because the event loop may add newer ones
-        stored = {partition: row.offset for partition, row in tables.select_pointers(connection, topic).items()}
-        for topic_partition, offset in returned.items():
-            if topic_partition.topic == topic and stored.get(topic_partition.partition, -1) < offset:
-                raise Retriable(
-                    f"{self._location} had reached offset {offset} of {topic_partition}, and has lost it in a failover "
-                    "or restore",
-                    hint="wait until a replicator has caught up, or open the journals again",
-                )
 
 
 def _identity(connection: PostgresConnection) -> str:

@@ -11,7 +11,6 @@ from typing import Any, Final, Protocol, TypeVar
 from uuid import UUID
 
 from exactlog.core.journal.batches import Batch, PurgeBatch
-from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.key_journal import plan_batches
 from exactlog.core.journal.key_plan import KeyPlan, PlanContext
@@ -23,9 +22,10 @@ from exactlog.journal.store_ports import Outcomes
 from exactlog.journal.stores import sql_tables as tables
 from exactlog.journal.stores.counted_rows import CountedRows, range_within
 from exactlog.journal.stores.event_journal_store_format import PURGES_SETTING, purges_of, purges_text
+from exactlog.journal.stores.lost_writes import ReturnedPointers, RollbackGuard
 from exactlog.journal.stores.sql_connection import SqlConnection
 from exactlog.journal.stores.write_path import (
-    PartitionTier,
+    GuardedPartition,
     TopicTier,
     after_pointer,
     apply_each,
@@ -52,6 +52,7 @@ class SqlJournalStore(ABC):
 
     def __init__(self, *, segment_size: int) -> None:
         self._segment_size = check_segment_size(segment_size)
+        self._returned = ReturnedPointers()
 
     @property
     @abstractmethod
@@ -81,6 +82,10 @@ class SqlJournalStore(ABC):
 
     async def pointer(self, topic_partition: TopicPartition) -> PointerRow | None:
         """See `EventualJournal.pointer`."""
+        return await self._returned.read(topic_partition, self.stored_pointer)
+
+    async def stored_pointer(self, topic_partition: TopicPartition) -> PointerRow | None:
+        """See `GuardedTables.stored_pointer`."""
         return await self._reader.look_up(lambda connection: tables.select_pointer(connection, topic_partition))
 
     async def pointers(self, topic: str) -> Mapping[int, PointerRow]:
@@ -89,7 +94,14 @@ class SqlJournalStore(ABC):
 
     async def head(self, key: JournalKey) -> HeadRow | None:
         """See `EventualJournal.head`."""
-        return await self._reader.look_up(lambda connection: tables.select_head(connection, key))
+
+        def select(connection: SqlConnection) -> HeadRow | None:
+            server = connection.server
+            if returned := self._returned.unconfirmed(key.topic, server):
+                self._returned.confirm(key.topic, server, returned, tables.select_pointers(connection, key.topic))
+            return tables.select_head(connection, key)
+
+        return await self._reader.look_up(select)
 
     async def rows(self, key: JournalKey, head: HeadRow, seq_range: SeqRange) -> AsyncIterator[EventRow]:
         """See `EventualJournal.rows`."""
@@ -159,13 +171,13 @@ class SqlJournalStore(ABC):
         return TopicTier(topic, partial(_SqlPartition, self, segment_size=self._segment_size))
 
     async def raise_pointer(
-        self, topic_partition: TopicPartition, offset: int, *, now_ms: int, guard: "RollbackGuard | None" = None
+        self, topic_partition: TopicPartition, offset: int, *, now_ms: int, guard: RollbackGuard | None = None
     ) -> None:
         """See `WrittenTables.raise_pointer`."""
 
         def execute(connection: SqlConnection) -> None:
             if guard is not None:
-                guard.check(connection, tables.select_pointer(connection, topic_partition))
+                guard.check(connection.server, tables.select_pointer(connection, topic_partition))
             tables.raise_pointer(connection, topic_partition, offset, now_ms=now_ms)
 
         await self._writer.run(execute)
@@ -175,7 +187,7 @@ class SqlJournalStore(ABC):
         return _SqlKeyJournal(self, key, context_at)
 
     async def apply_batches(
-        self, batches: Mapping[str, Sequence[Batch]], context: PlanContext, *, guard: "RollbackGuard | None" = None
+        self, batches: Mapping[str, Sequence[Batch]], context: PlanContext, *, guard: RollbackGuard | None = None
     ) -> dict[str, KeyPlan]:
         """Read the head rows of these journal ids, plan their batches, and execute the steps, in one transaction."""
         return await self._writer.run(lambda connection: _apply(connection, batches, context, guard))
@@ -211,51 +223,13 @@ class SqlJournalStore(ABC):
             while await self._writer.run(partial(tables.drop_some_rows, table=table, topic=topic)):
                 pass
         await self._writer.run(partial(tables.drop_positions, topic=topic))
+        self._returned.forget(topic)
 
 
-class RollbackGuard:
-    """Stops a partition's writer after a failover or restore, which may have lost its last transactions.
-
-    The writer would otherwise move the pointer past actions that the store no longer has.
-
-    Attributes:
-        pointer: the highest offset to which this writer has moved the pointer or has seen it moved.
-    """
-
-    def __init__(self, topic_partition: TopicPartition, pointer: PointerRow | None = None) -> None:
-        self.pointer = -1 if pointer is None else pointer.offset
-        self._topic_partition = topic_partition
-        self._server: object = None
-
-    def check(self, connection: SqlConnection, stored: PointerRow | None) -> None:
-        """Raise `Retriable` if the pointer has moved back, or the server is not the one of the earlier writes."""
-        if self._server not in (None, connection.server) or (-1 if stored is None else stored.offset) < self.pointer:
-            raise Retriable(
-                f"{self._topic_partition}: the store was restarted or restored, and may have lost recent writes",
-                hint="read the pointer again and resume from it, as a replicator does by itself",
-            )
-        self._server = connection.server
-
-
-class _SqlPartition(PartitionTier):
+class _SqlPartition(GuardedPartition):
     """A `BulkJournal` that applies a poll as one job."""
 
     _tables: SqlJournalStore
-
-    def __init__(self, store: SqlJournalStore, topic_partition: TopicPartition, *, segment_size: int) -> None:
-        super().__init__(store, topic_partition, segment_size=segment_size)
-        self._guard = RollbackGuard(topic_partition)
-
-    async def pointer(self) -> PointerRow | None:
-        pointer = await super().pointer()
-        self._guard = RollbackGuard(self._topic_partition, pointer)
-        return pointer
-
-    async def move_pointer(self, offset: int, *, now_ms: int) -> None:
-        await self._tables.raise_pointer(self._topic_partition, offset, now_ms=now_ms, guard=self._guard)
-        self._guard.pointer = max(self._guard.pointer, offset)
-
-    create_pointer = move_pointer
 
     async def apply_all(self, batches: Mapping[str, Sequence[Batch]], *, now_ms: int) -> Outcomes:
         context = self._context_at(now_ms)
@@ -298,7 +272,7 @@ def _apply(
     connection.lock(f"{topic}:{partition}")
     pointer = tables.select_pointer(connection, topic_partition)
     if guard is not None:
-        guard.check(connection, pointer)
+        guard.check(connection.server, pointer)
     setting = PURGES_SETTING.format(topic=topic, partition=partition)
     stored = purges_of(tables.select_setting(connection, setting))
     purged_at = {key_id: offset for key_id, offset in stored.items() if pointer is None or offset > pointer.offset}

@@ -13,6 +13,7 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.store_ports import KeyJournal, Outcomes
 from exactlog.journal.stores.errors import StoreAccessError, StoreSchemaError
+from exactlog.journal.stores.lost_writes import RollbackGuard
 
 SEGMENT_SIZE_MAX = 2**31 - 1
 """The largest value of kafka-journal's `segment_size` column."""
@@ -71,6 +72,45 @@ class PartitionTier:
 
     def _context_at(self, now_ms: int) -> PlanContext:
         return PlanContext(topic_partition=self._topic_partition, now_ms=now_ms, segment_size=self._segment_size)
+
+
+class GuardedTables(WrittenTables, Protocol):
+    """The operations that a store provides to `GuardedPartition`."""
+
+    async def stored_pointer(self, topic_partition: TopicPartition) -> PointerRow | None:
+        """Return a partition's pointer. Unlike `pointer`, it promises nothing about later reads."""
+
+    async def raise_pointer(
+        self, topic_partition: TopicPartition, offset: int, *, now_ms: int, guard: RollbackGuard | None = None
+    ) -> None:
+        """Do what `WrittenTables.raise_pointer` does, unless the guard raises."""
+
+
+class GuardedPartition(PartitionTier):
+    """The `PartitionJournal` of a store that can lose writes. See `lost_writes.py`."""
+
+    _tables: GuardedTables
+
+    def __init__(self, tables: GuardedTables, topic_partition: TopicPartition, *, segment_size: int) -> None:
+        super().__init__(tables, topic_partition, segment_size=segment_size)
+        self._guard = RollbackGuard(topic_partition)
+
+    async def pointer(self) -> PointerRow | None:
+        """See `PartitionJournal.pointer`."""
+        pointer = await self._tables.stored_pointer(self._topic_partition)
+        self.resume_from(pointer)
+        return pointer
+
+    def resume_from(self, pointer: PointerRow | None) -> None:
+        """Stop relying on the writes after a pointer, because the caller is going to repeat them."""
+        self._guard = RollbackGuard(self._topic_partition, pointer)
+
+    async def move_pointer(self, offset: int, *, now_ms: int) -> None:
+        """See `PartitionJournal.move_pointer`."""
+        await self._tables.raise_pointer(self._topic_partition, offset, now_ms=now_ms, guard=self._guard)
+        self._guard.pointer = max(self._guard.pointer, offset)
+
+    create_pointer = move_pointer
 
 
 async def apply_each(key_ids: Collection[str], apply: Callable[[str], Awaitable[KeyPlan]]) -> Outcomes:
