@@ -24,6 +24,8 @@ VERSION: Final = 2
 TOPIC_PREFIX: Final = "__projection-"
 HEADER_KEY: Final = "projection"
 DELETED_KEY: Final = "deleted"
+REPEATED_CONFLICTS: Final = "repeated conflicts"
+"""The `error` of an event that is still being retried. No class can have this name."""
 _POSITION: Final = "position/"
 _SET_ASIDE: Final = "set-aside/"
 
@@ -68,7 +70,7 @@ class Progress(Struct, frozen=True, omit_defaults=True):
     Attributes:
         position: the next record to apply.
         seq_nr: the events of that record are already applied up to this number.
-        stopped_at: the next event, if it has stopped the projection.
+        stopped_at: the next event, if it has stopped the projection or keeps losing conflicts.
         skipped: the stored names of the event classes that a worker has passed without handling them.
         missed: the number of appends whose events were removed before the projection reached them.
         gap: the first journal with such an append that was not erased as a whole.

@@ -9,11 +9,19 @@ from msgspec.structs import replace
 
 from exactlog.core.journal.erasure import Erased
 from exactlog.core.journal.errors import Fenced, ProjectionFailed
-from exactlog.core.journal.projection_format import HEADER_KEY, FailedEvent, Progress, decode_header, progress_of
+from exactlog.core.journal.projection_format import (
+    HEADER_KEY,
+    REPEATED_CONFLICTS,
+    FailedEvent,
+    Progress,
+    decode_header,
+    progress_of,
+)
 from exactlog.core.log.positions import ChangeKind, PartitionHistory, check_position
 from exactlog.core.model.backoff import Backoff
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.journal.projections.conflicts import Conflicts
 from exactlog.journal.projections.definition import Definition
 from exactlog.journal.projections.log_changes import (
     classes_skipped,
@@ -24,7 +32,7 @@ from exactlog.journal.projections.log_changes import (
     skipped_reason,
 )
 from exactlog.journal.projections.partition_feed import PartitionFeed
-from exactlog.journal.projections.target import Call, Claim, Conflicts, Target
+from exactlog.journal.projections.target import Call, Claim, Target
 from exactlog.journal.scans.event_feed import Step
 from exactlog.sql.errors import ContentionError, LockTimeoutError, RejectedError, SerializationError
 from exactlog.sql.failures import REPEATS_MAX
@@ -102,7 +110,7 @@ class PartitionWorker:
         self._steps_max = _BATCH_STEPS_MAX
         self._repeats = 0
         self._retry_at = 0.0
-        self._conflicts = Conflicts()
+        self._conflicts = Conflicts(self._definition.name)
 
     @property
     def has_backlog(self) -> bool:
@@ -238,8 +246,8 @@ class PartitionWorker:
             _log.info("projection %s repeats a batch at half its size: %s", self._definition.name, error)
         except RejectedError as rejected:
             if self._conflicts.is_contention(rejected.cause):
-                _log.info("projection %s repeats a batch after a conflict: %s", self._definition.name, rejected.cause)
                 self._steps_max = max(1, batch.done // 2)
+                await self._record_conflicts(feed)
             elif batch.current is None and batch.done > 1:  # the commit failed, so bisect to find the step
                 self._steps_max = batch.done // 2
             elif batch.current is not None and batch.done and rejected.is_limit:  # it may succeed alone
@@ -251,8 +259,17 @@ class PartitionWorker:
         else:
             feed.remove(batch.done)
             self._repeats = 0
-            self._conflicts = Conflicts()
+            self._conflicts = Conflicts(self._definition.name)
             self._steps_max = min(_BATCH_STEPS_MAX, self._steps_max * 2)
+
+    async def _record_conflicts(self, feed: PartitionFeed) -> None:
+        """Store that the next event keeps losing, for `status` in any process. The event's commit clears that."""
+        if not self._conflicts.is_persistent:
+            return
+        step = feed.steps[0]
+        losing = FailedEvent(self.topic_partition.partition, step.offset, step.key_id, step.seq_nr, REPEATED_CONFLICTS)
+        if self._progress is None or self._progress.stopped_at != losing:
+            await self._commit(lambda _: replace(feed.progress_after(0), stopped_at=losing))
 
     def _note_failure(self, step: Step, error: Exception) -> None:
         step.error = error

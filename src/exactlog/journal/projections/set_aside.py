@@ -13,8 +13,9 @@ from exactlog.core.journal.read_plan import OffsetRange
 from exactlog.core.model.errors import DecodeError, NotFoundError
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Parts
+from exactlog.journal.projections.conflicts import Conflicts
 from exactlog.journal.projections.definition import Definition, MissingForget
-from exactlog.journal.projections.target import Call, Conflicts, Target, checked_header
+from exactlog.journal.projections.target import Call, Target, checked_header
 from exactlog.journal.read.view import JournalView
 from exactlog.journal.scans.event_feed import SubscribedEvent, cursor_after
 from exactlog.journal.scans.retained_actions import RetainedJournal
@@ -47,7 +48,7 @@ class SetAsideRetry:
 
     async def _retry(self, failed: FailedEvent) -> Exception | None:
         key = JournalKey(self._definition.topic, failed.key_id)
-        conflicts = Conflicts()
+        conflicts = Conflicts(self._definition.name)
         while True:
             try:
                 view = await self._parts.views.load(key)

@@ -7,6 +7,7 @@ from msgspec import Struct
 from exactlog.client.ports import Client
 from exactlog.core.journal.projection_format import (
     HEADER_KEY,
+    REPEATED_CONFLICTS,
     FailedEvent,
     Progress,
     decode_header,
@@ -18,6 +19,7 @@ from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_po
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.lag import HasOffsetLag
+from exactlog.journal.projections.conflicts import WAY_OUT
 from exactlog.journal.projections.log_changes import gap_reason, skipped_reason
 
 
@@ -97,6 +99,8 @@ def _problem(progress: Progress, history: PartitionHistory | None, classes: tupl
         return change.reason
     if (failed := progress.stopped_at) is not None:
         what = f"event {failed.seq_nr}" if failed.seq_nr else f"offset {failed.offset}"
+        if failed.error == REPEATED_CONFLICTS:
+            return f"the handler keeps losing conflicts at {what} of journal {failed.key_id!r}; {WAY_OUT}"
         return f"stopped by {failed.error} at {what} of journal {failed.key_id!r}"
     if lacking := set(classes).intersection(progress.skipped):
         return skipped_reason(lacking)

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from typing import Any, Protocol, TypeAlias
 
-from exactlog.core.journal.conflict import Conflict
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.projection_format import FailedEvent, Header, Progress, decode_header
 from exactlog.journal.scans.event_feed import SubscribedEvent
@@ -16,26 +15,6 @@ Reset: TypeAlias = Callable[[Any], object]
 
 Call: TypeAlias = Callable[[Handler, SubscribedEvent], None]
 """Calls a handler inside the target's open transaction."""
-
-
-class Conflicts:
-    """Distinguishes a handler that has lost a race from one whose expectation is wrong.
-
-    After a lost race the handler loads the entity again, and so expects something else. A wrong expectation recurs.
-    """
-
-    def __init__(self) -> None:
-        self._last: object = None
-
-    def is_contention(self, error: Exception) -> bool:
-        """Note why an attempt failed, and return whether another attempt can succeed without counting as a failure."""
-        if not isinstance(error, Conflict):
-            return False
-        if error.actual is None and error.expected.record_id is None:  # a loaded entity would name its incarnation
-            return False
-        previous = self._last
-        self._last = (error.key, error.expected)
-        return self._last != previous
 
 
 class Claim(Protocol):

@@ -1,13 +1,15 @@
 """A handler writes entities exactly once, and contention does not fail its event."""
 
+import itertools
 from operator import add
 
 import pytest
 
 from exactlog.client import NewRecord
 from exactlog.core.journal.projection_format import set_aside_key
-from exactlog.journal import NO_STREAM, Appended, JournalInputError, Journals, ProjectionFailed
+from exactlog.journal import ANY, NO_STREAM, Appended, JournalInputError, Journals, ProjectionFailed
 from exactlog.journal.projections import partition_worker
+from exactlog.journal.projections.conflicts import REPORTED_FROM
 
 
 @pytest.fixture
@@ -61,6 +63,27 @@ async def test_contention_is_not_counted_as_an_attempt(journals, journal, blocki
     await journal.append([0])
     await journals.projection(topic, topic, handle, attempts=1).run(follow=False)
     assert [record.event async for record in stock.read()] == [10, 20, 30, 31]
+
+
+async def test_handler_that_keeps_losing_is_reported_until_it_takes_the_way_out(journals, journal, blocking, caplog):
+    def handle(_, transaction):
+        attempt = next(attempts)
+        if attempt >= REPORTED_FROM - 1:
+            problems.append(observer.status()[0].problem)
+        transaction.update(stock, int, add, lambda _: [])
+        blocking[stock.key].append([0])
+        transaction.append(stock, [1], **({"expect": ANY} if attempt > REPORTED_FROM else {}))
+
+    topic, attempts, problems = journal.key.topic, itertools.count(), []
+    stock, observer = journals[f"stock-{topic}", "lamp"], blocking.projection(topic, topic, handle)
+    await journal.append([0])
+
+    await journals.projection(topic, topic, handle, attempts=1).run(follow=False)
+
+    assert [problem and "expect=ANY" in problem for problem in problems] == [None, True, True]
+    assert [each.levelname for each in caplog.records if "expect=ANY" in each.message] == ["WARNING"]
+    assert [(status.lag, status.problem) for status in observer.status()] == [(0, None)]
+    assert sum([record.event async for record in stock.read()]) == 1
 
 
 async def test_wrong_expectation_is_set_aside(journals, journal, topic):
