@@ -218,6 +218,7 @@ class _Follower:
                     steps_max=self._settings.cache_steps_max,
                     actions_max=self._settings.cache_actions_max,
                 )
+                self._notify()  # the store may already be past the offset that a reader waits for
                 # Use a separate client, because an open transaction can block its fetches.
                 with timed(self._times.init):
                     client = await connected.enter_async_context(self._brokers())

@@ -1,5 +1,6 @@
 """A command uses what its process already has, and still sees everything that other processes have done."""
 
+import asyncio
 import gc
 import tracemalloc
 from unittest.mock import Mock
@@ -8,7 +9,7 @@ import pytest
 
 from exactlog.client import TopicPartition
 from exactlog.journal import Envelope, Journals, JournalSettings, SnapshotMissing
-from tests.support.waiting import async_wait_until
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 from tests.unit.journal import rivals
 from tests.unit.journal.interleaving import after_next_call, replicate
 
@@ -175,3 +176,12 @@ async def test_journal_that_is_too_long_for_the_cache_is_read_whole(log_url, top
     async with Journals.open(log_url, settings=JournalSettings(recent_bytes_max=10_000)) as journals:
         for number in range(10):
             assert await add(journals[topic, "long"], number) == list(range(number + 1))
+
+
+async def test_wait_for_a_head_cache_ends_if_it_starts_past_the_offset(journals, rival, others, topic):
+    await rival.append([1])
+    end = await replicate(others, topic)
+    follower = journals.parts.views._cache._follower(TopicPartition(topic, 0))
+
+    async with asyncio.timeout(TIMEOUT_S):  # the cache's own timeout is much longer here
+        assert (await follower.wait_for(end)).end == end
