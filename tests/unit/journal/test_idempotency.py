@@ -6,7 +6,7 @@ from uuid import uuid4
 import pytest
 
 from exactlog.journal import Conflict, EventIdReused, JournalInputError, Journals
-from exactlog.journal.append import event_ids
+from exactlog.journal.append import index_cache
 from tests.unit.journal.replicating import pointer_at, replicating
 
 IDENTITIES = [{"idempotency_key": "request"}, {"event_ids": ["a", "b"]}]
@@ -30,12 +30,12 @@ async def other(log_url, store):
         yield journals
 
 
-@pytest.mark.parametrize("ids_max", [1, event_ids._IDS_MAX])
+@pytest.mark.parametrize("bytes_max", [1, index_cache.SMALL_BYTES_MAX])
 @pytest.mark.parametrize("identity", IDENTITIES)
 async def test_retry_returns_the_first_result_in_any_process(
-    *, journals, journal, other, topic, identity, ids_max, monkeypatch
+    *, journals, journal, other, topic, identity, bytes_max, monkeypatch
 ):
-    monkeypatch.setattr(event_ids, "_IDS_MAX", ids_max)
+    monkeypatch.setattr(index_cache, "SMALL_BYTES_MAX", bytes_max)
     await journal.append([1])
     first = await journal.update(int, add, lambda _: [2, 3], snapshot_every=1, **identity)
     await journal.update(int, add, lambda _: [10], snapshot_every=1)

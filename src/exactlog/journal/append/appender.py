@@ -159,7 +159,7 @@ class Appender:
         self.outcomes = Outcomes(views, reader)
         self.recent = RecentJournals(views, reader, settings)
         self.states = StateCache(settings.journals_remembered_max, log.deadline_s)
-        views.topics.trims.listeners += [self.states.forget, lambda _: self.event_ids.clear()]
+        views.topics.trims.listeners += [self.states.forget, self.event_ids.forget]
 
     async def append(self, key: JournalKey, draft: Draft) -> Appended:
         """Append events atomically. See `Journal.append` for the errors."""

@@ -4,8 +4,9 @@ The first append with ids to a journal reads that journal once to index its ids.
 that other writers have added since. The ids of events that were deleted before they were indexed are not found.
 """
 
-from collections import OrderedDict
+from collections import Counter
 from collections.abc import Sequence
+from sys import getsizeof
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -24,14 +25,16 @@ from exactlog.core.journal.transaction_key_format import (
     decode_caught_errors,
     decode_stamp,
 )
+from exactlog.core.model.ids import TopicPartition
+from exactlog.journal.append.index_cache import IndexCache
 from exactlog.journal.encoding.typed_events import EventCodec, TypedEvents
 from exactlog.journal.read.reading import EventReader
 from exactlog.journal.read.view import JournalView
 
-_IDS_MAX: Final = 200_000
-"""Ids and keys kept across all journals, about 60 MB. An evicted journal is read again when it is next needed."""
-_STEPS_WEIGHT: Final = 3
-"""A transaction's key takes about as much memory as this many ids."""
+_INDEX_BYTES: Final = 1_000
+_ID_BYTES: Final = 270
+_STEP_BYTES: Final = 900
+"""The memory of an empty index, of an id or a key without its text, and of a transaction's append."""
 
 
 class _Indexed(NamedTuple):
@@ -65,24 +68,28 @@ class _Index:
         self.ids: dict[str, _Indexed] = {}
         self.keys: dict[str, Original] = {}
         self.steps: dict[str, dict[int, StoredStep]] = {}  # by the hash of a transaction's key, and by number
-
-    @property
-    def size(self) -> int:
-        return len(self.ids) + len(self.keys) + _STEPS_WEIGHT * len(self.steps) + 1
+        self.size_bytes = _INDEX_BYTES
 
     def add(self, row: EventRow, codec: EventCodec) -> None:
-        if row.event_id is not None:
-            self.ids.setdefault(row.event_id, _Indexed(row.seq_nr, row.place, _fingerprint(row.event, codec)))
+        """Index the journal's next event."""
+        if row.event_id is not None and row.event_id not in self.ids:
+            self.ids[row.event_id] = _Indexed(row.seq_nr, row.place, _fingerprint(row.event, codec))
+            self.size_bytes += _ID_BYTES + getsizeof(row.event_id)
         if (key := row.headers.get(IDEMPOTENCY_HEADER)) is not None:
             known = self.keys.get(key)
+            if known is None:
+                self.size_bytes += _ID_BYTES + getsizeof(key)
             first = known.first if known is not None and known.position == row.place else row.seq_nr
             self.keys[key] = Original(first, row.seq_nr, row.place)
         if (text := row.headers.get(TRANSACTION_KEY_HEADER)) is not None and (stamp := decode_stamp(text)) is not None:
             steps = self.steps.setdefault(stamp.key, {})
             begun = steps.get(stamp.step)
+            if begun is None:
+                self.size_bytes += _STEP_BYTES
             first = begun.original.first if begun is not None and begun.stamp == stamp else row.seq_nr
             caught = decode_caught_errors(stamp.transaction, row.headers.get(CAUGHT_ERRORS_HEADER, ""))
             steps[stamp.step] = StoredStep(stamp, Original(first, row.seq_nr, row.place), caught)
+        self.seq_nr = row.seq_nr
 
     def original_of(self, command: CommandId) -> Original | None:
         if command.key in self.keys:
@@ -100,12 +107,13 @@ class EventIds:
     def __init__(self, reader: EventReader, codec: EventCodec) -> None:
         self._reader = reader
         self._codec = codec
-        self._indexes: OrderedDict[JournalKey, _Index] = OrderedDict()
-        self._size = 0
+        self._indexes: IndexCache[_Index] = IndexCache()
+        self._drops: Counter[str] = Counter()  # by topic
 
-    def clear(self) -> None:
-        """Drop all indexes."""
-        self._indexes, self._size = OrderedDict(), 0
+    def forget(self, topic_partition: TopicPartition) -> None:
+        """Drop the indexes of a partition's topic."""
+        self._indexes.drop_topic(topic_partition.topic)
+        self._drops[topic_partition.topic] += 1
 
     def are_new(self, key: JournalKey, events: Sequence[NewEvent], state: JournalState | None) -> bool:
         """Return True if a journal in this state certainly has none of these ids."""
@@ -159,13 +167,16 @@ class EventIds:
         )
 
     async def _index_of(self, key: JournalKey, view: JournalView, state: JournalState) -> _Index:
-        indexes, index = self._indexes, self._take(key, state.record_id)
-        if index.seq_nr < state.seq_nr:
-            async for row in self._reader.read_view(key, view, SeqRange(SeqNr(index.seq_nr + 1), SEQ_NR_MAX)):
-                index.add(row, self._codec)
-            index.seq_nr = state.seq_nr
-        if indexes is self._indexes:  # otherwise they were cleared during the read
-            self._put(key, index)
+        drops = self._drops[key.topic]
+        index = self._take(key, state.record_id)
+        try:
+            if index.seq_nr < state.seq_nr:
+                async for row in self._reader.read_view(key, view, SeqRange(SeqNr(index.seq_nr + 1), SEQ_NR_MAX)):
+                    index.add(row, self._codec)
+                index.seq_nr = state.seq_nr
+        finally:  # after a timeout or an outage, the next call continues the read
+            if drops == self._drops[key.topic]:
+                self._put(key, index)
         return index
 
     def add_own(
@@ -180,15 +191,11 @@ class EventIds:
         self._put(key, index)
 
     def _take(self, key: JournalKey, record_id: UUID | None) -> _Index:
-        index = self._indexes.pop(key, None)
-        self._size -= 0 if index is None else index.size
+        index = self._indexes.pop(key)
         return index if index is not None and index.record_id == record_id else _Index(record_id)
 
     def _put(self, key: JournalKey, index: _Index) -> None:
-        self._indexes[key] = index
-        self._size += index.size
-        while self._size > _IDS_MAX and len(self._indexes) > 1:
-            self._size -= self._indexes.popitem(last=False)[1].size
+        self._indexes.put(key, index, index.size_bytes + getsizeof(key.id))
 
 
 def check_same_events(key: JournalKey, events: Sequence[NewEvent], rows: Sequence[EventRow], codec: EventCodec) -> None:

@@ -88,11 +88,14 @@ class RecentJournals:
         self._run_bytes_max = settings.recent_bytes_max // _JOURNALS_MIN
         self._remembered_s = settings.remembered_ms / 1000
         self._entries: OrderedDict[JournalKey, _Entry] = OrderedDict()  # oldest first
+        self._by_use: OrderedDict[JournalKey, None] = OrderedDict()  # least recently loaded first
         self._expiry: asyncio.TimerHandle | None = None
         views.topics.trims.listeners.append(self._forget)
 
     async def load(self, key: JournalKey) -> JournalView:
         """Return the journal's current view. Raises the errors of `ViewLoader.load`."""
+        self._by_use[key] = None
+        self._by_use.move_to_end(key)
         entry = self._entries.get(key) or self._add(key)
         now = time.monotonic()
         earlier = entry.stored if now - entry.read_at < self._remembered_s else None
@@ -171,6 +174,7 @@ class RecentJournals:
     def discard(self, key: JournalKey) -> None:
         """Drop all that is kept of a journal."""
         if (entry := self._entries.pop(key, None)) is not None:
+            del self._by_use[key]
             self.size_bytes -= entry.size_bytes
 
     def close(self) -> None:
@@ -221,7 +225,7 @@ class RecentJournals:
 
     def _evict(self) -> None:
         while self.size_bytes > self._bytes_max:
-            self.discard(next(iter(self._entries)))
+            self.discard(next(iter(self._by_use)))
 
     def _expire(self) -> None:
         self._expiry = None
