@@ -122,3 +122,42 @@ class TestEmbedded(Embedded, GroupCases):
 
         with queued_together(recorder, [[event("a", 0)], [event("a", 1)]], then=cancel_the_commit) as futures:
             assert [type(future.exception()) for future in futures] == [OperationalError] * 2
+
+
+@pytest.mark.slow
+class TestSizes(Embedded):
+    def records_of(self, recorder):
+        return len({record.offset for record in recorder.recorded.journal("$notifications").read()})
+
+    @pytest.mark.parametrize(
+        ("count", "size", "records"), [(3_000, 1, 1), (15_000, 1, 5), (2, 250_000, 1), (8, 250_000, 4)]
+    )
+    def test_large_insert_is_split_into_few_records(self, count, size, records):
+        recorder, name = self.new_factory().application_recorder(), uuid4()
+        events = [StoredEvent(name, version, "t" * 80, bytes(size)) for version in range(count)]
+
+        assert recorder.insert_events(events) == list(range(1, count + 1))
+
+        assert self.records_of(recorder) == records
+        assert recorder.select_events(name) == events
+        assert recorder.select_events(name, desc=True, limit=1) == events[-1:]
+
+    @pytest.mark.parametrize(("events", "size"), [(100, 1), (1, 50_000)])
+    @pytest.mark.parametrize(("count", "groups"), [(5, 1), (15, 3)])
+    def test_concurrent_inserts_fill_their_groups(self, events, size, count, groups):
+        recorder = self.new_factory().application_recorder()
+        inserts = [[StoredEvent(str(name), at, "t", bytes(size)) for at in range(events)] for name in range(count)]
+
+        with queued_together(recorder, inserts) as futures:
+            assert [number for future in futures for number in future.result()] == list(range(1, count * events + 1))
+
+        assert self.records_of(recorder) == groups
+
+    def test_stale_version_is_rejected_before_and_after_its_aggregate_is_forgotten(self):
+        recorder = self.new_factory().aggregate_recorder()
+        for first in range(0, 12_000, 1_000):
+            recorder.insert_events([event(str(name), 0) for name in range(first, first + 1_000)])
+
+            with pytest.raises(IntegrityError):
+                recorder.insert_events([event("0", 0)])
+            assert len(recorder._inserts._last_numbers) == min(first + 1_000, 10_000)

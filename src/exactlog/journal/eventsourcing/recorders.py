@@ -46,7 +46,9 @@ from exactlog.journal.operations import JournalTransaction
 _log = logging.getLogger(__name__)
 
 _APPEND_BYTES_MAX: Final = 512 * 1024
-"""The limit for event states in one record. By default, brokers accept records of about 1 MiB."""
+"""The limit for the events in one record. By default, brokers accept records of about 1 MiB."""
+_EVENT_BYTES: Final = 80
+"""The most that an event's framing, numbers and UUID add to a record."""
 
 _LOOK_BACK_GROWTH: Final = 16
 _TRACKINGS_KEPT_MAX: Final = 1_000
@@ -116,7 +118,7 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
         transaction = JournalTransaction()
         with persistence_errors():
             self._record(transaction, stored_events, **kwargs)
-            size_bytes = sum(len(event.state) + len(event.topic) for event in stored_events)
+            size_bytes = sum(map(_size_of, stored_events))
             insert = Insert(transaction, self._notifications_of(stored_events), size_bytes)
             return self._inserts.commit(insert)
 
@@ -288,12 +290,18 @@ def _check_stored_event(event: StoredEvent) -> None:
             )
 
 
+def _size_of(event: StoredEvent) -> int:
+    """Estimate the bytes of an event's notification. A small state is the least part of them."""
+    texts = event.topic + (event.originator_id if isinstance(event.originator_id, str) else "")
+    return _EVENT_BYTES + len(event.state) + len(texts) * (1 if texts.isascii() else 4)
+
+
 def _chunks(events: Sequence[StoredEvent]) -> list[list[StoredEvent]]:
     """Split events into chunks that each fit in one record."""
     chunks: list[list[StoredEvent]] = []
     chunk_bytes = 0
     for event in events:
-        event_bytes = len(event.state)
+        event_bytes = _size_of(event)
         if not chunks or chunk_bytes + event_bytes > _APPEND_BYTES_MAX:
             chunks.append([])
             chunk_bytes = 0

@@ -22,6 +22,8 @@ _log = logging.getLogger(__name__)
 
 _RECORDS_MAX: Final = 1_000
 """The most records that are decoded at a time, and so the most that one transaction covers."""
+_BYTES_MAX: Final = 4 << 20
+"""Decoding ends early with the record whose value reaches this total."""
 _SKIPPED_CLASSES_MAX: Final = 1_000
 """The names that a position stores. A field `type` of plain dicts could have any number of values."""
 
@@ -87,6 +89,7 @@ class PartitionFeed:
         """Decode the next records of the range. After an error, the feed must not be used again."""
         assert self._states is not None, "a range has begun"
         assert self._fetches is not None
+        value_bytes = 0
         for _ in range(_RECORDS_MAX):
             if not self._records:
                 fetched = await anext(self._fetches, None)
@@ -98,6 +101,9 @@ class PartitionFeed:
             self.offset = record.offset + 1
             for step in await self._selection.steps(self._states, record, self._start):
                 self._add(step)
+            value_bytes += len(record.value or b"")
+            if value_bytes >= _BYTES_MAX:
+                return
 
     def _add(self, step: Step) -> None:
         """Queue a step. A skipped class is recorded only at its first event."""
