@@ -1,5 +1,6 @@
 """What the request handlers know about erasure. `log_eraser.py` implements it."""
 
+from collections.abc import Collection
 from typing import Protocol
 
 from exactlog.storage.partition.partition_log import PartitionLog
@@ -8,8 +9,12 @@ from exactlog.storage.partition.partition_log import PartitionLog
 class Erasures(Protocol):
     """Removes erased event journal records from the data directory."""
 
-    async def outcome(self, partition: PartitionLog, offset: int, *, wait_s: float) -> int | None:
+    async def outcome(
+        self, partition: PartitionLog, offset: int, *, wait_s: float, together_with: Collection[int] = ()
+    ) -> int | None:
         """Start executing the erasure at an offset, unless that is in progress, and wait briefly for its end.
+
+        The erasures at the offsets `together_with` start in the same pass. Later calls return their outcomes.
 
         Returns:
             The number of records that it changed, or None while it is still running.

@@ -10,9 +10,9 @@ Each step may be repeated, and the broker stores no progress. After a crash, the
 import asyncio
 import logging
 from asyncio.tasks import sleep
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 from exactlog.broker.log_cleaner import LogCleaner
 from exactlog.core.deltalog.log_path import parse_segment_file_name
@@ -21,7 +21,7 @@ from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, DecodeError, KafkaError
 from exactlog.core.record.batch_format import crc_is_valid
-from exactlog.core.record.record_format import decode_records
+from exactlog.core.record.record_format import Record, decode_records
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.maintenance.compaction import CompactionSource
 from exactlog.storage.maintenance.pacing import AbandonedError
@@ -36,6 +36,8 @@ ERASURES_MAX: Final = 10_000
 WAIT_S_MAX: Final = 30.0
 """The timeout for each wait of an erasure, such as that for an open transaction."""
 _POLL_S: Final = 0.01
+
+_Outcome: TypeAlias = asyncio.Future[int | KafkaError]
 
 
 class LogEraser:
@@ -59,52 +61,69 @@ class LogEraser:
         self._flush_commit_journal = flush_commit_journal
         self._clock = clock
         self._on_sync_failed = on_sync_failed
-        self._tasks: dict[tuple[PartitionLog, int], asyncio.Task[int | KafkaError]] = {}
-        self._waiting: dict[PartitionLog, list[Erasure]] = {}
-        self._counts: dict[Erasure, int | KafkaError] = {}
+        self._outcomes: dict[tuple[PartitionLog, int], _Outcome] = {}
+        self._waiting: dict[PartitionLog, dict[int, _Outcome]] = {}  # the erasures of each partition's next pass
+        self._passes: set[asyncio.Task[None]] = set()
         self._turn = asyncio.Lock()
 
-    async def outcome(self, partition: PartitionLog, offset: int, *, wait_s: float) -> int | None:
+    async def outcome(
+        self, partition: PartitionLog, offset: int, *, wait_s: float, together_with: Collection[int] = ()
+    ) -> int | None:
         """See `Erasures`."""
-        task = self._tasks.get((partition, offset))
-        if task is None:
-            if len(self._tasks) >= ERASURES_MAX:
-                self._tasks = {key: each for key, each in self._tasks.items() if not each.done()}
-            if len(self._tasks) >= ERASURES_MAX:
-                raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{ERASURES_MAX} other erasures are running")
-            task = self._tasks[partition, offset] = asyncio.ensure_future(self._execute(partition, offset))
-        await asyncio.wait([task], timeout=wait_s)
-        if not task.done():
+        self._start(partition, {offset, *together_with}, requested=offset)
+        outcome = self._outcomes[partition, offset]
+        if not outcome.done():
+            await asyncio.wait([outcome], timeout=wait_s)
+        if not outcome.done():
             return None
-        self._tasks.pop((partition, offset), None)
-        outcome = KafkaError(ErrorCode.REQUEST_TIMED_OUT, "the broker stopped") if task.cancelled() else task.result()
-        if isinstance(outcome, KafkaError):
-            raise outcome
-        return outcome
+        if self._outcomes.get((partition, offset)) is outcome:
+            del self._outcomes[partition, offset]
+        if isinstance(result := outcome.result(), KafkaError):
+            raise result
+        return result
 
     def stop(self) -> None:
         """Cancel the running erasures."""
-        for task in self._tasks.values():
+        for task in self._passes:
             task.cancel()
+        self._waiting.clear()
+        _fail_unfinished(self._outcomes.values(), KafkaError(ErrorCode.REQUEST_TIMED_OUT, "the broker stopped"))
 
-    async def _execute(self, partition: PartitionLog, offset: int) -> int | KafkaError:
-        try:
-            erasure = await _read_erasure(partition, offset)
-        except (DecodeError, DamageError, OSError) as error:
-            return _failure(error)
-        self._waiting.setdefault(partition, []).append(erasure)
+    def _start(self, partition: PartitionLog, offsets: set[int], *, requested: int) -> None:
+        """Add the new erasures to the next pass, and those that have failed, unless that failure is now reported."""
+        for offset in offsets - {requested}:
+            known = self._outcomes.get((partition, offset))
+            if known is not None and known.done() and isinstance(known.result(), KafkaError):
+                del self._outcomes[partition, offset]
+        new = [offset for offset in offsets if (partition, offset) not in self._outcomes]
+        if not new:
+            return
+        if len(self._outcomes) + len(new) > ERASURES_MAX:
+            kept = {(partition, offset) for offset in offsets}
+            self._outcomes = {key: each for key, each in self._outcomes.items() if key in kept or not each.done()}
+        if len(self._outcomes) + len(new) > ERASURES_MAX:
+            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"at most {ERASURES_MAX} erasures can run at a time")
+        if partition not in self._waiting:
+            self._waiting[partition] = {}
+            task = asyncio.create_task(self._run_pass(partition))
+            self._passes.add(task)
+            task.add_done_callback(self._passes.discard)
+        for offset in new:
+            self._outcomes[partition, offset] = self._waiting[partition][offset] = asyncio.Future()
+
+    async def _run_pass(self, partition: PartitionLog) -> None:
         async with self._turn:
-            if erasure not in self._counts:
-                erasures = self._waiting.pop(partition)
-                try:
-                    self._counts |= await self._erase(partition, erasures)
-                except Exception as error:  # noqa: BLE001  every erasure of the pass reports it
-                    if isinstance(error, SyncFailedError):
-                        self._on_sync_failed(f"{partition.topic_partition}: {error}")
-                    failure = _failure(error)
-                    _logger.error("%s: an erasure failed: %s", partition.topic_partition, failure)
-                    self._counts |= dict.fromkeys(erasures, failure)
-        return self._counts.pop(erasure)
+            outcomes = self._waiting.pop(partition)
+            try:
+                if erasures := await _read_erasures(partition, outcomes):
+                    for erasure, count in (await self._erase(partition, erasures)).items():
+                        outcomes[erasure.end_offset].set_result(count)
+            except Exception as error:  # noqa: BLE001  every erasure of the pass reports it
+                if isinstance(error, SyncFailedError):
+                    self._on_sync_failed(f"{partition.topic_partition}: {error}")
+                failure = _failure(error)
+                _logger.error("%s: an erasure failed: %s", partition.topic_partition, failure)
+                _fail_unfinished(outcomes.values(), failure)
 
     async def _erase(self, partition: PartitionLog, erasures: list[Erasure]) -> dict[Erasure, int]:
         # A reader learns of the erasure before it meets a rewritten record only if the action is visible to it.
@@ -149,19 +168,40 @@ class LogEraser:
                 raise OSError(f"cannot delete {partition.directory}/{name}; correct the cause and restart the broker")
 
 
-async def _read_erasure(partition: PartitionLog, offset: int) -> Erasure:
+def _fail_unfinished(outcomes: Collection[_Outcome], failure: KafkaError) -> None:
+    for outcome in outcomes:
+        if not outcome.done():
+            outcome.set_result(failure)
+
+
+async def _read_erasures(partition: PartitionLog, outcomes: dict[int, _Outcome]) -> list[Erasure]:
+    """Return the erasures at some offsets. An offset that has none fails alone."""
+    erasures = []
+    records: dict[int, Record] = {}
+    for offset in sorted(outcomes):
+        try:
+            if offset not in records:
+                records = await _read_batch(partition, offset)
+            erasures.append(Erasure(partition.topic_partition, records[offset]))
+        except (DecodeError, DamageError, OSError) as error:
+            outcomes[offset].set_result(_failure(error))
+    return erasures
+
+
+async def _read_batch(partition: PartitionLog, offset: int) -> dict[int, Record]:
+    """Return the record at an offset and the others of its batch, by offset."""
     if not partition.log_start_offset <= offset < partition.high_watermark:
         raise DecodeError(f"{partition.topic_partition} has no record at offset {offset}")
     end_offset = partition.high_watermark
     batch = bytes(partition.committed.read(offset, end_offset=end_offset, bytes_max=1, at_least_one_batch=True))
 
-    def decode() -> Erasure:
+    def decode() -> dict[int, Record]:
         if not crc_is_valid(batch):
             raise DecodeError(f"{partition.topic_partition}: the batch at offset {offset} is corrupt")
-        for record in decode_records(batch):
-            if record.offset == offset:
-                return Erasure(partition.topic_partition, record)
-        raise DecodeError(f"{partition.topic_partition} has no record at offset {offset}")
+        records: dict[int, Record] = {record.offset: record for record in decode_records(batch)}
+        if offset not in records:
+            raise DecodeError(f"{partition.topic_partition} has no record at offset {offset}")
+        return records
 
     return await asyncio.to_thread(decode)
 

@@ -405,6 +405,9 @@ class Admin(Protocol):
     async def erase(self, topic_partition: TopicPartition, offset: int) -> int:
         """Execute the event journal erasure at an offset, however long that takes. Return the records rewritten."""
 
+    async def erase_all(self, topic_partition: TopicPartition, offsets: Sequence[int]) -> dict[int, int]:
+        """Do what `erase` does for several offsets, in one pass for every 5,000. Return the results by offset."""
+
 
 class GroupAdmin(Protocol):
     """Administration of consumer groups."""

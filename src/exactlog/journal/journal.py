@@ -428,6 +428,7 @@ class Journal:
 
         An entity needs a snapshot in place of its erased events. Pass `initial` and `evolve` with `to`, and the call
         first saves the current state as one. That snapshot keeps whatever `evolve` has kept of the erased events.
+        It also keeps the `type` of each dict, with a warning, unless `events` lists `dict` and no event class.
 
         With `to`, the snapshots from that event on remain, as do the metadata and headers of an append that also has
         later events. New snapshots up to that event are rejected, except to replace an outdated one at it.
@@ -481,8 +482,8 @@ class Journal:
             async for _, later in states:
                 state = later
         # An `evolve` that matches on classes skips a dict, and the erasure would make that wrong state the only one.
-        # But a real dict with a `type` key is stored just like an object. So a program that expects dicts proceeds, and
-        # its snapshot records their names. A program that lists such a class then does not use that snapshot.
+        # But a real dict with a `type` key is stored just like an object. So a program that expects dicts proceeds.
+        # `maintenance/type_names.py` explains when its snapshot records their names.
         if dict_types and isinstance(parts.codec, TypedEvents) and not parts.codec.expects_dicts:
             raise JournalInputError(
                 f"cannot erase events of journal {self.key}: its state would be computed without the event classes "
@@ -496,8 +497,11 @@ class Journal:
                 f"cannot erase events of journal {self.key}: no load could decode its snapshot; nothing was changed",
                 hint=f"list the state's class in Journals.open(events=[{type(state).__name__}, ...])",
             )
-        for name in dict_types:
-            parts.remember_unlisted(self.key, name)
+        if isinstance(parts.codec, TypedEvents) and parts.codec.has_only_dict_events(state_class=type(state)):
+            parts.forget_unlisted(self.key, origin.record_id, to_seq_nr=last)
+        else:
+            for name in dict_types:
+                parts.remember_unlisted(self.key, origin.record_id, name, last)
         try:
             await self._save_snapshot(state, origin, seq_nr=last, source=fold, traits=traits & traits_of(fold))
         except JournalInputError as error:
@@ -590,7 +594,7 @@ class Journal:
             shape=shape_of(type(state)),
             revision=_check_revision(revision),
             data=metadata_text(metadata),
-            unlisted=tuple(sorted(parts.unlisted.get(self.key, ()))),
+            unlisted=() if origin is None else tuple(sorted(parts.unlisted.get((self.key, origin.record_id), ()))),
             automatic=automatic,
             traits=tuple(sorted(traits)),
         )

@@ -22,9 +22,10 @@ from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.brokers import Connect, EmbeddedBrokers, open_brokers
 from exactlog.journal.log.topic_guard import TopicGuard
 from exactlog.journal.log.topic_ids import TopicIds
+from exactlog.journal.maintenance.erasure import complete_erasures
 from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.operations import OpenJournals
-from exactlog.journal.parts import Parts
+from exactlog.journal.parts import Parts, SharedErasures
 from exactlog.journal.read.head_cache import HeadCache
 from exactlog.journal.read.reading import EventReader
 from exactlog.journal.read.view import ViewLoader
@@ -107,7 +108,7 @@ class Journals(OpenJournals):
             topics = TopicGuard(client, actions, opened, ids, binding, replication_factor=settings.replication_factor)
             views = ViewLoader(actions, opened, settings, metrics, writer=writer, cache=cache, topics=topics)
             reader = EventReader(views, actions, opened, metrics)
-            parts = Parts(
+            parts: Parts = Parts(
                 brokers=brokers,
                 client=client,
                 log=actions,
@@ -120,6 +121,7 @@ class Journals(OpenJournals):
                 clock=clock,
                 writer=writer,
                 settings=settings,
+                erasures=SharedErasures(lambda calls: complete_erasures(parts, calls), deadline_s=actions.deadline_s),
                 loses_snapshots=isinstance(opened, MemoryJournalStore) and not log.startswith("memory:"),
                 replicated_prefixes=tuple(replicate),
             )

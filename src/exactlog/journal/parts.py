@@ -1,13 +1,15 @@
 """The components that all journals of one `Journals` share."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple
+from uuid import UUID
 from weakref import WeakValueDictionary
 
 from msgspec import Struct, field
 
 from exactlog.client.outage_lock import OutageLock
 from exactlog.client.ports import Client
+from exactlog.core.journal.actions import ActionRecord
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import Writer
 from exactlog.core.model.clock import Clock
@@ -15,6 +17,8 @@ from exactlog.journal.append.appender import Appender
 from exactlog.journal.encoding.typed_events import EventCodec
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.brokers import Connect
+from exactlog.journal.log.cohorts import Cohorts
+from exactlog.journal.log.shared_requests import Call, SharedRequests
 from exactlog.journal.log.topic_guard import TopicGuard
 from exactlog.journal.read.reading import EventReader
 from exactlog.journal.read.view import ViewLoader
@@ -22,6 +26,8 @@ from exactlog.journal.settings import JournalSettings
 from exactlog.journal.store_ports import JournalStore
 
 _EARLIER_FOLDS_MAX: Final = 7
+_WRITING_ERASURES_MAX: Final = 128
+"""With thousands of concurrent requests, the last ones would time out."""
 
 
 class Fold(NamedTuple):
@@ -36,6 +42,24 @@ class Fold(NamedTuple):
         """Return the names of the initial state's class and of `evolve`, which a snapshot can record."""
         function = self.evolve if hasattr(self.evolve, "__qualname__") else type(self.evolve)
         return type(self.initial()).__name__, f"{getattr(function, '__module__', '')}.{function.__qualname__}"
+
+
+class SharedErasures:
+    """The work that concurrent erasures share. See `maintenance/erasure.py`.
+
+    Attributes:
+        writing: admits the calls that check and write their action.
+        completions: removes the bytes for a written action, and returns the number of rewritten appends.
+        warned_topics: the topics whose remaining type names have been reported.
+    """
+
+    def __init__(
+        self, complete: Callable[[Sequence[Call[ActionRecord, int]]], Awaitable[None]], *, deadline_s: float
+    ) -> None:
+        self.cohorts = Cohorts()
+        self.writing = OutageLock(deadline_s, holders_max=_WRITING_ERASURES_MAX)
+        self.completions = SharedRequests(complete, is_ordered=True, deadline_s=deadline_s)
+        self.warned_topics: set[str] = set()
 
 
 class Parts(Struct, frozen=True, kw_only=True):
@@ -53,11 +77,13 @@ class Parts(Struct, frozen=True, kw_only=True):
     clock: Clock
     writer: Writer
     settings: JournalSettings
+    erasures: SharedErasures
     loses_snapshots: bool = False  # the store ends with this process, but the log does not
     replicated_prefixes: tuple[str, ...] = ()  # of the topics that this process replicates into the store
     folds: dict[JournalKey, Fold] = {}  # of the entities that were loaded last, oldest first
     earlier_folds: dict[JournalKey, list[Fold]] = {}  # the other folds that have loaded them, newest first
-    unlisted: dict[JournalKey, set[str]] = {}  # the event classes that their loads have lacked, oldest first
+    # By incarnation, oldest first: the event classes that its loads have lacked, each with its last event's number.
+    unlisted: dict[tuple[JournalKey, UUID | None], dict[str, int]] = {}
     varying_folds: set[tuple[str, str]] = set()  # the names of the folds whose unusable snapshots have been reported
     update_locks: WeakValueDictionary[JournalKey, OutageLock] = field(default_factory=WeakValueDictionary)
 
@@ -81,9 +107,14 @@ class Parts(Struct, frozen=True, kw_only=True):
         """Return the folds with which this process has last loaded an entity, newest first."""
         return [self.folds[key], *self.earlier_folds.get(key, ())] if key in self.folds else []
 
-    def remember_unlisted(self, key: JournalKey, name: str) -> None:
+    def remember_unlisted(self, key: JournalKey, record_id: UUID | None, name: str, seq_nr: int) -> None:
         """Remember that an entity's state was computed without an event class, for its later snapshots."""
-        self.unlisted[key] = self.unlisted.pop(key, set())
-        self.unlisted[key].add(name)
+        names = self.unlisted[key, record_id] = self.unlisted.pop((key, record_id), {})
+        names[name] = max(seq_nr, names.get(name, 0))
         if len(self.unlisted) > self.settings.journals_remembered_max:
             del self.unlisted[next(iter(self.unlisted))]
+
+    def forget_unlisted(self, key: JournalKey, record_id: UUID | None, *, to_seq_nr: int) -> None:
+        """Forget the names of the events up to a number, so that no later snapshot gets an erased one."""
+        if names := self.unlisted.get((key, record_id)):
+            self.unlisted[key, record_id] = {name: seq_nr for name, seq_nr in names.items() if seq_nr > to_seq_nr}

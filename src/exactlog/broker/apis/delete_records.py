@@ -5,6 +5,7 @@ changes nothing. The response returns the new log start offset after its delta v
 last entry wins if a partition is listed twice.
 
 A partition with exactlog's field `erasure_offset` keeps its log start, and has an event journal's erasure executed.
+If it is listed several times, all those erasures start in one pass, and the result is that of the last.
 
 Errors: UNKNOWN_TOPIC_OR_PARTITION, TOPIC_AUTHORIZATION_FAILED, INVALID_TOPIC_EXCEPTION (internal topic),
 OFFSET_OUT_OF_RANGE (above the high watermark, or negative), POLICY_VIOLATION (the cleanup policy is only `compact`),
@@ -61,12 +62,11 @@ class _Deletion:
             for topic in request.topics
             for part in topic.partitions
         }
-        self.erasures = {
-            TopicPartition(topic.name, part.partition_index): part.erasure_offset
-            for topic in request.topics
-            for part in topic.partitions
-            if part.erasure_offset != NO_ERASURE
-        }
+        self.erasures: defaultdict[TopicPartition, list[int]] = defaultdict(list)
+        for topic in request.topics:
+            for part in topic.partitions:
+                if part.erasure_offset != NO_ERASURE:
+                    self.erasures[TopicPartition(topic.name, part.partition_index)].append(part.erasure_offset)
         self._timeout_ms = request.timeout_ms
         self._results: dict[TopicPartition, DeleteRecordsPartitionResult] = {}
 
@@ -85,13 +85,13 @@ class _Deletion:
 
     async def erase(self) -> None:
         """Check, start or await each partition's erasure."""
-        for topic_partition, offset in self.erasures.items():
+        for topic_partition, offsets in self.erasures.items():
             found = self._find(topic_partition)
             if isinstance(found, ErrorCode):
                 self._put(topic_partition, INVALID_LOW_WATERMARK, found)
             else:
                 timeout_ms = self._timeout_ms // len(self.erasures)
-                error_code, status = await erasure_status(self.context.broker, found, offset, timeout_ms=timeout_ms)
+                error_code, status = await erasure_status(self.context.broker, found, offsets, timeout_ms=timeout_ms)
                 self._put(topic_partition, found.log_start_offset, error_code, status)
 
     def _find(self, topic_partition: TopicPartition) -> PartitionLog | ErrorCode:

@@ -62,7 +62,7 @@ class WireClient:
         self.check_topic_ids_with = self._cluster.check_topic_ids_with
         self.delete_records = admin.delete_records
         erasure = WireErasure(self._cluster, settings)
-        self.check_erasure, self.erase = erasure.check_erasure, erasure.erase
+        self.check_erasure, self.erase, self.erase_all = erasure.check_erasure, erasure.erase, erasure.erase_all
         group_admin = WireGroupAdmin(self._cluster, self._coordinators, settings)
         self.list_groups = group_admin.list_groups
         self.describe_group = group_admin.describe_group

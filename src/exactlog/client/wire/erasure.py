@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
+from exactlog.client.arguments import check_collection
 from exactlog.client.ports import ClientSettings
 from exactlog.client.wire.cluster import Cluster
 from exactlog.client.wire.connection import BrokerConnection
@@ -24,6 +25,8 @@ from exactlog.core.protocol.messages.delete_records import (
 from exactlog.core.security.needs import on_topic
 
 _TAGS_SINCE: Final = 2
+ERASURES_PER_PASS: Final = 5_000
+"""Half of the erasures that a broker accepts at a time."""
 
 
 class WireErasure:
@@ -35,20 +38,45 @@ class WireErasure:
 
     async def check_erasure(self, topic_partition: TopicPartition) -> bool:
         """See `Admin`."""
-        return not (await self._status(topic_partition, CHECK_ERASURE)).is_cluster
+        return not (await self._status(topic_partition, [CHECK_ERASURE])).is_cluster
 
     async def erase(self, topic_partition: TopicPartition, offset: int) -> int:
         """See `Admin`."""
-        while (count := (await self._status(topic_partition, offset)).record_count) == STILL_RUNNING:
+        return await self._await_last(topic_partition, [offset])
+
+    async def erase_all(self, topic_partition: TopicPartition, offsets: Sequence[int]) -> dict[int, int]:
+        """See `Admin`."""
+        check_collection("offsets", offsets)
+        offsets = sorted(set(offsets))  # the broker returns each result only once
+        counts = {}
+        for start in range(0, len(offsets), ERASURES_PER_PASS):
+            *others, last = together = offsets[start : start + ERASURES_PER_PASS]
+            counts[last] = await self._await_last(topic_partition, together)
+            # The others have normally ended too. An older or restarted broker starts them only now, and they share its
+            # passes only if all are requested before any is awaited.
+            for offset in others:
+                counts[offset] = (await self._status(topic_partition, [offset], waits=False)).record_count
+            for offset in others:
+                if counts[offset] == STILL_RUNNING:
+                    counts[offset] = await self.erase(topic_partition, offset)
+        return counts
+
+    async def _await_last(self, topic_partition: TopicPartition, offsets: Sequence[int]) -> int:
+        while (count := (await self._status(topic_partition, offsets)).record_count) == STILL_RUNNING:
             pass  # the broker has waited before it responded
         return count
 
-    async def _status(self, topic_partition: TopicPartition, erasure_offset: int) -> ErasureStatus:
+    async def _status(
+        self, topic_partition: TopicPartition, offsets: Sequence[int], *, waits: bool = True
+    ) -> ErasureStatus:
+        """Start the erasures at some offsets, and return the status of the last."""
         what, found = f"erase records of {topic_partition}", dict[TopicPartition, ErasureStatus]()
         # A broker that skips the tagged field deletes the records below offset 0, which are none.
-        wanted = DeleteRecordsPartition(partition_index=topic_partition.partition, erasure_offset=erasure_offset)
-        topics = (DeleteRecordsTopic(name=topic_partition.topic, partitions=(wanted,)),)
-        request = DeleteRecordsRequest(topics=topics, timeout_ms=self._settings.request_timeout_ms // 2)
+        wanted = tuple(
+            DeleteRecordsPartition(partition_index=topic_partition.partition, erasure_offset=each) for each in offsets
+        )
+        topics = (DeleteRecordsTopic(name=topic_partition.topic, partitions=wanted),)
+        request = DeleteRecordsRequest(topics=topics, timeout_ms=self._settings.request_timeout_ms // 2 if waits else 0)
 
         async def query(connection: BrokerConnection, _: Sequence[TopicPartition]) -> list[KafkaError]:
             version = connection.versions.pick(ApiKey.DELETE_RECORDS, at_least=_TAGS_SINCE)

@@ -80,6 +80,7 @@ class TypedEvents:
                     )
         self.classes = frozenset(kind for named in self._types.values() for kind in named.values())
         self.expects_dicts = dict in listed or not listed
+        self._lists_dict = dict in listed
         self._has_revisions = any(revision_of(kind) > 1 for kind in self.classes)
         self._by_shape: dict[frozenset[str], list[type]] = {}
         for kind in () if dict in listed else listed:
@@ -148,6 +149,10 @@ class TypedEvents:
     def is_unlisted(self, kind: type) -> bool:
         """Return whether this codec can encode objects of a class, but would decode them as dicts. This is internal."""
         return kind not in self.classes and _is_event_class(kind)
+
+    def has_only_dict_events(self, *, state_class: type | None) -> bool:
+        """Return whether `dict` is listed, and no class but that of an entity's state. This is internal."""
+        return self._lists_dict and self.classes <= {state_class}
 
     def class_of(self, payload: Payload | None) -> type | None:
         """Return the registered class that a payload names, even if it does not match that class. This is internal."""

@@ -11,6 +11,7 @@ under an earlier name, and the entity could not be loaded without it.
 import logging
 from collections.abc import AsyncIterator, Iterator
 from typing import NamedTuple
+from uuid import UUID
 
 import msgspec
 
@@ -113,8 +114,10 @@ async def replay(
     seq_nr, state, unlisted = await _starting_point(key, parts, view, fold, last)
     if dict_types is not None:
         dict_types.update(unlisted)
+    if found.delete_to:  # the events may be erased, and then only the snapshot says which of their names remain
+        parts.forget_unlisted(key, found.record_id, to_seq_nr=max(seq_nr, found.delete_to))
     for inherited in unlisted:
-        parts.remember_unlisted(key, inherited)
+        parts.remember_unlisted(key, found.record_id, inherited, seq_nr)
     if seq_nr < found.delete_to and not fold.allow_deleted and not await _has_first_event(key, parts, view, found):
         raise SnapshotMissing(
             f"cannot load journal {key}: events {seq_nr + 1} to {found.delete_to} are deleted, and the store has no "
@@ -129,18 +132,20 @@ async def replay(
         async for row in parts.appender.recent.read_view(key, view, SeqRange(SeqNr(seq_nr + 1), SeqNr(to_seq_nr))):
             event = event_of(key, row, parts.codec, is_strict=True, state=state)
             if type(event) is dict:
-                _note_type_name(key, parts, event, dict_types)
+                _note_type_name(key, parts, event, dict_types, record_id=found.record_id, seq_nr=row.seq_nr)
             state = fold.evolve(state, event)
             yield row.event.seq_nr, state
 
 
-def _note_type_name(key: JournalKey, parts: Parts, event: object, dict_types: set[str] | None) -> None:
+def _note_type_name(
+    key: JournalKey, parts: Parts, event: object, dict_types: set[str] | None, *, record_id: UUID | None, seq_nr: int
+) -> None:
     """Collect the type name in a `dict` event. A program that uses classes also remembers it for its snapshots."""
     codec = parts.codec
     if not isinstance(codec, TypedEvents):
         return
     if codec.classes and (name := codec.class_name_of(event)) is not None:
-        parts.remember_unlisted(key, name)
+        parts.remember_unlisted(key, record_id, name, seq_nr)
     if dict_types is not None and (name := codec.class_name_of(event)) is not None:
         dict_types.add(name)
 

@@ -2,16 +2,23 @@
 
 Everything that would make the erasure impossible is checked before the action is written. Every later step may be
 repeated, so calling `erase` again completes an interrupted one.
+
+Removing the bytes rewrites whole files, and costs about as much for one journal as for thousands. So concurrent calls
+first write all their actions, and are then completed together, on one connection.
 """
 
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Final, TypeAlias
 
+from exactlog.client.outage_lock import failed_request
 from exactlog.client.ports import Client
+from exactlog.client.tasks import all_of
 from exactlog.core.journal.actions import ActionRecord, Delete, Purge
 from exactlog.core.journal.errors import JournalBusyError, JournalInputError, NotYetReplicated
 from exactlog.core.journal.expectation import NO_STREAM, Expectation
@@ -19,9 +26,11 @@ from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey
 from exactlog.core.journal.state import JournalState
 from exactlog.core.model.errors import ExactlogError, NotFoundError, UnsupportedError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.journal.log.shared_requests import Call
 from exactlog.journal.log.store_binding import checked_topic
 from exactlog.journal.log.store_positions import record_applied_end
 from exactlog.journal.maintenance.copy_remnants import erase_from_sources
+from exactlog.journal.maintenance.type_names import settle_type_names
 from exactlog.journal.parts import Parts
 from exactlog.journal.read.delete_retry import retry_after_delete
 from exactlog.journal.read.view import StateAtOffset
@@ -35,6 +44,8 @@ _log = logging.getLogger(__name__)
 REPLICATOR_IDLE_S: Final = 2.0
 """If the store's pointer stays behind the erasure and does not move for this long, the caller replicates."""
 _POLL_S: Final = 0.02
+_CONCURRENT_JOURNALS_MAX: Final = 64
+_UNFINISHED: Final = "the events are deleted, but not erased until you call erase again"
 NOTIFICATIONS_ID: Final = "$notifications"
 
 KeepState: TypeAlias = Callable[[JournalState], Awaitable[None]]
@@ -51,19 +62,52 @@ async def erase(
             "the snapshot when this process ends; nothing was changed",
             hint='open the journals with the application\'s store, such as store="sqlite:///FILE"',
         )
-    await check_topic_is_erasable(parts, key.topic, what=f"journal {key}", allow_remnants=allow_remnants)
-    topic_partition = await parts.log.partition_of(key)
-    async with parts.topics.ids.connect() as client:  # its own, because the broker delays the responses
-        await check_broker_erases(client, topic_partition, what=f"journal {key}", allow_remnants=allow_remnants)
+    shared, what = parts.erasures, f"journal {key}"
+    async with shared.cohorts.stage(), shared.writing.turn():
+        await check_topic_is_erasable(parts, key.topic, what=what, allow_remnants=allow_remnants)
+        topic_partition = await parts.log.partition_of(key)
+        await check_broker_erases(parts.client, topic_partition, what=what, allow_remnants=allow_remnants)
         record = await _write_action(key, parts, topic_partition, to_seq_nr, keep_state)
-        try:
-            count = await client.erase(topic_partition, record.offset)
-            await erase_from_store(parts, topic_partition, [record])
-        except ExactlogError as error:
-            unfinished = "the events are deleted, but not erased until you call erase again"
-            error.hint = f"{error.hint}; {unfinished}" if error.hint else unfinished
+    try:
+        return await shared.completions.call(record)
+    except ExactlogError as error:
+        if _UNFINISHED not in (error.hint or ""):  # concurrent calls can get the same error
+            error.hint = f"{error.hint}; {_UNFINISHED}" if error.hint else _UNFINISHED
+        raise
+
+
+async def complete_erasures(parts: Parts, calls: Sequence[Call[ActionRecord, int]]) -> None:
+    """Remove the bytes that some written erasures cover, and finish each call with its count or its error."""
+    by_partition: defaultdict[TopicPartition, list[Call[ActionRecord, int]]] = defaultdict(list)
+    for call in sorted(calls, key=lambda call: call.item.offset):
+        by_partition[TopicPartition(call.item.key.topic, call.item.place.partition)].append(call)
+    counts: dict[TopicPartition, dict[int, int]] = {}
+    for topic_partition, its_calls in by_partition.items():  # the broker makes one pass at a time
+        with _failing_only(its_calls):
+            counts[topic_partition] = await erase_from_log(parts, topic_partition, [call.item for call in its_calls])
+
+    async def delete_rows(topic_partition: TopicPartition) -> None:
+        with _failing_only(its_calls := by_partition[topic_partition]):
+            await delete_from_store(parts, topic_partition, [call.item for call in its_calls])
+
+    await all_of(map(delete_rows, counts))
+    if not all(call.outcome.done() for call in calls):
+        await scrub_store(parts)
+    for topic_partition, by_offset in counts.items():
+        for call in by_partition[topic_partition]:
+            call.finish(by_offset[call.item.offset])
+
+
+@contextmanager
+def _failing_only(calls: Sequence[Call[ActionRecord, int]]) -> Iterator[None]:
+    """Pass an error to one partition's calls. An outage is raised, because each partition would wait for it again."""
+    try:
+        yield
+    except ExactlogError as error:
+        if failed_request(error) is not None:
             raise
-    return count
+        for call in calls:
+            call.finish(error)
 
 
 async def check_topic_is_erasable(parts: Parts, topic: str, *, what: str, allow_remnants: bool) -> None:
@@ -161,22 +205,35 @@ async def _protect_state(
         )
 
 
-async def erase_from_store(parts: Parts, topic_partition: TopicPartition, records: Sequence[ActionRecord]) -> None:
-    """Remove from the store what some erasures of one partition cover. They are in log order."""
-    store = parts.store
-    if not isinstance(store, MemoryJournalStore):  # which leaves no files, and often has no replicator
+async def erase_from_log(
+    parts: Parts, topic_partition: TopicPartition, records: Sequence[ActionRecord]
+) -> dict[int, int]:
+    """Have the broker execute some erasures of one partition. Return the numbers of rewritten appends by offset."""
+    async with parts.topics.ids.connect() as client:  # its own, because the broker delays the responses
+        return await client.erase_all(topic_partition, [record.offset for record in records])
+
+
+async def delete_from_store(parts: Parts, topic_partition: TopicPartition, records: Sequence[ActionRecord]) -> None:
+    """Delete the rows that some erasures of one partition cover. They are in log order."""
+    if not isinstance(parts.store, MemoryJournalStore):  # which leaves no files, and often has no replicator
         await _replicate_to(parts, topic_partition, records[-1].offset)
     for record in records:
         parts.appender.recent.discard(record.key)
-        await _delete_snapshots(parts, record)
+    for start in range(0, len(records), _CONCURRENT_JOURNALS_MAX):
+        await all_of(_erase_snapshots(parts, record) for record in records[start : start + _CONCURRENT_JOURNALS_MAX])
     await erase_from_sources(parts, topic_partition.topic, [record.key.id for record in records])
+
+
+async def scrub_store(parts: Parts) -> None:
+    """Remove the bytes of deleted rows, as far as the store can."""
+    store = parts.store
     if isinstance(store, ScrubbableStore):
         await store.scrub()
     if isinstance(store, SamplingStore):
         await store.drop_statistics()
 
 
-async def _delete_snapshots(parts: Parts, record: ActionRecord) -> None:
+async def _erase_snapshots(parts: Parts, record: ActionRecord) -> None:
     store = parts.store
     key = record.key
     # A replicator misses the snapshots of a journal that it never stored, and those that were saved after the purge.
@@ -185,8 +242,10 @@ async def _delete_snapshots(parts: Parts, record: ActionRecord) -> None:
         now_ms = parts.clock.now_ms()
         until_ms = now_ms if (await parts.views.load(key)).state is None else record.timestamp_ms - 1
         await store.delete_snapshots(key, to_seq_nr=SEQ_NR_MAX, to_timestamp_ms=until_ms)
-    elif isinstance(record.action, Delete) and record.action.to > 1:  # no load can start from an earlier snapshot
-        await store.delete_snapshots(key, to_seq_nr=record.action.to - 1, to_timestamp_ms=record.timestamp_ms)
+    elif isinstance(action := record.action, Delete):
+        if action.to > 1:  # no load can start from an earlier snapshot
+            await store.delete_snapshots(key, to_seq_nr=action.to - 1, to_timestamp_ms=record.timestamp_ms)
+        await settle_type_names(parts, key, action.expect.record_id, erased_to=action.to)
 
 
 async def _replicate_to(parts: Parts, topic_partition: TopicPartition, offset: int) -> None:

@@ -5,23 +5,23 @@ the list of work, and a setting of the store holds the offset up to which it is 
 """
 
 from functools import partial
-from typing import Final
 
-from exactlog.client.outage_lock import OutageLock
-from exactlog.client.tasks import all_of
 from exactlog.core.journal.actions import ActionRecord, Purge
 from exactlog.core.journal.read_plan import head_lost
 from exactlog.core.model.errors import OffsetOutOfRangeError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.closing import closing
-from exactlog.journal.maintenance.erasure import check_broker_erases, check_topic_is_erasable, erase_from_store
+from exactlog.journal.maintenance.erasure import (
+    check_broker_erases,
+    check_topic_is_erasable,
+    delete_from_store,
+    erase_from_log,
+    scrub_store,
+)
 from exactlog.journal.parts import Parts
 from exactlog.journal.scans.retained_actions import RetainedJournal
 from exactlog.journal.scans.subscription_states import committed_actions
 from exactlog.journal.store_ports import IdentifiedStore
-
-_CONCURRENT_MAX: Final = 32
-"""Concurrent erasures share the broker's pass over the partition, and each needs a connection."""
 
 
 async def erasable_partitions(parts: Parts, topic: str, *, allow_remnants: bool) -> list[TopicPartition]:
@@ -46,9 +46,9 @@ async def erase_expired(parts: Parts, topic_partition: TopicPartition) -> None:
         return
     purges = await parts.views.despite_trims(topic_partition, partial(_due_purges, parts, topic_partition, done, end))
     if purges:
-        slots = OutageLock(parts.log.deadline_s, holders_max=_CONCURRENT_MAX)
-        await all_of(_erase_from_log(parts, topic_partition, record.offset, slots) for record in purges)
-        await erase_from_store(parts, topic_partition, purges)
+        await erase_from_log(parts, topic_partition, purges)
+        await delete_from_store(parts, topic_partition, purges)
+        await scrub_store(parts)
     if isinstance(store, IdentifiedStore):
         await parts.topics.bind_store(topic_partition, end)
         await store.put_setting(setting, str(end), replace=True)
@@ -76,8 +76,3 @@ async def _is_due(parts: Parts, record: ActionRecord) -> bool:
     if not isinstance(action, Purge) or not action.erase or action.expect.seq_nr is None:
         return False
     return (await RetainedJournal.load(parts, record)).live_from > record.offset
-
-
-async def _erase_from_log(parts: Parts, topic_partition: TopicPartition, offset: int, slots: OutageLock) -> None:
-    async with slots.turn(), parts.topics.ids.connect() as client:
-        await client.erase(topic_partition, offset)

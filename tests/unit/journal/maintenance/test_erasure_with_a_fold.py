@@ -201,3 +201,64 @@ async def test_second_store_needs_the_snapshot_of_the_first(log_url, journal, tm
         await second[journal.key].erase(to=2, **TOTAL)
 
         assert await content_of(second[journal.key], **TOTAL) == (30, [])
+
+
+def add_visit(customer, visit):
+    return Customer(points=customer.points + visit["points"])
+
+
+VISIT = {"type": SECRET, "points": 5}
+VISITS = {"initial": int, "evolve": lambda points, visit: points + visit["points"]}
+
+
+@pytest.mark.parametrize(
+    ("listed", "fold", "state"),
+    [([dict], VISITS, 5), ([dict, Customer], {"initial": Customer, "evolve": add_visit}, Customer(points=5))],
+)
+async def test_erasure_of_declared_dicts_never_stores_their_type(opened, journal, caplog, *, listed, fold, state):
+    await journal.append([VISIT])
+    async with opened(events=listed) as script:
+        store = script.parts.store
+        with patch.object(store, "save_snapshot", wraps=store.save_snapshot) as saves:
+            await script[journal.key].erase(to=1, **fold)
+
+        assert await content_of(script[journal.key], **fold) == (state, [])
+    assert [SECRET in call.args[1].metadata for call in saves.call_args_list] == [False]
+    assert "events=[dict]" not in caplog.text
+
+
+@pytest.mark.parametrize("listed", [[], [Joined, dict]], ids=["no list", "with a class"])
+@pytest.mark.parametrize("fold", [VISITS, {}], ids=["with the fold", "without it"])
+async def test_kept_type_is_reported_once_and_the_remedy_removes_it(opened, topic, tmp_path, caplog, *, listed, fold):
+    async with opened(events=listed) as application, opened(events=[dict]) as script:
+        for name in ("ann", "ben"):
+            await application[topic, name].append([VISIT])
+            await application[topic, name].erase(to=1, **VISITS)
+        await application[topic, "ben"].append([{"points": 1}])
+        await application[topic, "ben"].snapshot(6, seq_nr=2)  # it inherits the name
+        assert files_with(SECRET, tmp_path)
+
+        for name in ("ann", "ben"):
+            await script[topic, name].erase(to=1, **fold)
+
+        assert files_with(SECRET, tmp_path) == []
+        for name, points in (("ann", 6), ("ben", 7)):  # the running application does not bring it back
+            entity = await application[topic, name].update(
+                *VISITS.values(), lambda _: [{"points": 1}], snapshot_every=1
+            )
+            assert entity.state == points
+        assert files_with(SECRET, tmp_path) == []
+    assert caplog.text.count("events=[dict]") == 1
+    assert SECRET not in caplog.text
+
+
+async def test_next_incarnation_gets_no_type_of_an_erased_journal(opened, topic, tmp_path):
+    async with opened(events=[Joined, dict]) as application:
+        journal = application[topic, "ann"]
+        await journal.append([VISIT])
+        await content_of(journal, **VISITS)
+        await journal.erase()
+
+        await journal.update(*VISITS.values(), lambda _: [{"points": 1}], snapshot_every=1)
+
+    assert files_with(SECRET, tmp_path) == []

@@ -118,7 +118,7 @@ async def test_expiry_erases_only_journals_that_it_has_purged(
     monkeypatch.setattr(purge_expired, "_purge", purge_after_an_append)
     if is_interrupted:
         with monkeypatch.context() as patch:
-            patch.setattr(expiry_erasure, "_erase_from_log", failing)
+            patch.setattr(expiry_erasure, "erase_from_log", failing)
             with pytest.raises(Retriable):
                 await journals.purge_expired([topic], erase=True)
 
