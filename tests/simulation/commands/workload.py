@@ -20,6 +20,7 @@ from exactlog.node.clock import SystemClock
 from tests.simulation.commands.calls import BATCH_BYTES_MAX, TRANSACTIONS, Calls, Command
 from tests.simulation.commands.checker import Checker
 from tests.simulation.commands.model import LogCopy
+from tests.simulation.sizes import JOURNAL, drawn_sizes
 from tests.simulation.stores import open_store
 from tests.simulation.world import DEADLINE_S, HANG_S, undisturbed
 
@@ -60,8 +61,10 @@ BURST_NAMES = "uvwxyz"
 
 
 async def run(world):
-    async with open_store(world) as store, connect(world.broker.url) as admin:
-        await Scenario(world, store, admin).run()
+    with drawn_sizes(world.seed, JOURNAL) as sizes:
+        world.step("the sizes are", sizes)
+        async with open_store(world) as store, connect(world.broker.url) as admin:
+            await Scenario(world, store, admin).run()
 
 
 class Scenario:

@@ -7,6 +7,7 @@ from exactlog.client.groups import MemberSettings
 from exactlog.client.ports import ClientSettings
 from exactlog.journal import JournalSettings, ReadBarrier
 from exactlog.journal.replication.replicator import ReplicatorSettings
+from tests.simulation.sizes import JOURNAL, drawn_sizes
 
 _MEMBER = MemberSettings(session_timeout_ms=6_000, rebalance_timeout_ms=2_000, heartbeat_interval_ms=300)
 
@@ -38,17 +39,13 @@ def replicator_settings(world):
 @contextmanager
 def chosen_constants(world):
     """Choose the sizes and the costs that have no setting. No result may depend on them."""
-    constants = {
-        "journal.scans.subscription_states.LOOKUP_COST": world.pick(0, 0, 5, 50),
-        "journal.stores.sqlite_connection.PAGE_ROWS_MAX": world.pick(3, 1_000),
-        "journal.stores.sql_tables.PAGE_ROWS_MAX": world.pick(2, 1_000),
-        "journal.projections.partition_feed._RECORDS_MAX": world.pick(3, 1_000),
-        "journal.projections.partition_worker._BATCH_STEPS_MAX": world.pick(2, 1_000),
-        "journal.projections.worker.MEMBER": _MEMBER,
-    }
+    constants = {"journal.projections.worker.MEMBER": _MEMBER}
+    if world.chance(0.5):  # a subscription then never prefers a replay to lookups
+        constants["journal.scans.subscription_states.LOOKUP_COST"] = 0
     if world.chance(0.5):  # as on Apache Kafka, each transaction then has markers, and a conflict aborts it
         constants["client.wire.direct_writer._has_feature"] = lambda _: False
     with ExitStack() as stack:
+        world.step("the sizes are", stack.enter_context(drawn_sizes(world.seed, JOURNAL)))
         for name, value in constants.items():
             stack.enter_context(patch(f"exactlog.{name}", value))
         yield
