@@ -17,7 +17,7 @@ from exactlog.pipeline.load.file_records import (
 )
 from exactlog.pipeline.load.fingerprints import Fingerprints
 from exactlog.pipeline.load.loaded_rows import have_expired
-from exactlog.pipeline.load.part_files import directory_group
+from exactlog.pipeline.load.part_files import contents_group, directory_group
 from exactlog.pipeline.write.batch_record import parse_records
 from exactlog.pipeline.write.sink_transaction import RECORD_PARTITION
 
@@ -59,6 +59,7 @@ async def earlier_loads(
     parts = []
     if is_part and not is_new:
         parts = await read_loads(client, directory_group(topic, file.address), topic)
+        parts += await read_loads(client, contents_group(topic, file.address, hashes), topic)
     same = [each for each in history.here if each.covers(hashes) and not each.is_empty]
     is_expired = bool(same) and is_named_alone and await have_expired(client, topic=topic, ends=same[-1].ends)
     if is_expired and is_new:

@@ -41,7 +41,7 @@ from exactlog.pipeline.load.file_records import (
 )
 from exactlog.pipeline.load.fingerprints import Fingerprints
 from exactlog.pipeline.load.loaded_rows import end_offsets
-from exactlog.pipeline.load.part_files import PartDirectory, directory_group
+from exactlog.pipeline.load.part_files import PartDirectory, contents_group, directory_group
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.new_topics import create_if_missing
 from exactlog.pipeline.write.sink_transaction import CONTACT_SETTINGS, begin
@@ -140,7 +140,14 @@ def load_records(
     # A skipped file commits its records too. Apache Kafka would otherwise expire them, and a regular load of a
     # directory would then write the file again.
     records = partial(
-        _new_records, topic=topic, file=file, decision=decision, own=own, directory=directory, shared=transaction.shared
+        _new_records,
+        topic=topic,
+        file=file,
+        hashes=hashes,
+        decision=decision,
+        own=own,
+        directory=directory,
+        shared=transaction.shared,
     )
     outcome = write_alone(options, transaction, () if decision.is_skipped else unread, own_records=records, warn=warn)
     if decision.warning is not None:
@@ -175,6 +182,7 @@ async def _new_records(
     *,
     topic: str,
     file: FileIdentity,
+    hashes: Fingerprints,
     decision: Decision,
     own: Loaded,
     directory: PartDirectory | None,
@@ -194,6 +202,8 @@ async def _new_records(
         group_id = directory_group(topic, file.address)
         if parts := directory.next_record(await read_loads(client, group_id, topic), own, decision):
             records[group_id] = encode_loads(parts)
+        if not own.is_empty:  # Without an address, this entry never counts as a missing file.
+            records[contents_group(topic, file.address, hashes)] = encode_loads([replace(own, address=None)])
     return records
 
 

@@ -1,8 +1,11 @@
 """Notices that Spark has overwritten a directory whose files are loaded.
 
 Spark puts a random id of the write into the names of its files, so a retried export has the same rows at new addresses.
-A directory's record lists the part files that were loaded from it. An append leaves those in place, and an overwrite
-deletes them.
+A directory's record lists the last part files that were loaded from it. An append leaves those in place, and an
+overwrite deletes them.
+
+That list cannot say which contents are loaded, because it has a limit, and concurrent loads overwrite each other's
+entries. So the contents of each part file have a record of their own, which any name in the directory can find.
 """
 
 import posixpath
@@ -29,6 +32,11 @@ def write_id(path: str) -> str | None:
 def directory_group(topic: str, address: str) -> str:
     """Return the group that records a file's directory. No file's name ends with a slash, so it cannot collide."""
     return name_group(topic, f"{posixpath.dirname(address)}/")
+
+
+def contents_group(topic: str, address: str, hashes: Fingerprints) -> str:
+    """Return the group that records that a file's bytes were loaded from its directory."""
+    return name_group(topic, f"{posixpath.dirname(address)}//{hashes.data}")
 
 
 class PartDirectory(Struct, frozen=True):

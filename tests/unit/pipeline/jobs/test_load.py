@@ -20,6 +20,7 @@ from exactlog.pipeline.load.file_reader import FileOptions
 from exactlog.pipeline.load.file_records import Loaded, decode_loads, encode_loads
 from exactlog.pipeline.locations import parse_location
 from exactlog.pipeline.typed.value_conventions import ValueFormat
+from exactlog.pipeline.write.batch_record import INPUTS_MAX
 from exactlog.testing import Broker
 from tests.peers.s3_server import running_s3_server
 from tests.support.written_topics import committed_in, committed_values
@@ -425,3 +426,20 @@ def test_directory_that_spark_overwrote_is_loaded_with_one_warning_unless_by_pat
         assert load(write_parts(tmp_path, "12", "3"))["records"] == 3
 
     assert sum(str(tmp_path) in message for message in caplog.messages) == 1
+
+
+@pytest.mark.parametrize(
+    "count", [INPUTS_MAX + 1, pytest.param(200, marks=pytest.mark.slow), pytest.param(2_000, marks=pytest.mark.long)]
+)
+def test_retried_job_with_many_part_files_is_skipped_whatever_their_numbers(load, tmp_path, count):
+    parts = [[str(number)] for number in range(count)]
+    assert load(write_parts(tmp_path, *parts), "--by-path")["records"] == count
+
+    assert load(write_parts(tmp_path, *reversed(parts)), "--by-path")["skipped_files"] == count
+
+
+def test_contents_of_an_accepted_overwrite_can_be_appended_again(load, tmp_path):
+    load(write_parts(tmp_path, "1"), "--by-path")
+    load(write_parts(tmp_path, "2"), "--by-path", "--new")
+
+    assert load(write_parts(tmp_path, "1", mode="append"), "--by-path")["records"] == 1
