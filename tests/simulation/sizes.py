@@ -80,6 +80,7 @@ LEAST = {
     "journal.stores.write_path.CONCURRENT_KEYS_MAX": 2,
     "pipeline.event_journal.compact._IDS_PER_PAGE": 1,
     "pipeline.event_journal.driver.BYTES_PER_BATCH_DEFAULT": 4000,
+    "pipeline.event_journal.export._BYTES_PER_BATCH": 100,
     "pipeline.event_journal.export._ROWS_PER_BATCH": 1,
     "pipeline.export.delta.log._CHECKPOINT_INTERVAL": 2,
     "pipeline.export.delta.log._CHECKPOINTS_PER_CLEANUP": 1,

@@ -38,7 +38,7 @@ from exactlog.journal.settings import JournalSettings
 from exactlog.node.clock import SystemClock
 from exactlog.pipeline.errors import CHECKS, explain, preserve_hints
 from exactlog.pipeline.event_journal.checkpoint import JournalCheckpoint
-from exactlog.pipeline.event_journal.store_cache import OpenedStore
+from exactlog.pipeline.event_journal.store_cache import OpenedStore, StoreAddress
 from exactlog.pipeline.event_journal.tasks import (
     COLUMNS,
     OUTCOMES,
@@ -377,7 +377,14 @@ class JournalDriver:
         self._check(self._topics.poll())
 
 
+def _has_one_writer(store: StoreAddress) -> bool:
+    """Return whether the store takes one write at a time, so that concurrent tasks would time out on its lock."""
+    return store.url.startswith("sqlite:")
+
+
 def _of_tasks(batch: "DataFrame", assignment: BatchAssignment) -> list[PartitionOutcome]:
+    if _has_one_writer(assignment.store):
+        batch = batch.coalesce(1)
     try:
         rows = batch.select(*COLUMNS).mapInArrow(partial(replicate_rows, assignment=assignment), OUTCOMES).collect()
     except Exception as error:

@@ -75,6 +75,7 @@ COLUMNS: Final = (
 """The columns of the store's `journal` table with their Spark types. `record_id` identifies the incarnation."""
 
 _ROWS_PER_BATCH: Final = 1_000
+_BYTES_PER_BATCH: Final = 8 * 1024 * 1024
 _REPLACED_HINT: Final = (
     "If the topic was restored, moved or recreated, export into a new target. Otherwise use the store that was "
     "exported, or let this one catch up."
@@ -353,14 +354,22 @@ def _batches(key_range: KeyRange, store: str, part: _Part, schema: "pa.Schema") 
         closing(BlockingLoop("exactlog-journal-export", closed=_closed)) as loop,
         loop.within(open_key_range(store, key_range)) as opened,
     ):
-        gathered: list[dict[str, Any]] = []
-        for row in loop.iterate(_rows(opened, part), items_at_a_time=_ROWS_PER_BATCH):
-            gathered.append(row)
-            if len(gathered) == _ROWS_PER_BATCH:
-                yield pa.RecordBatch.from_pylist(gathered, schema=schema)
-                gathered = []
-        if gathered:
-            yield pa.RecordBatch.from_pylist(gathered, schema=schema)
+        for rows in loop.iterate(_in_lists(_rows(opened, part)), items_at_a_time=1):
+            yield pa.RecordBatch.from_pylist(rows, schema=schema)
+
+
+async def _in_lists(rows: AsyncIterator[dict[str, Any]]) -> AsyncIterator[list[dict[str, Any]]]:
+    """Group rows up to the limits of a batch. The limit in bytes bounds a task's memory if events are large."""
+    batch: list[dict[str, Any]] = []
+    size_bytes = 0
+    async for row in rows:
+        batch.append(row)
+        size_bytes += sum(len(row[name] or "") for name in ("payload_txt", "payload_bin", "metadata"))
+        if len(batch) >= _ROWS_PER_BATCH or size_bytes >= _BYTES_PER_BATCH:
+            yield batch
+            batch, size_bytes = [], 0
+    if batch:
+        yield batch
 
 
 async def _rows(store: JournalStore, part: _Part) -> AsyncIterator[dict[str, Any]]:
