@@ -1,4 +1,4 @@
-"""Writes a Delta commit without delta-rs, if it has files of the change feed or a path that delta-rs gets wrong.
+"""Writes a Delta commit without delta-rs, if that library cannot express its actions or gets one of its paths wrong.
 
 A remove action must spell a file's path exactly as its add action did. delta-rs escapes every character outside ASCII,
 and Spark does not. After Spark has optimized the partition `city=Köln`, delta-rs therefore cannot remove the new file.

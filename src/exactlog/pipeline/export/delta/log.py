@@ -50,16 +50,18 @@ class Change(Struct, frozen=True, kw_only=True):
     """The contents of one commit.
 
     Attributes:
+        restated: add actions that give stored files new statistics.
         changes: the files for the change data feed.
         transactions: the value of each transaction identifier.
         is_data_change: False if the rows only move between files. Streaming readers then skip the commit.
-        new_schema: if given, the commit replaces the schema, and `removed` lists all files.
+        new_schema: if given, the commit replaces the schema, and `removed` lists all files unless some are restated.
         new_fields: if given, the commit only adds these columns, or their new nested fields.
         new_protocol: if given, the commit holds this `protocol` action.
     """
 
     added: Sequence[WrittenFile] = ()
     removed: Sequence[StoredFile] = ()
+    restated: Sequence[Mapping[str, Any]] = ()
     changes: Sequence[WrittenFile] = ()
     transactions: Mapping[str, int] = {}
     is_data_change: bool = True
@@ -200,6 +202,7 @@ class DeltaLog:
             elif (
                 change.new_protocol
                 or respelled
+                or change.restated
                 or change.changes
                 or any(is_respelled(file.logged_path) for file in change.removed)
             ):
@@ -253,6 +256,7 @@ class DeltaLog:
         for file in change.added:
             own = {"path": file.path, "modificationTime": file.modified_ms, "stats": file.stats}
             actions.append({"add": own | _file_fields(file, change)})
+        actions += ({"add": action} for action in change.restated)
         for file in change.changes:
             own = {"path": file.path, "dataChange": False}
             actions.append({"cdc": _file_fields(file, change) | own})

@@ -24,6 +24,7 @@ from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.columns.evolution import covers, extended, needs_rewrite
 from exactlog.pipeline.export.columns.export_columns import ExportColumns
 from exactlog.pipeline.export.delta import checkpoints, cleanup
+from exactlog.pipeline.export.delta.absent_columns import restated_files, with_null_counts
 from exactlog.pipeline.export.delta.features import DeltaFeatures, enable_local_times
 from exactlog.pipeline.export.delta.log import Change, DeltaError, DeltaLog
 from exactlog.pipeline.export.delta.progress import (
@@ -59,6 +60,7 @@ from exactlog.pipeline.export.table.rewrite import (
     count_rows,
     files_to_merge,
 )
+from exactlog.pipeline.export.table.statistics import measured_columns
 from exactlog.pipeline.export.table.target import (
     REJECTIONS,
     MergeOutcome,
@@ -73,6 +75,7 @@ from exactlog.pipeline.export.table.target import (
 )
 from exactlog.pipeline.export.upsert.merges import Upserts
 from exactlog.pipeline.locations import Location, StorageError
+from exactlog.pipeline.schema import arrow_schema
 from exactlog.pipeline.tasks import Tasks
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
 from exactlog.secret_text import first_line, safe_cause
@@ -196,7 +199,7 @@ class DeltaTarget:
             transactions = progress_transactions(restored | reached.entries(), base=self._log.table.version())
             if self._is_upsert:
                 return self._merge(files, transactions, rewrites)
-            return Change(added=files, transactions=transactions)
+            return Change(added=self._with_absent_columns(files), transactions=transactions)
 
         try:
             self._transact(prepare, self._wanted)
@@ -361,8 +364,19 @@ class DeltaTarget:
             return Change(added=rewrites.added, removed=files, new_schema=_delta_schema(wanted))
         grown = extended(stored, wanted, can_widen=False)
         assert isinstance(grown, StructType)
-        new = StructType([field for field in merged(stored, grown) if not covers(stored, StructType([field]))])
+        grown = merged(stored, grown)
+        if restated := restated_files(self._log, StructType([each for each in grown if each.name not in stored.names])):
+            return Change(restated=restated, new_schema=_delta_schema(grown))
+        new = StructType([field for field in grown if not covers(stored, StructType([field]))])
         return Change(new_fields=_delta_schema(new).fields) if new.fields else None
+
+    def _with_absent_columns(self, files: Sequence[WrittenFile]) -> list[WrittenFile]:
+        """Complete the statistics of new files for the columns that the table's owner or another run has added."""
+        filled = {*self._wanted.written_type.names, *self._layout.partition_by}
+        absent = measured_columns(
+            arrow_schema(StructType([each for each in self._log.columns() if each.name not in filled]))
+        )
+        return [replace(file, stats=with_null_counts(file.stats, absent)) if absent else file for file in files]
 
     def _merge(self, staged: Sequence[WrittenFile], transactions: Mapping[str, int], rewrites: Rewrites) -> Change:
         marks_id = self._progress.marks_id(self._log.table)

@@ -2,6 +2,9 @@
 
 Every measured column that has a value gets both bounds, in plain notation. The `deltalake` package reads a missing
 bound or an exponent in a decimal as NULL, and then leaves the file out of every query that filters by the column.
+
+It expects bounds for the table's first 32 columns, or for those that a setting names. A file's columns can be in
+another order, and the setting can change after the file was written. So all scalar columns are measured.
 """
 
 import math
@@ -12,17 +15,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from exactlog.pipeline.export.columns.names import flat_name
-
 if TYPE_CHECKING:
     import pyarrow as pa
 
-COLUMNS_MAX: Final = 32
-"""How many leading scalar columns are measured, as in Delta Lake. The position in the log is always measured."""
 TEXT_LENGTH_MAX: Final = 64
 
-_POSITION: Final = ("topic", "partition", "offset", "timestamp", "delta_version")
-_ALWAYS_MEASURED: Final = frozenset({*_POSITION, *map(flat_name, _POSITION)})
 _LAST_CHARACTER: Final = "\U0010ffff"
 
 
@@ -39,17 +36,12 @@ class ColumnStatistics:
         import pyarrow as pa  # noqa: PLC0415  optional dependency
         import pyarrow.compute as pc  # noqa: PLC0415
 
-        types = pa.types
-        kinds = (types.is_integer, types.is_floating, types.is_decimal, types.is_string, types.is_temporal)
         self.row_count += rows.num_rows
-        scalars = [field for field in rows.schema if types.is_boolean(field.type) or any(k(field.type) for k in kinds)]
-        for index, field in enumerate(scalars):
-            name, column = field.name, rows.column(field.name)
-            if index >= COLUMNS_MAX and name not in _ALWAYS_MEASURED:
-                continue
+        for name in measured_columns(rows.schema):
+            column = rows.column(name)
             self._nulls[name] += column.null_count
             least, largest = pc.min_max(column).as_py().values()
-            if types.is_floating(field.type) and pc.any(pc.is_nan(column)).as_py():
+            if pa.types.is_floating(column.type) and pc.any(pc.is_nan(column)).as_py():
                 least, largest = -math.inf, math.inf  # With NaN as a bound, Arrow's filters give wrong rows.
             if least is not None:
                 self._least[name] = min(least, self._least.get(name, least))
@@ -64,6 +56,14 @@ class ColumnStatistics:
             "nullCount": self._nulls,
         }
         return msgspec.json.encode(stats).decode()
+
+
+def measured_columns(schema: "pa.Schema") -> list[str]:
+    """Return the names of the columns that have statistics."""
+    from pyarrow import types as t  # noqa: PLC0415  optional dependency
+
+    kinds = (t.is_boolean, t.is_integer, t.is_floating, t.is_decimal, t.is_string, t.is_temporal)
+    return [field.name for field in schema if any(is_kind(field.type) for is_kind in kinds)]
 
 
 def _bound(value: object, *, is_upper: bool) -> object:
