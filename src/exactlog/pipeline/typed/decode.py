@@ -33,6 +33,7 @@ from exactlog.pipeline.typed.json_objects import (
 from exactlog.pipeline.typed.shapes import is_column_name
 from exactlog.pipeline.typed.spelling_search import SpellingSearch
 from exactlog.pipeline.typed.spellings import OtherSpellings
+from exactlog.pipeline.typed.text_columns import kept, nullified
 from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
 from exactlog.pipeline.typed.value_schema import CORRUPT
 
@@ -171,7 +172,7 @@ class ValueDecoder:
             items = self._convert(column.values, data_type.value_type)
             return pa.ListArray.from_arrays(column.offsets, items, type=data_type, mask=column.is_null())
         if column.type == pa.string() and len(self._nulls):
-            column = pc.if_else(pc.is_in(column, self._nulls), None, column)
+            column = nullified(column, pc.is_in(column, self._nulls))
         if column.type == pa.float64():
             return self._cast_doubles(column, data_type)
         if data_type in {column.type, pa.string()} or types.is_decimal(column.type):
@@ -179,7 +180,7 @@ class ValueDecoder:
         plain = self._cast_plain_text(column, data_type)
         if plain.null_count == column.null_count:
             return plain
-        rest = pc.if_else(plain.is_valid(), None, column).dictionary_encode()
+        rest = nullified(column, plain.is_valid()).dictionary_encode()
         texts = [cell if isinstance(cell, str) else Number(cell) for cell in rest.dictionary.to_pylist()]
         cells, is_misfit = convert_cells(self._rules.converter(data_type, ""), texts)
         if is_misfit.any():
@@ -207,7 +208,7 @@ class ValueDecoder:
                 if pattern == _TIME and data_type.tz is not None and is_plain.true_count:
                     self._rules.note_zoneless_time()
                 with suppress(pa.ArrowInvalid):  # such as February 30; Python then finds the misfit
-                    converted = pc.coalesce(converted, pc.if_else(is_plain, column, None).cast(step).cast(data_type))
+                    converted = pc.coalesce(converted, kept(column, is_plain).cast(step).cast(data_type))
         return converted
 
 

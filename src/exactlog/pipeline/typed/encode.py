@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from exactlog.core.model.errors import ExactlogError
-from exactlog.pipeline.typed.text_columns import content_of
+from exactlog.pipeline.typed.text_columns import content_of, nullified
 from exactlog.type_preparation import prepared
 
 _NON_FINITE: Final = {"nan": '"NaN"', "inf": '"Infinity"', "-inf": '"-Infinity"'}
@@ -86,7 +86,7 @@ def _key(column: pa.Array, name: str) -> pa.Array:
     if pa.types.is_dictionary(column.type):
         column = column.dictionary_decode()
     if not (_is_text(column.type) or _is_bytes(column.type)):
-        column = pc.if_else(column.is_valid(), pc.ascii_trim(_encode(column, name), '"'), None)
+        column = nullified(pc.ascii_trim(_encode(column, name), '"'), column.is_null())
     return column.cast(pa.binary())
 
 
@@ -113,7 +113,7 @@ def _encode(column: pa.Array, name: str) -> pa.Array:
         text = _variants(column, name)
     elif types.is_struct(data_type):
         members = zip((field.name for field in data_type), column.flatten(), strict=True)
-        text = pc.if_else(column.is_valid(), _objects(members, len(column)), None)
+        text = nullified(_objects(members, len(column)), column.is_null())
     elif types.is_map(data_type):
         entries = column.cast(pa.list_(pa.struct([data_type.key_field, data_type.item_field])))
         keys, items = entries.flatten().flatten()

@@ -14,6 +14,7 @@ from exactlog.pipeline.typed.json_rows import JsonRows, rows_of
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
 from exactlog.pipeline.typed.shapes import Fields, shape_ddl
 from exactlog.pipeline.typed.spellings import OtherSpellings
+from exactlog.pipeline.typed.text_columns import kept
 from exactlog.pipeline.typed.types_header_format import declarations_in, parse_declaration
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 
@@ -87,7 +88,7 @@ class RecordDecoder:
         if rows.events is not None:
             unsent_counts = pc.list_value_length(rows.events.field("unsent")).fill_null(0)
             is_corrupt = pc.or_(is_corrupt, pc.greater(unsent_counts, 0))
-        corrupt = pc.if_else(is_corrupt, values, None)
+        corrupt = kept(values, is_corrupt)
         return TypedRows(list(rows.columns), corrupt, rows.is_deleted, rows.is_corrupt, rows.events)
 
     def explain(self, value: bytes) -> str:

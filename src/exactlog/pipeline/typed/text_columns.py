@@ -29,4 +29,12 @@ def text_set(texts: Iterable[str]) -> pc.SetLookupOptions:
 
 
 def nullified(cells: pa.Array, where: pa.BooleanArray) -> pa.Array:
-    return pc.if_else(where, pa.scalar(None, cells.type), cells) if where.true_count else cells
+    return kept(cells, pc.invert(where)) if where.true_count else cells
+
+
+def kept(cells: pa.Array, where: pa.BooleanArray) -> pa.Array:
+    """Keep some cells, and make the others NULL.
+
+    This needs an array of NULLs. With a scalar one, PyArrow before 24 corrupts a slice of text or bytes (GH-49410).
+    """
+    return pc.if_else(where, cells, pa.nulls(len(cells), cells.type))

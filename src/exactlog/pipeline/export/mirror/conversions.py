@@ -5,6 +5,7 @@ import pyarrow.compute as pc
 from pyspark.sql import types as t
 
 from exactlog.pipeline.export.mirror.declarations import Column
+from exactlog.pipeline.typed.text_columns import kept
 
 _TIMES = (t.TimestampType, t.TimestampNTZType)
 
@@ -34,7 +35,7 @@ def convert(cells: pa.Array, new: pa.DataType, time_zone: str | None) -> pa.Arra
         pa.ArrowInvalid: bytes are not UTF-8.
     """
     if pa.types.is_boolean(new):
-        return pc.if_else(pc.is_in(cells, pa.array([0, 1], cells.type)), cells.cast(new), None)
+        return kept(cells.cast(new), pc.is_in(cells, pa.array([0, 1], cells.type)))
     if pa.types.is_boolean(cells.type) and not pa.types.is_string(new):
         return pc.if_else(cells, pa.scalar(1, new), pa.scalar(0, new))
     if not pa.types.is_timestamp(new):

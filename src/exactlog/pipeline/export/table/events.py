@@ -64,7 +64,8 @@ class TableEvents:
 
         typed = self._columns.decode(records)
         assert typed.events is not None, "the values are change events"
-        rows = self._columns.build(records, typed._replace(corrupt=pc.if_else(typed.is_unfit, typed.corrupt, None)))
+        unfit = pc.if_else(typed.is_unfit, typed.corrupt, pa.nulls(len(records), typed.corrupt.type))
+        rows = self._columns.build(records, typed._replace(corrupt=unfit))
         numbers = pc.indices_nonzero(pc.or_(records["key"].is_null(), typed.is_unfit))
         operations = typed.events.field("op").take(numbers).to_pylist()
         keys = records.take(numbers).select(["topic", "key"]).to_pylist()
@@ -77,7 +78,8 @@ class TableEvents:
                 self._last[event.topic, event.partition, event.is_truncate] = event
         for name, cell in {self._columns.name_of("key"): None, CORRUPT: None, DELETED: True}.items():
             field = rows.schema.field(name)
-            cells = pc.if_else(pa.array(is_truncate), pa.scalar(cell, field.type), rows[name])
+            repeated = pa.repeat(pa.scalar(cell, field.type), len(rows))  # `text_columns.kept` says why.
+            cells = pc.if_else(pa.array(is_truncate), repeated, rows[name])
             rows = rows.set_column(rows.schema.get_field_index(name), field, cells)
         self.snapshot_marks += marks_in(records, typed.events.field("snapshot"))
         rows = rows.append_column(OPERATION, typed.events.field("op"))

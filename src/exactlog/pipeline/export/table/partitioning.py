@@ -111,7 +111,7 @@ def mark_unfit_values(
         if unfit:
             is_unfit = pc.is_in(cells, pa.array(unfit, cells.type))
             is_marked = pc.and_not(is_unfit, columns.is_deleted(rows))  # A delete needs no partition.
-            rows = _with_column(rows, name, pc.if_else(is_unfit, pa.scalar(None, cells.type), cells))
+            rows = _with_column(rows, name, pc.if_else(is_unfit, pa.nulls(len(cells), cells.type), cells))
             rows = _with_column(rows, CORRUPT, pc.if_else(is_marked, raw_values, rows.column(CORRUPT)))
     return rows
 

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from exactlog.pipeline.typed.registry.decoder import FramedDecoder
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
+from exactlog.pipeline.typed.text_columns import kept
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 from exactlog.pipeline.typed.value_schema import CORRUPT_KEY
 
@@ -41,7 +42,7 @@ class KeyDecoder:
             index = pc.index(is_corrupt, True).as_py()
             self._example = self._decoder.explain(keys[index].as_py(), headers.slice(index, 1))
         self._corrupt_count += is_corrupt.true_count
-        return decoded, pc.if_else(is_corrupt, keys, None)
+        return decoded, kept(keys, is_corrupt)
 
     def warning(self) -> str | None:
         """Describe the corrupt keys so far, or return None if there were none."""

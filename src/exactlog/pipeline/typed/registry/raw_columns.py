@@ -7,6 +7,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from exactlog.pipeline.typed.registry.raw_cells import DAYS, MICROS, TIMESTAMPS, Member, RawCells
+from exactlog.pipeline.typed.text_columns import kept
 from exactlog.schemas.values.value_types import INTEGER_RANGES, ListOf, Record, Scalar, ValueType
 
 _SAME: Final = {
@@ -88,4 +89,4 @@ def _decimals(column: pa.Array, scale: int) -> pa.Array:
     digits = np.where(positions >= starts, content[np.maximum(positions, starts)], signs)
     numbers = pa.Array.from_buffers(pa.decimal128(38, scale), len(filled), [None, pa.py_buffer(digits.tobytes())])
     numbers.validate(full=True)
-    return pc.if_else(column.is_valid(), numbers, None)
+    return kept(numbers, column.is_valid())
