@@ -7,7 +7,7 @@ exports from the end of the previous run, or from the log start, up to the last 
 A commit records that offset as a `ReadPosition`, which the next run checks before it resumes there.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 
 from msgspec import Struct
@@ -192,27 +192,29 @@ class Wave(Struct, frozen=True):
     reached: Mapping[TopicPartition, ExportedUpTo]
 
 
-def cut_into_waves(
-    parts: Sequence[LogPart], slices: Mapping[TopicPartition, Sequence[Slice]], *, bytes_max: int
-) -> Iterator[Wave]:
-    """Divide an export into waves of about `bytes_max` or less, each with at least one slice.
+def cut_into_waves(parts: Sequence[LogPart], stages: Iterable[Sequence[Slice]], *, bytes_max: int) -> Iterator[Wave]:
+    """Divide an export into waves of about `bytes_max` or less, each with at least one stage.
 
     Args:
         parts: the ranges to export.
-        slices: the same ranges, split into task-sized slices in offset order.
+        stages: the same ranges as task-sized slices, in groups that must share a commit. The slices of each partition
+            are in offset order.
     """
     taken: list[Slice] = []
     taken_bytes = 0
-    for part in parts:
-        for piece in slices[part.topic_partition]:
-            size = piece.size_bytes or (piece.end_offset - piece.start_offset) * _BYTES_PER_OFFSET_ASSUMED
-            if taken and taken_bytes + size > bytes_max:
-                yield _wave(taken, parts)
-                taken, taken_bytes = [], 0
-            taken.append(piece)
-            taken_bytes += size
+    for stage in stages:
+        size = sum(map(estimated_bytes, stage))
+        if taken and taken_bytes + size > bytes_max:
+            yield _wave(taken, parts)
+            taken, taken_bytes = [], 0
+        taken += stage
+        taken_bytes += size
     if taken:
         yield _wave(taken, parts)
+
+
+def estimated_bytes(piece: Slice) -> int:
+    return piece.size_bytes or (piece.end_offset - piece.start_offset) * _BYTES_PER_OFFSET_ASSUMED
 
 
 def pack_into_tasks(slices: Sequence[Slice], *, bytes_max: int, tasks_min: int) -> list[tuple[Slice, ...]]:
@@ -235,15 +237,16 @@ def pack_into_tasks(slices: Sequence[Slice], *, bytes_max: int, tasks_min: int) 
 
 def _wave(taken: Sequence[Slice], parts: Sequence[LogPart]) -> Wave:
     ends = {part.topic_partition: part.end_offset for part in parts}
+    taken = sorted(taken, key=partition_of)
     reached = {}
-    for topic_partition, pieces in groupby(taken, key=_partition_of):
+    for topic_partition, pieces in groupby(taken, key=partition_of):
         last = list(pieces)[-1]
         is_whole = last.end_offset == ends[topic_partition]
         reached[topic_partition] = ExportedUpTo(last.end_offset, last.version if is_whole else None)
     return Wave(slices=tuple(taken), reached=reached)
 
 
-def _partition_of(piece: Slice) -> TopicPartition:
+def partition_of(piece: Slice) -> TopicPartition:
     return TopicPartition(piece.topic, piece.partition)
 
 

@@ -98,7 +98,7 @@ def test_waves_cover_every_offset_once_and_in_order(ends, step, bytes_max):
     parts = [part(0, end, partition=number) for number, end in enumerate(ends)]
     slices = {each.topic_partition: cut(each, step=step) for each in parts}
 
-    rounds = list(cut_into_waves(parts, slices, bytes_max=bytes_max))
+    rounds = list(cut_into_waves(parts, [[piece] for own in slices.values() for piece in own], bytes_max=bytes_max))
 
     done = dict.fromkeys(slices, 0)
     versions = {}
@@ -120,7 +120,7 @@ def test_backlog_of_unknown_size_is_still_cut_into_waves():
     whole = part(0, 1_500_000)
     pieces = [Slice(whole.topic, whole.partition, at, at + 500_000) for at in range(0, 1_500_000, 500_000)]
 
-    waves = cut_into_waves([whole], {whole.topic_partition: pieces}, bytes_max=256 * 1024 * 1024)
+    waves = cut_into_waves([whole], [[piece] for piece in pieces], bytes_max=256 * 1024 * 1024)
 
     assert [wave.slices for wave in waves] == [(piece,) for piece in pieces]
 
@@ -128,7 +128,7 @@ def test_backlog_of_unknown_size_is_still_cut_into_waves():
 def test_version_is_recorded_only_with_its_last_slice():
     whole = part(0, 30)
 
-    rounds = cut_into_waves([whole], {whole.topic_partition: cut(whole, step=10)}, bytes_max=10)
+    rounds = cut_into_waves([whole], [[piece] for piece in cut(whole, step=10)], bytes_max=10)
 
     assert [each.reached[whole.topic_partition] for each in rounds] == [
         ExportedUpTo(10, None),
@@ -177,7 +177,7 @@ def test_each_offset_is_exported_once_across_runs(steps, bytes_max):
         whole = remaining_part(PLACE, "id", Extent(start, end, version), done, is_newest=True)
         if whole is None:
             continue
-        rounds = list(cut_into_waves([whole], {PLACE: cut(whole, step=7)}, bytes_max=bytes_max))
+        rounds = list(cut_into_waves([whole], [[piece] for piece in cut(whole, step=7)], bytes_max=bytes_max))
         for each in rounds[: len(rounds) // 2] if dies else rounds:  # each wave commits atomically
             exported += [offset for piece in each.slices for offset in range(piece.start_offset, piece.end_offset)]
             upto = each.reached[PLACE]

@@ -16,7 +16,7 @@ _ORDER: Final = {"first": 0, "middle": 1, "last": 2}
 
 
 def add_marks(state: MirrorState, marks: Iterable[SnapshotMark]) -> None:
-    """Keep the marks in the order in which they were sent, although partitions are exported one after another."""
+    """Keep the marks in the order in which they were sent, although each task reads its own partitions."""
     partitions: dict[int, list[SnapshotMark]] = defaultdict(list)
     for mark in sorted({*state.marks, *marks}, key=lambda each: (each.position, _ORDER[each.part])):
         own = partitions[mark.position.partition]

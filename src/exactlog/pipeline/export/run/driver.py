@@ -15,7 +15,7 @@ double or lose the wave. Without the condition, two runs that planned from the s
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
@@ -28,6 +28,7 @@ from exactlog.core.model.errors import ExactlogError, OffsetOutOfRangeError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.capabilities import parallelism
 from exactlog.pipeline.errors import explain
+from exactlog.pipeline.export.mirror.stages import stages_by_time
 from exactlog.pipeline.export.plan import (
     ExportedUpTo,
     LogPart,
@@ -216,10 +217,7 @@ class Export:
             )
             for part in parts
         }
-        bytes_max = self._settings.bytes_per_wave_max
-        if self._settings.table.upsert:
-            bytes_max = min(bytes_max, _UPSERT_BYTES_PER_CORE * self._cores)
-        waves = list(cut_into_waves(parts, slices, bytes_max=bytes_max))
+        waves = self._waves(parts, [piece for own in slices.values() for piece in own])
         if is_first:
             size = sum(part.size_bytes for part in parts)
             self._progress(f"to export: about {_shown_size(size)} of the log, in {len(parts)} partition(s)")
@@ -241,6 +239,16 @@ class Export:
         if self._positions.pending != ExportState() and self._schema.is_open:
             self._commit([], {}, is_last=True)  # No wave has recorded a new topic or an accepted loss.
         return True
+
+    def _waves(self, parts: Sequence[LogPart], slices: Sequence[Slice]) -> list[Wave]:
+        bytes_max = self._settings.bytes_per_wave_max
+        if self._settings.table.upsert:
+            bytes_max = min(bytes_max, _UPSERT_BYTES_PER_CORE * self._cores)
+        stages: Iterable[Sequence[Slice]] = ([piece] for piece in slices)
+        if self._settings.is_mirror:
+            by_timestamp = self._settings.is_ordered_by_timestamp
+            stages = stages_by_time(self._source, slices, bytes_max=bytes_max, by_timestamp=by_timestamp)
+        return list(cut_into_waves(parts, stages, bytes_max=bytes_max))
 
     def _extend_schema(self, parts: Sequence[LogPart], tasks: Sequence[Sequence[Slice]]) -> None:
         undeclared = None

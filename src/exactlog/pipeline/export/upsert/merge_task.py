@@ -118,7 +118,7 @@ class Merge(Struct, frozen=True):
         # An unsent cell may come from a record that has just lost, so this needs all new records, not only the winners.
         if UNSENT in new.column_names:
             read_stored = partial(_stored_rows, stored=stored, part=part, rewrite=rewrite)
-            completed = with_unsent_cells(new, ranks, latest.rows, read_stored, rewrite.columns)
+            completed = with_unsent_cells(new, ranks, latest.rows, read_stored, rewrite.columns, spans=self.spans)
             result.incomplete = winners[CORRUPT].null_count - completed[CORRUPT].null_count
             winners = completed.drop_columns([OPERATION, UNSENT, RAW])
             result.unknown = changes_of_unknown_rows(ranks, new[OPERATION], known)

@@ -22,6 +22,7 @@ from msgspec import Struct
 from exactlog.core.log.commit_spans import UNKNOWN_SPAN, SpanLookup
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.export.table.target import KeyOrderUnknownError
+from exactlog.pipeline.typed.text_columns import kept
 
 RANKS: Final = pa.schema(
     [
@@ -62,7 +63,7 @@ class Latest(Struct, frozen=True):
 def ranks_of(records: pa.Table, *, is_good: pa.Array, is_deleted: pa.Array) -> pa.Table:
     """Rank records, which have the log's columns topic, key, partition, offset, timestamp and timestamp_type."""
     micros = records["timestamp"].cast(pa.timestamp("us", "UTC")).cast(pa.int64())
-    appended_ms = pc.if_else(pc.equal(records["timestamp_type"], "LogAppendTime"), pc.divide(micros, 1000), None)
+    appended_ms = kept(pc.divide(micros, 1000), pc.equal(records["timestamp_type"], "LogAppendTime"))
     columns = {name: records[name] for name in (*KEY, "partition", "offset")} | {
         "is_good": is_good,
         "is_deleted": is_deleted,
@@ -104,6 +105,23 @@ def latest_records(new: pa.Table, known: pa.Table, spans: SpanLookup | None) -> 
     highest = highest_ranks(pa.concat_tables([known, new.select(RANKS.names)]))
     found = highest.select([*_SAME_SOURCE, "timestamp"]).join(last, _SAME_SOURCE, join_type="inner")
     return Latest(found["row"], found.select(RANKS.names), pc.greater(found["timestamp"], found["own"]))
+
+
+def oldest_first(ranks: pa.Table, spans: SpanLookup | None) -> pa.Table:
+    """Sort new records so that those of each key are in order. `spans` is as in `latest_records`."""
+    ranks = _with_totals(ranks, ("partition", "min"), ("partition", "max"))
+    has_moved = pc.field("partition_min") != pc.field("partition_max")
+    moved = ranks.filter(has_moved)
+    if spans is not None:
+        moved = _with_spans(moved, spans)
+    moved = moved.sort_by("offset")
+    times = moved["timestamp" if spans is None else "until_ms"].to_pylist()
+    # Within a partition the offsets decide, so a record inherits a newer time from its key's earlier records there.
+    newest: dict[tuple[object, ...], int] = {}
+    for index, source in enumerate(zip(*(moved[name].to_pylist() for name in (*KEY, "partition")), strict=True)):
+        times[index] = newest[source] = max(times[index], newest.get(source, _NO_TIMESTAMP))
+    order = np.lexsort((np.asarray(moved["partition"]), np.array(times, np.int64)))
+    return pa.concat_tables([ranks.filter(~has_moved).sort_by("offset"), moved.take(order)])
 
 
 def _without_losers(new: pa.Table, known: pa.Table, spans: SpanLookup) -> pa.Table:

@@ -10,9 +10,10 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from exactlog.core.log.commit_spans import SpanLookup
 from exactlog.pipeline.export.columns.export_columns import ExportColumns
 from exactlog.pipeline.export.table.events import RAW, UNSENT
-from exactlog.pipeline.export.upsert.order import KEY
+from exactlog.pipeline.export.upsert.order import KEY, oldest_first
 from exactlog.pipeline.typed.value_schema import CORRUPT, DELETED
 
 
@@ -22,6 +23,8 @@ def with_unsent_cells(
     latest: pa.ChunkedArray,
     read_stored: "Callable[[pa.Table], tuple[pa.Table, np.typing.NDArray[np.int64]]]",
     columns: ExportColumns,
+    *,
+    spans: SpanLookup | None,
 ) -> pa.Table:
     """Return the completed rows of the latest records.
 
@@ -29,6 +32,7 @@ def with_unsent_cells(
         new, ranks: the staged rows, and the rank of each.
         latest: the positions of the latest records among them.
         read_stored: takes keys with a column `winner`, and returns their rows in the table and the `winner` of each.
+        spans: see `latest_records`.
     """
     assert columns.value_type is not None, "change events are decoded"
     winners = new.take(latest)
@@ -37,7 +41,7 @@ def with_unsent_cells(
         return winners
     keys = _numbered(ranks.take(latest), "winner").filter(is_incomplete)
     stored, stored_winners = read_stored(keys)
-    records = _in_order(ranks, keys)
+    records = oldest_first(_numbered(ranks, "row").join(keys.select([*KEY, "winner"]), KEY, join_type="inner"), spans)
     history = pa.concat_tables([stored, new.take(records["row"])], promote_options="default")
     owners = np.concatenate([stored_winners, np.asarray(records["winner"])])
     is_stored = np.arange(len(history)) < len(stored)
@@ -64,15 +68,6 @@ def with_unsent_cells(
         arrays = [field.combine_chunks() for field in fields.values()]
         cells["value"] = pa.StructArray.from_arrays(arrays, fields=list(winners["value"].type))
     return pa.table([cells.get(name, winners[name]) for name in winners.column_names], schema=winners.schema)
-
-
-def _in_order(ranks: pa.Table, keys: pa.Table) -> pa.Table:
-    """List the new records of some keys, oldest first. Those in the partition of the latest record come last."""
-    winners = keys.select([*KEY, "winner"]).append_column("last_partition", keys["partition"])
-    records = _numbered(ranks, "row").join(winners, KEY, join_type="inner")
-    is_last = pc.equal(records["partition"], records["last_partition"])
-    records = records.append_column("order", pc.if_else(is_last, np.iinfo(np.int64).max, records["timestamp"]))
-    return records.sort_by([("order", "ascending"), ("offset", "ascending")])
 
 
 def _numbered(rows: pa.Table, name: str) -> pa.Table:
