@@ -98,7 +98,7 @@ ELSEWHERE: Final = {
         unit/test_extras*
     """,
     "pipeline/export": "compatibility/*export* simulation/test_exports*",
-    "pipeline/load": "property/*file_loads*",
+    "pipeline/load": "property/*file_loads* compatibility/*part_file*",
     "pipeline/typed": "unit/pipeline/read unit/pipeline/export",
     "pipeline/write": "compatibility/*sink*",
     "schemas": "registry unit/pipeline/typed",

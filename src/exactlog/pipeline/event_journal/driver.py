@@ -53,6 +53,7 @@ from exactlog.pipeline.event_journal.topics import DirectoryLog, JournalTopics, 
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Extent
 from exactlog.pipeline.read.stream_offsets import OtherLogError
+from exactlog.pipeline.spark.memory import limited_arrow_batches
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame
@@ -386,7 +387,8 @@ def _of_tasks(batch: "DataFrame", assignment: BatchAssignment) -> list[Partition
     if _has_one_writer(assignment.store):
         batch = batch.coalesce(1)
     try:
-        rows = batch.select(*COLUMNS).mapInArrow(partial(replicate_rows, assignment=assignment), OUTCOMES).collect()
+        with limited_arrow_batches(batch.sparkSession):  # Before Spark 4.2, a micro-batch has the whole backlog.
+            rows = batch.select(*COLUMNS).mapInArrow(partial(replicate_rows, assignment=assignment), OUTCOMES).collect()
     except Exception as error:
         raise explain(error) from error
     return [decode_outcome(row["outcome"]) for row in rows]

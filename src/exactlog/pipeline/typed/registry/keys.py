@@ -46,5 +46,5 @@ class KeyDecoder:
 
     def warning(self) -> str | None:
         """Describe the corrupt keys so far, or return None if there were none."""
-        kept = f"do not fit the schema and are kept in the column {CORRUPT_KEY}"
-        return f"{self._corrupt_count} key(s) {kept}, for example {self._example}" if self._corrupt_count else None
+        outcome = f"do not fit the schema and are kept in the column {CORRUPT_KEY}"
+        return f"{self._corrupt_count} key(s) {outcome}, for example {self._example}" if self._corrupt_count else None
