@@ -4,6 +4,7 @@ from contextlib import suppress
 
 import pytest
 
+from exactlog.eos import FatalError
 from exactlog.testing import Broker
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import HeldHandler, final_invoices, invoices
@@ -99,3 +100,24 @@ def test_ordinary_change_of_the_protocol_repeats_no_call(broker, start, caplog):
 
     assert sorted(final_invoices(broker)) == sorted(held.calls) == sorted(placed)
     assert "restarts" not in caplog.text
+
+
+def test_new_worker_rejoins_each_time_that_its_group_has_become_classic(broker, start):
+    """The group expels a frozen worker and converts itself, so the worker's next heartbeat gets this error."""
+    worker = start(config=NEW)
+    placed = []
+    for name in "abcd":
+        placed += place_orders(broker, name)
+        assert sorted(final_invoices(broker)) == sorted(placed)
+        with broker.faults.fail("ConsumerGroupHeartbeat", "GROUP_ID_NOT_FOUND", times=1) as fault:
+            wait_until(lambda fault=fault: fault.hits)
+        broker.clock.advance_ms(60_000)  # ends the session of the failed consumer
+
+    placed += place_orders(broker, "e")
+    assert sorted(final_invoices(broker)) == sorted(placed)
+    assert not worker.done()
+
+
+def test_new_worker_stops_if_the_group_rejects_its_protocol(broker, start):
+    with broker.faults.fail("ConsumerGroupHeartbeat", "GROUP_ID_NOT_FOUND"), pytest.raises(FatalError):
+        start(config=NEW).result(TIMEOUT_S)

@@ -386,6 +386,11 @@ class _ProducerCallbacks:
             self.undelivered = (topic, error)
 
 
+def is_missing_group(error: KafkaError) -> bool:
+    """Return whether a heartbeat got GROUP_ID_NOT_FOUND. A fatal error has its cause only in its text."""
+    return error.name() == "_FATAL" and KafkaError(KafkaError.GROUP_ID_NOT_FOUND).str() in error.str()
+
+
 def raise_if_permanent(error: KafkaError, doing: str) -> None:
     """Raise `FatalError` if new clients would get the same error."""
     if error.name() in _PERMANENT:

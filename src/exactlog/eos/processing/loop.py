@@ -31,7 +31,7 @@ from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.errors import RecordFailedError
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import partition_of
-from exactlog.eos.processing.clients import ClientPair
+from exactlog.eos.processing.clients import ClientPair, is_missing_group
 from exactlog.eos.processing.committer import BatchCommitter
 from exactlog.eos.processing.concurrent_dispatch import ConcurrentDispatcher
 from exactlog.eos.processing.interruptions import DatabaseOutageError, RestartNeededError
@@ -43,6 +43,7 @@ from exactlog.eos.processing.serial_dispatch import SerialDispatcher
 # ruff: noqa: ANN401  a Message's accessors are typed as optional
 
 POLL_OVERRUNS_MAX: Final = 3
+_MISSING_GROUPS_MAX: Final = 3
 _DATABASE_PAUSE_S: Final = 1.0
 _START_PAUSE_S_MAX: Final = 20.0
 _JOIN_S_MAX: Final = 5.0
@@ -105,6 +106,8 @@ class ProcessingLoop:
         self._clients.serve_callbacks()
         self._dispatcher.poll()
         self._clients.note_polled()
+        if self._state is not LoopState.JOINING:
+            self._run.missing_groups = 0
         self._check_logs()
         try:
             is_commit_due = self._dispatcher.dispatch(is_after_abort=self._state is LoopState.ABORTED)
@@ -247,6 +250,11 @@ class ProcessingLoop:
                     f"the handler keeps taking too long for one record: {error.str()}",
                     hint="Raise max.poll.interval.ms above the time of the slowest record.",
                 )
+        elif is_missing_group(error) and self._run.missing_groups < _MISSING_GROUPS_MAX:
+            # A mixed group becomes a classic one when it expels its last member of the consumer protocol. A new
+            # consumer converts it again. If the broker rejects that, the error is the same, so it has a limit.
+            self._run.missing_groups += 1
+            raise RestartNeededError(f"the group does not use the consumer protocol now: {error.str()}")
         else:
             self._clients.check_consumer_error(error)
 

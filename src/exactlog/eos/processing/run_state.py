@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @dataclass
 class RunState:
-    """The state that one pair of clients passes to the next. Both counters start again at each commit of a record."""
+    """The state that one pair of clients passes to the next. A commit resets `failures` and `poll_overruns`."""
 
     job: ProcessorJob
     positions: PositionTracker
@@ -28,6 +28,8 @@ class RunState:
     backlog: InitialBacklog | None = None
     failures: int = 0
     poll_overruns: int = 0
+    missing_groups: int = 0
+    """How many consumers in a row have found no group of the consumer protocol, since one has joined."""
     sampler: TopicSampler = field(default_factory=TopicSampler)
     retention: OutputRetention = field(init=False)
 
