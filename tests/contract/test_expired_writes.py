@@ -5,6 +5,7 @@ import re
 import shlex
 import time
 from itertools import count
+from threading import Thread
 
 import pytest
 
@@ -115,6 +116,19 @@ def test_write_succeeds_in_silence_if_the_lookup_does_not(broker, write, outcome
 
     assert fault.hits
     assert (of_writer, len(of_broker)) == ([], 1)
+
+
+def test_processor_continues_if_it_cannot_start_the_lookup(broker, monkeypatch):
+    class UnavailableThread(Thread):
+        def start(self):
+            raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr("exactlog.eos.processing.output_retention.Thread", UnavailableThread)
+    topic = new_topic(broker)
+
+    process(broker, {topic: days_ago(8)})
+
+    assert len(broker.records(topic, 2)) == 2
 
 
 def test_compacted_topic_gets_no_warning(broker, capsys, caplog):

@@ -39,13 +39,21 @@ class OutputRetention:
             was_idle = not self._queue
             self._queue += [topic for topic in old if self._watch.note_written(topic, old[topic], now_ms=now_ms)]
             if was_idle and self._queue:
-                self._thread = Thread(target=self._serve, name="exactlog-retention", daemon=True)
-                self._thread.start()
+                self._start_thread()
 
     def close(self) -> None:
         """Wait for the lookups, because a short run would otherwise end before its warning."""
         if self._thread is not None and self._thread.is_alive():
             self._thread.join()
+
+    def _start_thread(self) -> None:
+        self._thread = Thread(target=self._serve, name="exactlog-retention", daemon=True)
+        try:
+            self._thread.start()
+        except RuntimeError as error:  # the process has reached its limit of threads, or is exiting
+            _logger.debug("The processor cannot read the retention of its output: %s", error)
+            while self._queue:
+                self._watch.note_settings(self._queue.popleft(), {})
 
     def _serve(self) -> None:
         while True:
