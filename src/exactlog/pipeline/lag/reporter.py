@@ -142,9 +142,11 @@ class LagReporter:
             offsets = {name: _first_unread(position, histories[name]) for name, position in positions.items()}
             await self._client.commit_offsets(self._group.group_id, offsets)
         elif any(source.positions for source in sources):
+            example = min(name.topic for source in sources for name in source.positions)
             raise NotFoundError(
                 f"the broker at {self._group.connection.bootstrap} has none of the topics that were read",
-                hint="Name the broker of those topics, as a user who may read them. A recreated topic is another one.",
+                hint=f"Name the broker of those topics. The user needs read on the topic {example}, and on the others. "
+                "A recreated topic is another one.",
             )
 
 

@@ -2,6 +2,7 @@
 
 from msgspec import Struct
 
+from exactlog.client.groups import CommittedOffset
 from exactlog.client.ports import Client
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.load.file_records import (
@@ -77,7 +78,7 @@ async def _history(client: Client, *, topic: str, file: FileIdentity, hashes: Fi
     for name in (*sorted(file.aliases), file.name):
         if not by_path and name not in file.shared_aliases:
             current[name] = await read_loads(client, name_group(topic, name), topic)
-        if recorded := parse_records(await client.list_committed_offsets(legacy_group(topic, name))).get(topic):
+        if recorded := parse_records(await _offsets_in(client, legacy_group(topic, name), topic)).get(topic):
             legacy[name] = list(recorded.inputs.values())
     old = legacy_history(file, hashes, legacy, by_path=by_path)
     by_contents = {each.contents: each for each in (*old.here, *here)}
@@ -85,5 +86,10 @@ async def _history(client: Client, *, topic: str, file: FileIdentity, hashes: Fi
 
 
 async def read_loads(client: Client, group_id: str, topic: str) -> list[Loaded]:
-    committed = (await client.list_committed_offsets(group_id)).get(TopicPartition(topic, RECORD_PARTITION))
+    committed = (await _offsets_in(client, group_id, topic)).get(TopicPartition(topic, RECORD_PARTITION))
     return [] if committed is None else decode_loads(committed.metadata, group_id=group_id)
+
+
+async def _offsets_in(client: Client, group_id: str, topic: str) -> dict[TopicPartition, CommittedOffset]:
+    """Name the partition, because a request for all offsets would omit the record of a hidden topic."""
+    return await client.list_committed_offsets(group_id, partitions=[TopicPartition(topic, RECORD_PARTITION)])

@@ -22,7 +22,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.write.batch_record import TARGET_CHANGED_HINT, TargetChangedError, parse_records
 from exactlog.pipeline.write.checkpoint_files import CheckpointFiles
 from exactlog.pipeline.write.client_thread import ClientThread
-from exactlog.pipeline.write.sink_transaction import CONTACT_SETTINGS, reusing
+from exactlog.pipeline.write.sink_transaction import CONTACT_SETTINGS, RECORD_PARTITION, reusing
 from exactlog.pipeline.write.write_options import WriteOptions
 from exactlog.type_preparation import prepared
 
@@ -56,7 +56,8 @@ class TargetPositions:
         written = self._read()
 
         async def work(client: Client) -> None:
-            progress = parse_records(await client.list_committed_offsets(self._group_id))
+            anchors = [TopicPartition(topic, RECORD_PARTITION) for topic in written]
+            progress = parse_records(await client.list_committed_offsets(self._group_id, partitions=anchors))
             histories = await _histories(client, written)
             for topic, known in written.items():
                 stored = progress.get(topic)
@@ -115,9 +116,10 @@ class TargetPositions:
 async def _histories(client: Client, topics: Collection[str]) -> dict[TopicPartition, PartitionHistory]:
     """Return the histories of those topics that exist."""
     listed = await client.list_topics(names=topics) if topics else ()
-    for name in set(topics).difference(topic.name for topic in listed):
+    counts = {topic.name: topic.partition_count for topic in listed}
+    for name in set(topics) - counts.keys():
         with suppress(NotFoundError):  # This raises a denial, because a hidden topic has lost nothing.
-            await client.describe_topic(name, configs="none")
+            counts[name] = len((await client.describe_topic(name, configs="none")).partitions)
     return await client.describe_histories(
-        [TopicPartition(topic.name, partition) for topic in listed for partition in range(topic.partition_count)]
+        [TopicPartition(name, partition) for name, count in counts.items() for partition in range(count)]
     )

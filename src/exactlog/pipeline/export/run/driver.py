@@ -36,6 +36,7 @@ from exactlog.pipeline.export.plan import (
     cut_into_waves,
     pack_into_tasks,
 )
+from exactlog.pipeline.export.run.hidden_topics import HiddenTopicWatch, topics_stored_in
 from exactlog.pipeline.export.run.positions import ExportPositions, OutdatedPlanError
 from exactlog.pipeline.export.run.report import Tally
 from exactlog.pipeline.export.run.table_schema import TableSchema
@@ -144,6 +145,7 @@ class Export:
         self._tally = tally
         self._partition_counts: Counter[str] = Counter()
         self._is_maintenance_failing = False
+        self._hidden = HiddenTopicWatch(settings.options)
         self._raw_reads = RawReadCheck(self._warn_once)
         self._mirrors = _mirrors_of(source, target, schema, settings)
 
@@ -155,6 +157,8 @@ class Export:
         maintains = self._settings.follow or self._target.stored_type() is not None
         if is_first:
             self._check_value_options()
+            if self._hidden.is_needed:
+                self._hidden.add(topics_stored_in(self._target))
             self._schema.open()
         commits = self._tally.commits
         corrupt = self._tally.corrupt
@@ -269,6 +273,8 @@ class Export:
             extents = {name: replace(extent, end_offset=extent.stable_offset) for name, extent in extents.items()}
         histories = self._source.histories(extents)
         self._partition_counts = Counter(name.topic for name in extents)
+        self._hidden.add(self._source.topic_ids)
+        self._hidden.check(self._partition_counts)
         if "records-lost" in self._settings.table.accepted_losses:  # A past version can start at deleted records.
             for name, extent in extents.items():
                 oldest = max(extent.start_offset, histories[name].start_offset)
