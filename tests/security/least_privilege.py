@@ -24,8 +24,8 @@ def new_name():
     return f"n{os.urandom(4).hex()}"
 
 
-def grant(broker, rights, name):
-    """Replace alice's ACLs. A right is `OPERATION KIND [NAME]`, where `@` stands for `name` and `*` ends a prefix."""
+def acls_of(rights, name):
+    """Build alice's ACLs. A right is `OPERATION KIND [NAME]`, where `@` stands for `name` and `*` ends a prefix."""
     acls = []
     for right in rights:
         operation, kind, *resource = right.replace("@", name).split()
@@ -34,6 +34,12 @@ def grant(broker, rights, name):
         acls.append(
             acl("alice", operation, _KINDS[kind], text.rstrip("*"), prefixed=text.endswith("*") and text != "*")
         )
+    return acls
+
+
+def grant(broker, rights, name):
+    """Replace alice's ACLs."""
+    acls = acls_of(rights, name)
     with connected(broker) as admin:
         admin.delete_acls(AclFilter(principal="User:alice"))
         if acls:
@@ -41,10 +47,14 @@ def grant(broker, rights, name):
 
 
 def assert_names(error_text, right, name):
-    """Assert that an error names the missing right, or describe on the same resource, which that right includes."""
+    assert is_named(error_text, right, name), (right, error_text)
+
+
+def is_named(error_text, right, name):
+    """Return whether an error names a right, or describe on the same resource, which that right includes."""
     operation, kind, *resource = right.replace("@", name).split()
     words = {"id": "transactional id"}.get(kind, kind)
     text = "".join(resource)
     targets = [f"{words} {text.rstrip('*')}".strip(), f"{words}s with the prefix {text.rstrip('*')}"]
     wanted = [f"needs {each} on the {target}" for each in (operation, "describe") for target in targets]
-    assert any(each in error_text for each in wanted), (right, error_text)
+    return any(each in error_text for each in wanted)

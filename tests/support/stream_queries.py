@@ -5,6 +5,7 @@ import json
 from pyspark import cloudpickle
 
 from exactlog.pipeline.read.limited_stream_reader import StreamReader
+from exactlog.pipeline.read.stream_reader import UnlimitedStreamReader
 from tests.support.spark_schemas import schema_of
 
 COLUMNS = ("topic", "partition", "offset", "value", "row_seq")
@@ -15,6 +16,8 @@ class StreamQuery:
 
     `restart` creates a new reader and keeps only the checkpoint, as after a driver crash.
     """
+
+    reader_class = StreamReader
 
     def __init__(self, columns=COLUMNS, **options):
         self.columns = columns
@@ -32,7 +35,7 @@ class StreamQuery:
         if self.reader is not None:
             self.reader.stop()
         self.options |= {name: str(value) for name, value in options.items()}
-        self.reader = StreamReader(schema_of(*self.columns), self.options)
+        self.reader = self.reader_class(schema_of(*self.columns), self.options)
         return self
 
     def run_batch(self, *, dies=None):
@@ -45,7 +48,7 @@ class StreamQuery:
             self.restart()
         start = json.loads(self.committed[-1]) if self.committed else through_json(self.reader.initialOffset())
         if len(self.planned) == len(self.committed):
-            end = json.dumps(self.reader.latestOffset(start, self.reader.getDefaultReadLimit()))
+            end = json.dumps(self.latest_offset(start))
             if self.committed and end == self.committed[-1]:
                 return False
             self.planned.append(end)
@@ -62,12 +65,15 @@ class StreamQuery:
         self.reader.commit(end)
         return True
 
+    def latest_offset(self, start):
+        return self.reader.latestOffset(start, self.reader.getDefaultReadLimit())
+
     def read(self, start, end):
         """Return the rows of a batch. Each task runs in a pickled copy of the reader, as on a worker."""
         rows = []
         for task in self.reader.partitions(start, end):
             reader, piece = cloudpickle.loads(
-                cloudpickle.dumps((StreamReader(schema_of(*self.columns), self.options), task))
+                cloudpickle.dumps((self.reader_class(schema_of(*self.columns), self.options), task))
             )
             for batch in reader.read(piece):
                 rows += [tuple(row.values()) for row in batch.to_pylist()]
@@ -83,6 +89,15 @@ class StreamQuery:
             count += 1
         self.restart()
         return count
+
+
+class QueryBeforeSpark42(StreamQuery):
+    """Spark 4.0 and 4.1 plan the end of a batch without its start."""
+
+    reader_class = UnlimitedStreamReader
+
+    def latest_offset(self, start):
+        return self.reader.latestOffset()
 
 
 def through_json(offset):

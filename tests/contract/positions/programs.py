@@ -10,14 +10,12 @@ import threading
 from concurrent.futures import Future
 from contextlib import ExitStack, closing, suppress
 from functools import partial
-from unittest.mock import patch
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
 from confluent_kafka import Consumer, Producer
 from deltalake import DeltaTable
-from pyspark import SparkFiles, TaskContext, cloudpickle
 
 from exactlog.cli.main import main
 from exactlog.client import NewRecord
@@ -25,11 +23,10 @@ from exactlog.eos import FatalError, Processor, TransactionError, transaction, t
 from exactlog.errors import DataLossError
 from exactlog.journal import Journals
 from exactlog.pipeline import export_delta, export_iceberg, export_parquet
-from exactlog.pipeline.write.stream_writer import StreamWriter
 from exactlog.wal import Wal
 from tests.http.support import Http, with_client
+from tests.support.micro_batches import write_micro_batch
 from tests.support.spark_in_process import SparkInProcess
-from tests.support.spark_schemas import schema_of
 from tests.support.waiting import TIMEOUT_S, wait_until
 from tests.unit.journal.projections.views import SqliteView
 
@@ -353,18 +350,8 @@ class Sink(Program):
             self.last_written = number
 
     def write(self, number):
-        # Only Spark writes the checkpoint that proves a replay. tests/pipeline runs the sink without this option.
-        options = {"bootstrap": self.servers, "topic": self.output, "txnappid": self.name, "txntrustreplay": "true"}
-        task = object.__new__(TaskContext)
-        task._attemptNumber = task._partitionId = 0
-        task._localProperties = {"streaming.sql.batchId": str(number), "sql.streaming.queryId": self.name}
-        with (
-            patch.multiple(SparkFiles, _root_directory=str(self.folder), _is_running_on_worker=True),
-            patch.object(TaskContext, "_taskContext", task),
-        ):
-            writer = StreamWriter(schema_of("value", "partition"), options, False)
-            in_task = cloudpickle.loads(cloudpickle.dumps(writer))
-            writer.commit([in_task.write(iter([self.batches[number]]))], number)
+        options = {"bootstrap": self.servers, "topic": self.output}
+        write_micro_batch(self.batches[number], number, options, name=self.name, folder=self.folder)
 
 
 class Export(Program):
