@@ -36,8 +36,9 @@ _ROLLED_BACK: Final = (
     "an error, put the statements in `with session.begin_nested():`"
 )
 _IDLE: Final = 0
+_ACTIVE: Final = 1
 _IN_TRANSACTION: Final = 2
-"""libpq's PQTRANS_IDLE and PQTRANS_INTRANS."""
+"""libpq's PQTRANS_IDLE, PQTRANS_ACTIVE and PQTRANS_INTRANS."""
 
 
 def engine_database(engine: object) -> Database:
@@ -67,6 +68,10 @@ def for_driver(engine: Engine, classes: Mapping[str, Callable[[Engine], Database
 def _report_error(context: ExceptionContext) -> None:
     """Pass an error to its connection's database. SQLAlchemy has this event only for a whole engine."""
     if context.connection is not None and (database := context.connection.get_execution_options().get(OWN_OPTION)):
+        if context.sqlalchemy_exception is None and database.is_in_statement():
+            # A signal handler has raised. A rollback would fail, and its error would pass for an outage.
+            context.is_disconnect = True
+            context.invalidate_pool_on_disconnect = False
         database.note_error(context.original_exception, is_disconnect=context.is_disconnect)
 
 
@@ -159,11 +164,16 @@ class EngineDatabase(ABC):
         if is_lost and not self.guard.fatal_limit and state not in postgres_rules.LIMITS:
             self.guard.failure = Retriable(f"{self.label}: {error}", hint="check that the database is available")
 
+    def is_in_statement(self) -> bool:
+        """Return whether psycopg has yet to read a statement's result. The other blocking drivers wait in C code."""
+        is_psycopg = self._engine.driver == "psycopg" and self._driver is not None
+        return is_psycopg and self._driver.info.transaction_status == _ACTIVE
+
     def sqlstate(self, error: BaseException) -> str:
         return _sqlstate(error)
 
     def close(self) -> None:
-        connection = self._connection
+        connection, driver = self._connection, self._driver
         self._connection = None
         self._driver = None
         try:
@@ -171,6 +181,9 @@ class EngineDatabase(ABC):
                 connection.close()
         finally:
             self.guard.reset()
+            # SQLAlchemy only drops a detached connection that is invalid. A traceback would keep it and its locks.
+            if driver is not None and not self._engine.dialect.is_async:
+                driver.close()
 
     @abstractmethod
     def is_outage(self, error: Exception) -> bool: ...

@@ -294,7 +294,11 @@ class LogReference:
             self._is_closed = False
             self._finalizer = weakref.finalize(self, _release_in_thread, shared, self._reference)
             self._finalizer.atexit = False
-            self._log = _guard.call(shared.acquire, self._reference)
+            try:
+                self._log = _guard.call(shared.acquire, self._reference)
+            except BaseException:
+                self.close()
+                raise
 
     @property
     def log(self) -> OpenLog:

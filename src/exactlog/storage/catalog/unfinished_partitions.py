@@ -28,12 +28,9 @@ def find_unfinished_partitions(filesystem: Filesystem, root: str) -> set[str]:
     try:
         with open_catalog_copy(filesystem.read_file(f"{root}/{CATALOG_NAME}")) as connection:
             ranges = connection.execute(_UNFINISHED_RANGES).fetchall()
-    except (
-        OSError,
-        sqlite3.Error,
-        MemoryError,
-    ) as error:  # Readers need no catalog, and verification reports a damaged one.
+    except (OSError, sqlite3.Error, MemoryError) as error:
         raise_if_interrupt(error)
+        # Readers need no catalog, and verification reports a damaged one.
         return set()
     found = set()
     for topic, start, stop in ranges:
