@@ -140,12 +140,11 @@ class Update:
     def deciding(self) -> Iterator[None]:
         """Surround a call of `decide` during the turn."""
         turn = [self._parts.update_locks[self._journal.key]]
-        token = _deciding.set((*filter(None, _deciding.get()), turn))
         try:
+            _deciding.set((*filter(None, _deciding.get()), turn))
             yield
         finally:
             turn.clear()
-            _deciding.reset(token)
 
     async def load(
         self, queued: Sequence[NewEvent] = (), step: Step | None = None, loads: list[Expectation] | None = None

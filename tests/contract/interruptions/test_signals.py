@@ -29,8 +29,11 @@ CALLS = [
     *(f"{handle}:{call}" for handle in OWNERS for call in ("open", "close")),
 ]
 # A handler has nothing to close before the opening has returned. A processor's `stop` only sets a flag.
+# Each point of a processor takes two runs, so its second kind of exception is left to the long tier.
 CASES = [
-    f"{call}:{event}"
+    pytest.param(
+        f"{call}:{event}", marks=pytest.mark.long if call.startswith("processor") and event == "ctrl-c" else ()
+    )
     for call in CALLS
     for event in EVENTS
     if "close" not in event or not (call.endswith("open") or call.startswith(("processor", "block")))
@@ -96,6 +99,7 @@ def row(broker, tmp_path, handle):
     [
         ("block", "ConfluentClient.begin after begin_transaction", [2]),
         ("block", "called after commit_transaction", [1, 2]),
+        ("journal-update", "Update.deciding after set", [2]),
         ("processor-concurrent", "CallPool.take_result after get", [1, 2]),
         ("processor", "ClientPair._close_producer after purge", [1, 2]),
     ],

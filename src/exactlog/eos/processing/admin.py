@@ -174,18 +174,22 @@ class TopicAdmin:
         librdkafka aborts the process if it finds the coordinator after such a request has timed out. So the request
         must have the longest timeout, and a slow one is ended by closing the client.
         """
-        try:
-            return self._result(request, TIMEOUT_S)
-        except TimeoutError:
+        if not self._wait(request, TIMEOUT_S):
             self.close()
-            raise RestartNeededError(f"the group's coordinator did not respond within {TIMEOUT_S:g} s") from None
+            raise RestartNeededError(f"the group's coordinator did not respond within {TIMEOUT_S:g} s")
+        return request.result()
 
-    def _result(self, request: Future[Any], timeout_s: float = inf) -> Any:
+    def _result(self, request: Future[Any]) -> Any:
+        self._wait(request, inf)
+        return request.result()
+
+    def _wait(self, request: Future[Any], timeout_s: float) -> bool:
+        """Return whether a request has ended in time. A `TimeoutError` could be confused with a signal handler's."""
         deadline = monotonic() + timeout_s
         while True:
             self._client.poll(0)  # serves the callbacks for logs and tokens
             if wait([request], 0.1).done or monotonic() >= deadline:
-                return request.result(0)
+                return request.done()
 
 
 def _uuid(topic_id: Any) -> str | None:

@@ -40,6 +40,7 @@ from exactlog.storage.deltalog.producer_entries import producers_of
 from exactlog.storage.fault_points import RECOVERY_AFTER_TRUNCATE, RECOVERY_BEFORE_TRUNCATE
 from exactlog.storage.fs.atomic_write import publish_again, publish_new, sync_names
 from exactlog.storage.fs.filesystem import Filesystem
+from exactlog.storage.fs.interrupts import raise_if_interrupt
 from exactlog.storage.partition.write_group import WriteGroup
 from exactlog.storage.recovery.checkpoint_choice import choose_checkpoint
 from exactlog.storage.recovery.partition_history import RESTORE_BYTES, RESTORE_COMMIT, PartitionHistory
@@ -438,6 +439,7 @@ class _Recovery:
                 segment.check_index()
                 self._save_index(segment)
             except (DamageError, OSError) as error:  # Reads need no saved index, and report a corrupt segment.
+                raise_if_interrupt(error)
                 _logger.warning("%s: cannot repair the index files: %s", segment.path, error)
 
     def _save_index(self, segment: Segment) -> None:
