@@ -3,13 +3,16 @@
 import os
 import re
 import select
+import signal
 import subprocess
 import sys
+from contextlib import closing
 
 import pytest
 
 from exactlog.testing.sweep.cases import case_id, select_cases
 from exactlog.testing.sweep.timeline import Timeline
+from exactlog.testing.sweep.worker import Command, Worker
 from tests.architecture.tree import PROJECT
 from tests.support.waiting import TIMEOUT_S
 
@@ -197,3 +200,12 @@ def test_timeline_of_a_noisy_worker_keeps_the_fault():
     assert first.endswith("FAULT")
     assert second == "(700 lines omitted)"
     assert last.endswith(" [2J999")
+
+
+@pytest.mark.skipif(not hasattr(os, "waitid"), reason="macOS has waitid only from Python 3.13")
+def test_worker_has_stopped_when_the_freeze_returns():
+    with closing(Worker("w", Command(["sleep", "600"], os.environ, None), Timeline())) as worker:
+        for _ in range(20):
+            worker.send_signal(signal.SIGSTOP)
+            assert os.waitid(os.P_PID, worker._process.pid, os.WSTOPPED | os.WNOHANG) is not None
+            worker.send_signal(signal.SIGCONT)

@@ -5,11 +5,14 @@ import signal
 import subprocess
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from time import sleep
 from typing import Final, NamedTuple
 
-from exactlog.testing.sweep.timeline import LINE_LENGTH_MAX, Timeline
+from exactlog.testing.sweep.timeline import LINE_LENGTH_MAX, Timeline, now_s
 
 _READ_BYTES: Final = 2**20
+_STOP_TIMEOUT_S: Final = 5.0
+_STOP_POLL_S: Final = 0.001
 _WATCHDOG: Final = 'read -r line; kill -s KILL -- "-$0"'
 """Kills a process group when its input ends, which also happens if pytest itself is killed."""
 
@@ -49,6 +52,8 @@ class Worker:
         if not self._is_closed:
             with suppress(ProcessLookupError, PermissionError):  # macOS reports the latter for a group that has exited
                 os.killpg(self._process.pid, number)
+            if number == signal.SIGSTOP:
+                self._wait_until_stopped()
 
     def is_running(self) -> bool:
         """Copy new output to the timeline, and return whether the process still runs."""
@@ -70,6 +75,19 @@ class Worker:
         self._output.close()
         ending = f"exited with status {status}" if status >= 0 else f"was ended by signal {-status}"
         self._timeline.add_step(f"{self.name} {ending}")
+
+    def _wait_until_stopped(self) -> None:
+        """Wait for SIGSTOP to take effect, which it does only when one particular thread gets a processor.
+
+        On a busy machine, the client's other threads would meanwhile see the fault, and reconnect or retry.
+        """
+        if not hasattr(os, "waitid"):  # macOS has it from Python 3.13
+            return
+        deadline_s = now_s() + _STOP_TIMEOUT_S
+        changes = os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT
+        with suppress(ChildProcessError):  # the process has ended, and `is_running` has seen that
+            while os.waitid(os.P_PID, self._process.pid, changes) is None and now_s() < deadline_s:
+                sleep(_STOP_POLL_S)
 
     def _read_output(self) -> None:
         with suppress(BlockingIOError):
