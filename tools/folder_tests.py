@@ -17,7 +17,7 @@ _TRANSACTIONS: Final = """
     durability/*transaction* durability/*coordinator*
 """
 _LIBRARY: Final = """
-    contract/arguments contract/*entry_points* contract/routes compatibility/*public_api*
+    contract/arguments contract/*entry_points* contract/permissions contract/routes compatibility/*public_api*
     unit/test_errors* unit/test_discoverability*
 """
 """The rules that all libraries share."""

@@ -41,7 +41,7 @@ class TopicAdmin:
 
     def prepare_dead_letter_topic(self, topic: str) -> None:
         """Create the topic with unlimited retention, or warn if its letters can expire."""
-        if not self._exists(topic):
+        if not self._may_exist(topic):
             try:
                 self._create_dead_letter_topic(topic)
             except KafkaException as error:
@@ -151,11 +151,13 @@ class TopicAdmin:
         new = NewTopic(topic, num_partitions=-1, config=dict(configs))
         self._result(self._connected().create_topics([new], request_timeout=_CREATE_TIMEOUT_S)[topic])
 
-    def _exists(self, topic: str) -> bool:
+    def _may_exist(self, topic: str) -> bool:
         try:
             self.describe(topic)
-        except KafkaException:  # the attempt to create it reports any lasting error
-            return False
+        except KafkaException as error:  # the attempt to create it reports any other lasting error
+            if error.args[0].name() != "TOPIC_AUTHORIZATION_FAILED":
+                return False
+            _logger.warning("The topic %s is hidden or missing: the user needs write on the topic.", topic)
         return True
 
     def _offsets(self, partitions: Collection[PartitionKey], which: object) -> dict[PartitionKey, int]:
