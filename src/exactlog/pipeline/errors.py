@@ -9,9 +9,7 @@ import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import import_module
-from typing import Any, Final, Self
-
-from msgspec import Struct
+from typing import Final
 
 from exactlog.core.model.arguments import ArgumentChecks
 from exactlog.core.model.error_code import ErrorCode
@@ -131,25 +129,6 @@ class PackageMissingError(ExactlogError):
     """A worker's Python lacks a package that the job needs."""
 
     code = "package-missing"
-
-
-class PackedError(Struct, frozen=True):
-    """An error that a task returns, taken apart because most errors cannot be pickled."""
-
-    kind: type[ExactlogError]
-    arguments: tuple[object, ...]
-    attributes: dict[str, Any]
-
-    @classmethod
-    def of(cls, error: ExactlogError) -> Self:
-        return cls(type(error), error.args, dict(error.__dict__))
-
-    def error(self) -> ExactlogError:
-        """Rebuild the error."""
-        raised = self.kind.__new__(self.kind)
-        raised.args = self.arguments
-        raised.__dict__.update(self.attributes)
-        return raised
 
 
 def changed_rows_error() -> ExecutorLostError:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from exactlog.core.model.errors import ExactlogError, FencedError
 from exactlog.pipeline.capabilities import parallelism
-from exactlog.pipeline.errors import PackedError, explain, preserve_hints
+from exactlog.pipeline.errors import explain, preserve_hints
 from exactlog.pipeline.locations import StorageError
 
 if TYPE_CHECKING:
@@ -68,10 +68,10 @@ class SparkTasks:
         pickled = [pickle.dumps(item) for item in items]  # Each task receives all items, and unpacks only its own.
         indexes = self._spark.range(0, len(items), 1, len(items))
         results: list[Any] = collect_results(indexes, partial(_run_item, work=work, items=pickled))
-        yield from (result for result in results if not isinstance(result, PackedError))
+        yield from (result for result in results if not isinstance(result, ExactlogError))
         for result in results:
-            if isinstance(result, PackedError):
-                raise result.error()
+            if isinstance(result, ExactlogError):
+                raise result
 
     def failed_condition(
         self,
@@ -151,7 +151,7 @@ def _run_item(indexes: "Iterable[pa.RecordBatch]", *, work: Callable[[Any], obje
     except ExactlogError as error:
         if is_worth_retrying(error):
             raise
-        return PackedError.of(error)
+        return error
 
 
 def _read_items(

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.connection import Connection, connection_to
-from exactlog.pipeline.errors import CHECKS, InvalidOptionError, PackedError
+from exactlog.pipeline.errors import CHECKS, InvalidOptionError
 from exactlog.pipeline.load.file_reader import avro_target
 from exactlog.pipeline.load.loaded_files import LoadReport
 from exactlog.pipeline.load.plan import FileLoad, FileOutcome, LoadOptions, plan_load, summarize
@@ -136,7 +136,7 @@ def load_in_tasks(tasks: Tasks, files: Sequence[FileLoad], *, say: Callable[[str
     failures: dict[str, ExactlogError] = {}
     for result in tasks.run(_load_group, _groups(files, tasks.cores * _TASKS_PER_CORE)):
         outcomes += result.outcomes
-        failures |= {name: packed.error() for name, packed in result.failures.items()}
+        failures |= result.failures
         for line in result.messages:
             say(line)
         for line in result.warnings:
@@ -160,7 +160,7 @@ def first_failure(failures: Mapping[str, ExactlogError], *, loaded_count: int) -
 
 class _TaskResult(Struct):
     outcomes: list[FileOutcome] = []
-    failures: dict[str, PackedError] = {}
+    failures: dict[str, ExactlogError] = {}
     messages: list[str] = []
     warnings: list[str] = []
 
@@ -200,7 +200,7 @@ def _load_group(files: Sequence[FileLoad]) -> _TaskResult:
                 error.hint = "Every worker must be able to read the file at this path. Otherwise load it from s3://."
             elif is_worth_retrying(error):
                 raise
-            result.failures[file.source.name] = PackedError.of(error)
+            result.failures[file.source.name] = error.with_traceback(None)
         else:
             result.outcomes.append(outcome)
     return result

@@ -37,7 +37,6 @@ from exactlog.core.model.errors import ConfigError, ExactlogError, FencedError, 
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.sequences import SEQUENCE_MAX
 from exactlog.core.model.topic_name import is_internal
-from exactlog.pipeline.errors import PackedError
 from exactlog.pipeline.worker_warnings import warn_from_worker
 from exactlog.pipeline.write.batch_record import (
     BatchId,
@@ -164,14 +163,14 @@ class TaskFailure(msgspec.Struct, frozen=True):
     """The result of a failed task."""
 
     transaction: SinkTransaction
-    cause: PackedError
+    cause: ExactlogError
 
     @classmethod
     def of(cls, error: ExactlogError, transaction: SinkTransaction) -> Self:
-        return cls(transaction, PackedError.of(error))
+        return cls(transaction, error.with_traceback(None))
 
     def error(self) -> ExactlogError:
-        return self.cause.error()
+        return self.cause
 
 
 def driver_client(options: WriteOptions, contact: ClientSettings = CONTACT_SETTINGS) -> ClientThread:
@@ -375,7 +374,7 @@ def _all_written(ends: Sequence[TaskOutcome | TaskFailure]) -> list[TaskOutcome]
     """Return the task outcomes, or raise the task error that is most likely the root cause."""
     failures = [end for end in ends if isinstance(end, TaskFailure)]
     if failures:
-        raise min(failures, key=lambda failure: _rank(failure.cause.kind)).error()
+        raise min(failures, key=lambda failure: _rank(type(failure.cause))).error()
     return [end for end in ends if isinstance(end, TaskOutcome)]
 
 

@@ -237,7 +237,7 @@ def test_begin_aborts_and_fences_an_earlier_driver(options):
     with pytest.raises(TakenOverError, match=f"txnAppId {options.txn_app_id}"):
         commit(options, [outcome])
     failure = run_task(options, left, BatchId(0, None), [rows([b"late"])], spread_from=0)
-    assert failure.cause.kind is TakenOverError
+    assert type(failure.cause) is TakenOverError
     assert values_of(options) == [b"x"]
 
 
