@@ -165,11 +165,13 @@ class JournalTransactions(JournalAppends):
 
 
 class Subscription(JournalAppends):
+    is_shared = False
     is_one_commit = False
 
     async def write(self, number):
-        await super().write(number)
-        assert number in [each.record.event async for each in self.journals.subscribe(self.name, follow=False)]
+        appended = await self.journal.append([number])
+        events = self.journals.subscribe(self.name, appended.offset, follow=False)
+        assert number in [each.record.event async for each in events]
 
 
 class Projection(JournalAppends):

@@ -12,7 +12,7 @@ from tests.contract.interruptions.await_points import AwaitPoints
 from tests.support.waiting import async_wait_until
 
 LIBRARIES = ["anyio", "asyncio"]
-COSTLY = {"journal-replicated", "subscription", "projection", "processor"}
+COSTLY = {"journal-replicated", "projection", "processor"}
 
 
 def cases(names, *, quick, stride):

@@ -110,6 +110,18 @@ def test_child_continues_with_a_handle_whose_loop_was_not_running(row):
     assert row.stored() == ([1, 2, 3, 4] if row.has_one_owner else [1, 2, 3, 4, 5])
 
 
+@pytest.mark.peer
+@pytest.mark.parametrize("name", ["journal-update"])
+def test_child_opens_its_own_connections_to_a_postgresql_store(row, postgresql):
+    store = postgresql.create_database()
+    row._options = lambda: {"store": store}
+    with between_calls(row) as (write, close):
+        assert in_a_fork(lambda: (write(2), close())) == ""
+        write(3)
+
+    assert row.stored() == [1, 2, 3]
+
+
 @pytest.mark.parametrize("name", ["client-block", "wal"])
 def test_child_cannot_take_over_what_its_parent_has_lost(row):
     with between_calls(row) as (write, _):

@@ -371,13 +371,13 @@ class WireConnection:
                 self._abandon(correlation_id, request.api_key, sent_at, timeout_ms)
             raise
 
-    def _time_out(self, api_key: ApiKey, timeout_ms: int) -> UnavailableError:
+    def _time_out(self, api_key: int, timeout_ms: int) -> UnavailableError:
         """Fail the connection, and return the error for the request that got no response."""
         reason = f"no response to {APIS[api_key].name} within {timeout_ms} ms"
         self._fail(reason, timed_out=True)
         return UnavailableError(f"{self.address}: {reason}")
 
-    def _abandon(self, correlation_id: int, api_key: ApiKey, sent_at: float, timeout_ms: int) -> None:
+    def _abandon(self, correlation_id: int, api_key: int, sent_at: float, timeout_ms: int) -> None:
         """Handle the cancellation of a request that has no response yet. The module's docstring has the cases."""
         if self._callers <= 1:
             self._displace()

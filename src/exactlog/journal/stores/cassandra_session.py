@@ -6,10 +6,13 @@ other failure raises `Retriable`.
 """
 
 import asyncio
+import os
 import random
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, Final
 
+from exactlog.client.blocking_loop import ForkedError
+from exactlog.client.cancellation import CLOSE_GRACE_S, run_to_end
 from exactlog.client.outage_lock import OutageLock
 from exactlog.client.tasks import all_of
 from exactlog.client.wire.tls import tls_context
@@ -104,6 +107,7 @@ class CassandraSession:
     def __init__(self, location: CassandraLocation, cluster: _WatchedCluster, session: Session) -> None:
         self.location = location
         self._cluster = cluster
+        self._owner_pid = os.getpid()
         self._session = session
         self._slots: OutageLock | None = None
         self._slots_loop: asyncio.AbstractEventLoop | None = None
@@ -131,9 +135,11 @@ class CassandraSession:
                 execution_profiles={EXEC_PROFILE_DEFAULT: profile},
             )
             session = await asyncio.to_thread(cluster.connect)
-        except Exception as error:  # the driver's errors have no common base class
+        except BaseException as error:  # the driver's errors have no common base class
             if cluster is not None:
-                await asyncio.to_thread(cluster.shutdown)
+                await _shut_down(cluster)
+            if not isinstance(error, Exception):
+                raise
             raise Retriable(
                 f"cannot connect to {location}: {error}",
                 hint="check the address, the user, the password and the TLS options",
@@ -151,8 +157,9 @@ class CassandraSession:
         return str(self._cluster.metadata.partitioner).endswith("Murmur3Partitioner")
 
     async def close(self) -> None:
-        """Close all connections."""
-        await asyncio.to_thread(self._cluster.shutdown)
+        """Close all connections, unless they belong to the parent of this forked process."""
+        if os.getpid() == self._owner_pid:
+            await _shut_down(self._cluster)
 
     async def prepare(self, cql: str) -> PreparedStatement:
         """Prepare an idempotent statement at LOCAL_QUORUM."""
@@ -222,6 +229,11 @@ class CassandraSession:
             return await self._with_retries(request)
 
     async def _with_retries(self, request: Callable[[], Any]) -> Any:  # noqa: ANN401  the driver is untyped
+        if os.getpid() != self._owner_pid:
+            raise ForkedError(
+                f"cannot use {self.location} in a forked child, because the driver's threads run in the parent",
+                hint="open the store after the fork",
+            )
         tries_left = TRIES_MAX
         pauses_s = Backoff(first=BACKOFF_SECONDS, longest=1.0).pauses()
         while True:
@@ -257,6 +269,11 @@ class CassandraSession:
 def is_abandoned_read(error: Retriable) -> bool:
     """Return whether a node gave up on a query, as it does after too many tombstones or too much time."""
     return isinstance(error.__cause__, ReadFailure | ReadTimeout)
+
+
+async def _shut_down(cluster: Cluster) -> None:
+    """Close a cluster. The driver first waits for a `connect` that a cancelled caller has left running."""
+    await run_to_end(asyncio.to_thread(cluster.shutdown), grace_s=CLOSE_GRACE_S)
 
 
 async def _result_of(future: ResponseFuture) -> ResultSet:

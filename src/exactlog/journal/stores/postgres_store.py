@@ -9,6 +9,8 @@ from functools import partial
 from typing import Final, Self
 from uuid import UUID, uuid4, uuid5
 
+from exactlog.client.cancellation import CLOSE_GRACE_S, run_to_end
+from exactlog.client.tasks import all_of
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.rows import SEGMENT_SIZE_DEFAULT
 from exactlog.journal.stores.event_journal_store_format import STORE_ID_SETTING
@@ -68,8 +70,7 @@ class PostgresJournalStore(SqlJournalStore):
     async def close(self) -> None:
         """Close the connections."""
         pools, self._pools = self._pools, None
-        for pool in pools or ():
-            await pool.close()
+        await run_to_end(all_of(pool.close() for pool in pools or ()), grace_s=CLOSE_GRACE_S)
 
     @property
     def _writer(self) -> PostgresPool:

@@ -4,6 +4,7 @@ import asyncio
 import subprocess
 import sys
 import threading
+from types import SimpleNamespace
 
 import pytest
 from cassandra import (
@@ -22,6 +23,8 @@ from exactlog.journal.stores import cassandra_session
 from exactlog.journal.stores.cassandra_location import CassandraLocation
 from exactlog.journal.stores.cassandra_session import TRIES_MAX, CassandraSession
 from exactlog.journal.stores.errors import StoreRejectedError
+from tests.support.cancelling import cancel_after
+from tests.support.other_processes import in_a_fork
 
 PLACE = CassandraLocation(contact_points=(("host", 9042),), keyspace="journal")
 FOR_NOW = [
@@ -180,6 +183,23 @@ def test_session_works_across_event_loops():
     _, session = session_of(*[[(number,)] for number in range(4)])
 
     assert [asyncio.run(session.execute("statement")) for _ in range(4)] == [[(0,)], [(1,)], [(2,)], [(3,)]]
+
+
+def test_forked_child_neither_uses_nor_closes_the_session():
+    _, session = session_of([(1,)])
+
+    assert in_a_fork(lambda: asyncio.run(session.execute("statement"))) == "ForkedError"
+    assert in_a_fork(lambda: asyncio.run(session.close())) == ""
+
+
+async def test_cancelled_connect_shuts_the_cluster_down(monkeypatch):
+    is_shut_down = threading.Event()
+    cluster = SimpleNamespace(connect=lambda: is_shut_down.wait(60), shutdown=is_shut_down.set)
+    monkeypatch.setattr(cassandra_session, "_WatchedCluster", lambda *_, **__: cluster)
+    location = CassandraLocation(contact_points=(("127.0.0.1", 1),), keyspace="journal")
+
+    assert await cancel_after(asyncio.create_task(CassandraSession.connect(location)), 1)
+    assert is_shut_down.is_set()
 
 
 def test_missing_driver_error_names_the_extra():
