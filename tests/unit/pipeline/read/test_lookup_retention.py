@@ -41,10 +41,10 @@ def test_only_a_deleting_topic_gets_a_warning_and_its_command_ends_it(tmp_path, 
         wait_until(lambda: not any(warning_of(topic, where) for topic in DELETING))
 
 
-def test_user_who_may_not_read_the_settings_gets_no_warning():
+def test_user_who_may_not_read_the_settings_is_told_what_to_grant():
     authorizer = DenyingAuthorizer()
     with broker_with(authorizer) as broker:
         broker.create_topic("customers")
         authorizer.deny(Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC)
 
-        assert warning_of("customers", {"bootstrap": broker.bootstrap_servers}) is None
+        assert "needs describe-configs" in warning_of("customers", {"bootstrap": broker.bootstrap_servers})
