@@ -289,6 +289,14 @@ class JournalStore(EventualJournal, ReplicatedJournal, SnapshotStore, Protocol):
 
 
 @runtime_checkable
+class RowSecuredStore(Protocol):
+    """A store whose database can let a user delete only some rows."""
+
+    async def check_deletable(self, topic: str, key_id: str | None = None, *, to_seq_nr: int | None = None) -> None:
+        """Raise `StoreAccessError` if rows of a topic, a journal or its first events would outlast their deletion."""
+
+
+@runtime_checkable
 class SamplingStore(Protocol):
     """A store whose database may have copied values into its planner's statistics."""
 

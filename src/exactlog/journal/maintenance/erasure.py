@@ -36,7 +36,7 @@ from exactlog.journal.read.delete_retry import retry_after_delete
 from exactlog.journal.read.view import StateAtOffset
 from exactlog.journal.replication.partition_replicator import PartitionReplicator
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
-from exactlog.journal.store_ports import IdentifiedStore, SamplingStore, ScrubbableStore
+from exactlog.journal.store_ports import IdentifiedStore, RowSecuredStore, SamplingStore, ScrubbableStore
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 
 _log = logging.getLogger(__name__)
@@ -65,6 +65,7 @@ async def erase(
     shared, what = parts.erasures, f"journal {key}"
     async with shared.cohorts.stage(), shared.writing.turn():
         await check_topic_is_erasable(parts, key.topic, what=what, allow_remnants=allow_remnants)
+        await check_rows_are_erasable(parts, key, to_seq_nr)
         topic_partition = await parts.log.partition_of(key)
         await check_broker_erases(parts.client, topic_partition, what=what, allow_remnants=allow_remnants)
         record = await _write_action(key, parts, topic_partition, to_seq_nr, keep_state)
@@ -129,6 +130,12 @@ async def check_topic_is_erasable(parts: Parts, topic: str, *, what: str, allow_
     await topics.prepare_write(topic)
 
 
+async def check_rows_are_erasable(parts: Parts, key: JournalKey, to_seq_nr: int | None = None) -> None:
+    """Raise `StoreAccessError` if row-level security would keep rows of a journal that an erasure must delete."""
+    if isinstance(parts.store, RowSecuredStore):
+        await parts.store.check_deletable(key.topic, key.id, to_seq_nr=to_seq_nr)
+
+
 async def check_broker_erases(
     client: Client, topic_partition: TopicPartition, *, what: str, allow_remnants: bool
 ) -> None:
@@ -141,8 +148,9 @@ def _has_remnants(what: str, reason: str) -> UnsupportedError:
     return UnsupportedError(
         f"cannot erase {what} completely, because {reason}; nothing was changed",
         hint="pass allow_remnants=True (--allow-remnants), and then remove the remnants: with VACUUM FULL in "
-        "PostgreSQL, or with nodetool drain and compact in Cassandra. A cluster drops them after 16 MiB of further "
-        "writes and cluster.hints.ms. See docs/erasure.md",
+        "PostgreSQL, as the tables' owner and after all older transactions have ended, or with nodetool drain and "
+        "compact in Cassandra. A cluster drops them after 16 MiB of further writes and cluster.hints.ms. "
+        "See docs/erasure.md",
     )
 
 

@@ -22,6 +22,7 @@ from exactlog.core.journal.read_plan import OffsetRange
 from exactlog.core.journal.rows import DueJournal
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.journal.maintenance.erasure import check_rows_are_erasable
 from exactlog.journal.parts import Parts
 from exactlog.journal.store_ports import EventualJournal
 
@@ -139,6 +140,8 @@ def _has_ended(record: ActionRecord, cutoff_ms: int) -> bool:
 
 
 async def _purge(parts: Parts, due: DueJournal, *, erase: bool) -> None:
+    if erase:
+        await check_rows_are_erasable(parts, due.key)
     await parts.topics.prepare_write(due.key.topic)
     topic_partition = await parts.log.partition_of(due.key)
     await parts.log.write(due.key, topic_partition, new_purge_of_due(due, writer=parts.writer, erase=erase))

@@ -11,7 +11,7 @@ from exactlog.core.model.errors import NotFoundError, UnsupportedError
 from exactlog.journal.log.store_binding import checked_topic, describe, histories_of
 from exactlog.journal.log.store_positions import StorePositions
 from exactlog.journal.parts import Parts
-from exactlog.journal.store_ports import RetiringStore
+from exactlog.journal.store_ports import RetiringStore, RowSecuredStore
 
 
 class Retirement(NamedTuple):
@@ -51,6 +51,8 @@ async def retire(parts: Parts, topic: str) -> Retirement:
     if not isinstance(parts.store, RetiringStore):
         raise UnsupportedError(f"cannot retire topic {topic}: the store has no method drop_topic")
     plan = await plan_retirement(parts, topic)
+    if isinstance(parts.store, RowSecuredStore):
+        await parts.store.check_deletable(topic)
     if plan.is_in_log:
         await parts.client.delete_topic(topic)
     await parts.store.drop_topic(topic)

@@ -13,6 +13,7 @@ from exactlog.client.cancellation import CLOSE_GRACE_S, run_to_end
 from exactlog.client.tasks import all_of
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.rows import SEGMENT_SIZE_DEFAULT
+from exactlog.journal.stores import sql_tables as tables
 from exactlog.journal.stores.event_journal_store_format import STORE_ID_SETTING
 from exactlog.journal.stores.postgres_connection import PostgresConnection
 from exactlog.journal.stores.postgres_pool import PostgresPool
@@ -92,9 +93,34 @@ class PostgresJournalStore(SqlJournalStore):
         stored = await self.put_setting(STORE_ID_SETTING, str(uuid4()))
         return uuid5(UUID(stored), await self._reader.run(_identity))
 
+    async def swap_setting(self, key: str, *, old: str, new: str) -> None:
+        """See `SwappingSettings`. The caller would repeat an update forever if a policy made it skip the row."""
+        await self._reader.run(lambda connection: connection.check_reaches("UPDATE", "setting", "key = ?", (key,)))
+        await super().swap_setting(key, old=old, new=new)
+
+    async def check_deletable(self, topic: str, key_id: str | None = None, *, to_seq_nr: int | None = None) -> None:
+        """See `RowSecuredStore`."""
+        await self._reader.run(partial(_check_deletable, topic=topic, key_id=key_id, to_seq_nr=to_seq_nr))
+
     async def drop_statistics(self) -> None:
         """See `SamplingStore`."""
         await self._writer.run(drop_statistics)
+
+
+def _check_deletable(connection: PostgresConnection, *, topic: str, key_id: str | None, to_seq_nr: int | None) -> None:
+    check = partial(connection.check_reaches, "DELETE")
+    if key_id is None:
+        for table in ("metajournal", "journal", "snapshot", "pointer2"):
+            check(table, "topic = ?", (topic,))
+        check("setting", "key = ANY (?)", (tables.select_setting_keys(connection, topic),))
+        return
+    key = topic, connection.stored_id(key_id)
+    if to_seq_nr is None:
+        for table in ("metajournal", "journal", "snapshot"):
+            check(table, "topic = ? AND id = ?", key)
+    else:
+        check("journal", "topic = ? AND id = ? AND seq_nr <= ?", (*key, to_seq_nr))
+        check("snapshot", "topic = ? AND id = ? AND seq_nr < ?", (*key, to_seq_nr))
 
 
 def _identity(connection: PostgresConnection) -> str:

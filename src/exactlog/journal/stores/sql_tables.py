@@ -288,11 +288,15 @@ def drop_some_rows(connection: SqlConnection, table: Table, topic: str) -> bool:
     return last is not None
 
 
+def select_setting_keys(connection: SqlConnection, topic: str) -> list[str]:
+    """Return the keys of a topic's settings."""
+    return [key for (key,) in connection.execute("SELECT key FROM setting") if is_setting_of(key, topic)]
+
+
 def drop_positions(connection: SqlConnection, topic: str) -> None:
     """Delete a topic's settings and pointers."""
-    for (key,) in list(connection.execute("SELECT key FROM setting")):
-        if is_setting_of(key, topic):
-            connection.delete("setting", "key = ?", (key,))
+    for key in select_setting_keys(connection, topic):
+        connection.delete("setting", "key = ?", (key,))
     connection.delete("pointer2", "topic = ?", (topic,))
 
 
