@@ -76,6 +76,18 @@ def test_filter_equals_a_full_scan_after_the_table_has_grown(kind, export, upser
 
 
 @delta
+def test_filter_finds_a_struct_that_is_null_or_was_added_later(kind, export):
+    export([{"id": 1}])
+    export([{"id": 2}, {"id": 3, "address": {"zip": 7}}])
+
+    for _ in range(2):
+        rows = kind.table().to_pyarrow_dataset()
+        assert sorted(rows.to_table(filter=pc.field("address").is_null())["id"].to_pylist()) == [1, 2]
+        assert rows.to_table(filter=pc.field("address", "zip") == 7)["id"].to_pylist() == [3]
+        kind.table().create_checkpoint()
+
+
+@delta
 def test_new_rows_are_found_by_a_column_that_the_owner_has_added(kind, export):
     export([{"id": 1}])
     kind.table().alter.add_columns([Field("note", "string")])
@@ -92,7 +104,7 @@ def test_upgrade_step_repairs_files_with_too_few_statistics(kind, export, monkey
     with monkeypatch.context() as released:
         released.setattr(statistics, "measured_columns", lambda schema: measured(schema)[:32])
         released.setattr("exactlog.pipeline.export.delta.target.restated_files", lambda *_: [])
-        released.setattr("exactlog.pipeline.export.delta.target.with_null_counts", lambda stats, _: stats)
+        released.setattr("exactlog.pipeline.export.delta.target.with_null_columns", lambda stats, _: stats)
         for rows in growing_rows():
             export(rows, upsert=upsert)
     assert ("field_2 IS NULL" if upsert else "_is_deleted = False") in wrong_filters(kind)

@@ -7,7 +7,7 @@ read or written.
 """
 
 import json
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
@@ -17,30 +17,37 @@ from pyspark.sql.types import StructType
 from exactlog.pipeline.export.delta.log import LOG, DeltaLog, checkpoint_name, commit_file
 from exactlog.pipeline.export.delta.transactions import last_checkpoint
 from exactlog.pipeline.export.table.key_search import open_parquet
-from exactlog.pipeline.export.table.statistics import measured_columns
+from exactlog.pipeline.export.table.statistics import measured_columns, struct_bounds
 from exactlog.pipeline.schema import arrow_schema
 from exactlog.type_preparation import prepared
 
 
-def with_null_counts(stats: str, names: Collection[str]) -> str:
-    """Count all rows as NULL in those of the columns that have no count. The bounds keep their digits."""
-    parts = msgspec.json.decode(stats, type=prepared(dict[str, msgspec.Raw]))
-    counts = json.loads(bytes(parts.get("nullCount", b"{}"))) or {}
-    absent = dict.fromkeys((name for name in names if name not in counts), parts.get("numRecords"))
-    return msgspec.json.encode(parts | {"nullCount": counts | absent}).decode()
+def with_null_columns(stats: str, absent: pa.Schema) -> str:
+    """Add columns to a file's statistics. Existing entries stay as they are, so that decimals keep their digits."""
+    parts = _members(stats)
+    bounds = struct_bounds(absent)
+    counts = dict.fromkeys(measured_columns(absent), parts.get("numRecords"))
+    for name, entries in (("minValues", bounds), ("maxValues", bounds), ("nullCount", counts)):
+        parts[name] = entries | _members(parts.get(name, "null"))
+    return msgspec.json.encode(parts).decode()
+
+
+def _members(text: str | msgspec.Raw) -> dict[str, Any]:
+    members: dict[str, Any] | None = msgspec.json.decode(text, type=prepared(dict[str, msgspec.Raw] | None))
+    return members or {}
 
 
 def restated_files(log: DeltaLog, new_columns: StructType) -> list[dict[str, Any]]:
     """Return the add actions that give the snapshot's files NULL counts for new columns."""
-    names = measured_columns(arrow_schema(new_columns))
-    if not names:
+    if not new_columns.fields:
         return []
+    absent = arrow_schema(new_columns)
     live = {file.logged_path for file in log.files()}
     newest: dict[str, dict[str, Any]] = {}
     for action in _add_actions(log):
         newest.setdefault(action["path"], action)
     return [
-        action | {"dataChange": False, "stats": with_null_counts(action["stats"], names)}
+        action | {"dataChange": False, "stats": with_null_columns(action["stats"], absent)}
         for path, action in newest.items()
         if path in live and action.get("stats")
     ]

@@ -24,7 +24,7 @@ from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.columns.evolution import covers, extended, needs_rewrite
 from exactlog.pipeline.export.columns.export_columns import ExportColumns
 from exactlog.pipeline.export.delta import checkpoints, cleanup
-from exactlog.pipeline.export.delta.absent_columns import restated_files, with_null_counts
+from exactlog.pipeline.export.delta.absent_columns import restated_files, with_null_columns
 from exactlog.pipeline.export.delta.features import DeltaFeatures, enable_local_times
 from exactlog.pipeline.export.delta.log import Change, DeltaError, DeltaLog
 from exactlog.pipeline.export.delta.progress import (
@@ -60,7 +60,6 @@ from exactlog.pipeline.export.table.rewrite import (
     count_rows,
     files_to_merge,
 )
-from exactlog.pipeline.export.table.statistics import measured_columns
 from exactlog.pipeline.export.table.target import (
     REJECTIONS,
     MergeOutcome,
@@ -373,10 +372,8 @@ class DeltaTarget:
     def _with_absent_columns(self, files: Sequence[WrittenFile]) -> list[WrittenFile]:
         """Complete the statistics of new files for the columns that the table's owner or another run has added."""
         filled = {*self._wanted.written_type.names, *self._layout.partition_by}
-        absent = measured_columns(
-            arrow_schema(StructType([each for each in self._log.columns() if each.name not in filled]))
-        )
-        return [replace(file, stats=with_null_counts(file.stats, absent)) if absent else file for file in files]
+        absent = arrow_schema(StructType([each for each in self._log.columns() if each.name not in filled]))
+        return [replace(file, stats=with_null_columns(file.stats, absent)) if absent else file for file in files]
 
     def _merge(self, staged: Sequence[WrittenFile], transactions: Mapping[str, int], rewrites: Rewrites) -> Change:
         marks_id = self._progress.marks_id(self._log.table)

@@ -5,6 +5,8 @@ bound or an exponent in a decimal as NULL, and then leaves the file out of every
 
 It expects bounds for the table's first 32 columns, or for those that a setting names. A file's columns can be in
 another order, and the setting can change after the file was written. So all scalar columns are measured.
+
+A struct gets empty bounds. Without them, that package assumes that the struct is never NULL.
 """
 
 import math
@@ -31,12 +33,14 @@ class ColumnStatistics:
         self._least: dict[str, Any] = {}
         self._largest: dict[str, Any] = {}
         self._nulls: Counter[str] = Counter()
+        self._structs: dict[str, object] = {}
 
     def add(self, rows: "pa.Table | pa.RecordBatch") -> None:
         import pyarrow as pa  # noqa: PLC0415  optional dependency
         import pyarrow.compute as pc  # noqa: PLC0415
 
         self.row_count += rows.num_rows
+        self._structs |= struct_bounds(rows.schema)
         for name in measured_columns(rows.schema):
             column = rows.column(name)
             self._nulls[name] += column.null_count
@@ -51,8 +55,8 @@ class ColumnStatistics:
         """Return the JSON for the field `stats` of an add action."""
         stats = {
             "numRecords": self.row_count,
-            "minValues": {name: _bound(value, is_upper=False) for name, value in self._least.items()},
-            "maxValues": {name: _bound(value, is_upper=True) for name, value in self._largest.items()},
+            "minValues": {name: _bound(value, is_upper=False) for name, value in self._least.items()} | self._structs,
+            "maxValues": {name: _bound(value, is_upper=True) for name, value in self._largest.items()} | self._structs,
             "nullCount": self._nulls,
         }
         return msgspec.json.encode(stats).decode()
@@ -64,6 +68,13 @@ def measured_columns(schema: "pa.Schema") -> list[str]:
 
     kinds = (t.is_boolean, t.is_integer, t.is_floating, t.is_decimal, t.is_string, t.is_temporal)
     return [field.name for field in schema if any(is_kind(field.type) for is_kind in kinds)]
+
+
+def struct_bounds(schema: "pa.Schema") -> dict[str, object]:
+    """Return the bounds of the struct columns, which say nothing about their fields."""
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
+
+    return {field.name: {} for field in schema if pa.types.is_struct(field.type)}
 
 
 def _bound(value: object, *, is_upper: bool) -> object:
