@@ -1,5 +1,6 @@
 """Replication in Spark produces the same store as the in-process replicator, across restarts and failures."""
 
+import os
 import re
 import shutil
 import sqlite3
@@ -234,6 +235,24 @@ def test_task_that_outlives_its_failed_source_loses_no_event(broker, writers, re
 
     assert replicate(progress=finish_late_task).lag == 0
 
+    check()
+
+
+def test_one_task_writes_all_partitions_to_sqlite(spark, broker, writers, replicate, check, *, monkeypatch):
+    """Several tasks would wait for each other's lock, and a backlog would make them time out."""
+
+    def count_task(rows, *, assignment):
+        tasks.add(1)
+        return replicate_rows(rows, assignment=assignment)
+
+    tasks = spark.sparkContext.accumulator(0)
+    monkeypatch.setattr(driver, "replicate_rows", count_task)
+    write_actions(broker, writers, 40)
+    with Journals.open_sync(broker.bootstrap_servers) as journals:  # Small partitions would share a task anyway.
+        for _ in range(10):
+            journals[TOPIC, "scan"].append([os.urandom(500_000)])
+
+    assert replicate().batches == tasks.value == 1
     check()
 
 
