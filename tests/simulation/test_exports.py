@@ -3,8 +3,10 @@
 import pytest
 
 from exactlog.pipeline.export.delta.target import DeltaTarget
+from exactlog.pipeline.export.run import driver
 from exactlog.pipeline.export.state import ExportState
-from tests.simulation.exports.search import run_seed
+from tests.simulation.exports import backlogs
+from tests.simulation.exports.search import run_backlogs, run_faults
 from tests.simulation.exports.workload import KINDS
 from tests.simulation.running import simulate
 
@@ -24,9 +26,20 @@ def test_search_fails_if_rows_and_progress_have_separate_commits(monkeypatch):
 
     def search_appends_to_delta():
         for number in range(20):
-            run_seed(number * len(KINDS))
+            run_faults(number * len(KINDS))
 
     monkeypatch.setattr(DeltaTarget, "commit", commit_rows_first)
 
     with pytest.raises(AssertionError, match="rows are lost, doubled or wrong"):
         search_appends_to_delta()
+
+
+def test_search_fails_if_a_mirror_takes_one_partition_after_another(monkeypatch):
+    def search_mirrors_in_delta():
+        for number in range(20):
+            run_backlogs(number * len(backlogs.KINDS))
+
+    monkeypatch.setattr(driver, "stages_by_time", lambda _, slices, **__: ([piece] for piece in slices))
+
+    with pytest.raises(AssertionError, match=r"out of order|marked a row|reports a difference"):
+        search_mirrors_in_delta()

@@ -11,10 +11,17 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from exactlog.testing import Broker, Security
 from tests.contract.positions.logs import ChangingLog
+from tests.security.support import QUICK, USERS
+from tests.simulation.exports.backlogs import Backlogs
 from tests.simulation.exports.steps import install_steps
 from tests.simulation.exports.workload import Scenario
 from tests.simulation.search import MEMORY_FOLDER, chosen_seeds
+from tests.simulation.sizes import PIPELINE, drawn_sizes
+
+_QUICK = QUICK | {"in.memory": False, "flush.mode": "none"}
+_SECURITY = Security(USERS, protocol="SASL_PLAINTEXT", acls=True)
 
 
 class _LogEvents(logging.Handler):
@@ -30,7 +37,22 @@ class _LogEvents(logging.Handler):
 
 def run_seed(seed, note=print):
     """Run one seed, and raise an error if it fails."""
+    run_backlogs(seed, note)
+    run_faults(seed, note)
+
+
+def run_backlogs(seed, note=print):
     with (
+        drawn_sizes(seed, PIPELINE),
+        TemporaryDirectory(dir=MEMORY_FOLDER) as folder,
+        Broker(config=_QUICK, security=_SECURITY) as broker,
+    ):
+        Backlogs(seed, broker, Path(folder), note).run()
+
+
+def run_faults(seed, note=print):
+    with (
+        drawn_sizes(seed, PIPELINE),
         TemporaryDirectory(dir=MEMORY_FOLDER) as folder,
         closing(ChangingLog(Path(folder))) as log,
         pytest.MonkeyPatch.context() as patch,
