@@ -105,7 +105,7 @@ def collect_results(rows: "DataFrame", work: "Callable[[Iterator[pa.RecordBatch]
 
 
 def map_in_arrow(
-    rows: "DataFrame", function: "Callable[[Iterable[pa.RecordBatch]], Iterable[pa.RecordBatch]]", schema: "StructType"
+    rows: "DataFrame", function: "Callable[[Iterator[pa.RecordBatch]], Iterator[pa.RecordBatch]]", schema: "StructType"
 ) -> "DataFrame":
     """Call `mapInArrow` on columns of any name. PySpark parses their names, and takes `Sepal.Length` for a field."""
     names = rows.columns
