@@ -9,6 +9,8 @@ from exactlog.pipeline import export_delta
 from exactlog.testing import Broker
 from tests.peers.delta_sql import running_delta_sql
 from tests.peers.gate import skip_without_peer
+from tests.support.spark_in_process import SparkInProcess
+from tests.support.table_shapes import REAL_NAMES, growing_rows
 
 pytestmark = [pytest.mark.peer, pytest.mark.slow, pytest.mark.timeout(1200)]
 
@@ -91,3 +93,35 @@ def test_export_after_an_alteration_is_right_or_names_the_feature(spark, sql, tm
 
     assert re.match(expected, f"{raised.value.code}: {raised.value}")
     assert set(tmp_path.glob("_delta_log/*.json")) == commits
+
+
+def test_filter_equals_a_full_scan_after_the_table_has_grown(sql, tmp_path):
+    """A new column adds the stored files again, which must keep the deletion vector in Spark's checkpoint."""
+
+    def export(rows):
+        for row in rows:
+            broker.produce("items", row | dict.fromkeys(REAL_NAMES if row["id"] == 5 else (), "x"), partition=0)
+        source = {"bootstrap": broker.bootstrap_servers, "topics": ["items"]}
+        export_delta(SparkInProcess(), **source, target=tmp_path, flatten=True, partition_by=["shop"])
+
+    table = f"delta.`{tmp_path}`"
+    first, *later = growing_rows()
+    with Broker() as broker:
+        export(first)
+        for statement in (
+            setting("enableDeletionVectors"),
+            setting("checkpointInterval", 4),
+            "DELETE FROM {} WHERE id = 0",
+        ):
+            sql(statement.format(table))
+        for rows in later:
+            export(rows)
+
+    expected = {
+        "NOT _is_deleted": [1, 2, 3, 4, 5],
+        "field_2 IS NULL": [1],
+        "field_2 IS NOT NULL": [2, 3, 4, 5],
+        "field_39 = 4": [4],
+        "`Sepal.Length` = 'x' AND `price ($)` = 'x'": [5],
+    }
+    assert {text: sorted(n for (n,) in sql(f"SELECT id FROM {table} WHERE {text}")) for text in expected} == expected
