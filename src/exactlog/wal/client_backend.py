@@ -229,9 +229,12 @@ class ClientWriter:
         return offsets if is_committed else None
 
     async def close(self) -> None:
-        """See `LogWriter`."""
-        if self._unsettled is None:
-            await self._producer.__aexit__(None, None, None)
+        """See `LogWriter`. The producer's own exit would abort too, but would outlast the caller's timeout."""
+        try:
+            with contextlib.suppress(ProducerFencedError):  # the takeover has aborted the transaction
+                await self._abort_pending()
+        except ExactlogError as error:
+            _log.warning("a region has left a transaction open, which its next owner aborts: %s", error)
 
     async def _begin(self) -> None:
         try:

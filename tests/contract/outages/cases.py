@@ -6,7 +6,6 @@ from operator import add
 from typing import NamedTuple
 
 from exactlog.client.adapters import connect
-from exactlog.client.cancellation import END_GRACE_S
 from exactlog.client.ports import ClientSettings
 from exactlog.core.wal.limits import ENTRY_BYTES_MAX, PENDING_BYTES_MAX
 from exactlog.errors import OutcomeUnknownError, Retriable, UnavailableError
@@ -122,8 +121,7 @@ class ClosingAll(NamedTuple):
             await outage
             deadlines = (call.end - call.start) / DEADLINE_S
             world.check(call.error is None and not any(each.is_usable for each in regions), "a close gave up", call)
-            abort_grace = 0 if self.has_direct_appends else END_GRACE_S / DEADLINE_S
-            world.check(0.99 <= deadlines <= 1.2 + abort_grace, "the close did not take one deadline", call)
+            world.check(0.99 <= deadlines <= 1.2, "the close did not take one deadline", call)
 
 
 async def _call_each(calls):
