@@ -32,13 +32,14 @@ def test_same_seed_gives_the_same_run(seed):
 
 @pytest.mark.slow
 def test_seeds_reach_copies_dropped_entries_and_acknowledged_records():
-    # About one seed in 30 drops an entry. A change of a stored size changes the runs, and may need another range.
     runs = [simulate(seed)[1] for seed in range(20, 40)]
     assert [seed for seed, events in enumerate(runs, 20) if not events["takeover"]] == []
     events = sum(runs, Counter())
     assert events["install"] > 40  # each run starts with two
-    assert min(events[each] for each in ("drop_last", "adopt", "repair", "transactions")) > 0
+    assert min(events[each] for each in ("adopt", "repair", "transactions")) > 0
     assert events["acknowledged"] > 200
+    # About one seed in 30 drops an entry, and any change of a stored size changes which ones do.
+    assert events["drop_last"] or any(simulate(seed)[1]["drop_last"] for seed in range(40, 200))
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ from typing import Final
 from exactlog.core.deltalog.wrong_times import CLOCK_TOLERANCE_MS
 
 WAIT_S: Final = 30.0
-"""How long a new leader expires nothing while it waits for the time of a follower."""
+"""A new leader waits at most this long for a follower's time, and expires nothing meanwhile."""
 
 
 class FollowerClocks:

@@ -64,7 +64,7 @@ class DiskReserve:
 
     @property
     def shortfall_bytes(self) -> float:
-        """How much dispensable data to delete, so that the reserve is not reached before the next such deletion."""
+        """The bytes of hints to delete, so that writes do not reach the reserve before the next deletion."""
         if self.shortage is not None:
             return math.inf
         margin = min(self.reserve_bytes, _SCALED_BYTES_MAX)
