@@ -48,10 +48,10 @@ class Network:
         protocol.connection_made(client)
         return client
 
-    async def _listen(self, accept, *, sock, backlog):
+    async def _listen(self, accept, **options):
         self._accept = accept
         if self._world.is_real_time:
-            return await self._create_server(lambda: _Socket(self), sock=sock, backlog=backlog)
+            return await self._create_server(lambda: _Socket(self), **options)
         return _Listener()
 
     async def _connect(self, new_protocol, *_):
@@ -63,6 +63,9 @@ class Network:
 
 
 class _Listener:
+    async def start_serving(self):
+        pass
+
     def close(self):
         pass
 

@@ -110,9 +110,10 @@ class TcpServer:
             self._is_accepting = True
             self._schedule_sweep()
         listener = await self._loop.create_server(
-            lambda: prepare(self._make_connection()), sock=listening, backlog=LISTEN_BACKLOG
+            lambda: prepare(self._make_connection()), sock=listening, backlog=LISTEN_BACKLOG, start_serving=False
         )
-        self._listeners.append(listener)
+        self._listeners.append(listener)  # before the first suspension, so that `abort` finds it after a cancellation
+        await listener.start_serving()
 
     def switch_handler(self, handler: FrameHandler, metrics: Registry) -> None:
         """Deliver all further frames to another handler. The previous one must still respond to those that it has."""

@@ -16,12 +16,15 @@ class AwaitPoints:
         asyncio.get_running_loop().set_task_factory(self._new_task)
 
     async def time_out(self, work, *, point, library):
-        """Return the call's `TimeoutError`, or None if it has ended first. Any other exception is raised."""
+        """Return whether the call raised `TimeoutError`. Any other exception is raised."""
         self._left = point
         task = asyncio.create_task({"asyncio": self._under_asyncio, "anyio": self._under_anyio}[library](work))
         await asyncio.wait([task])
         assert not task.cancelled(), f"at point {point}, the timeout ended the caller's task"
-        return task.exception() if isinstance(task.exception(), TimeoutError) else task.result()
+        if isinstance(task.exception(), TimeoutError):
+            return True
+        task.result()
+        return False
 
     @property
     def was_reached(self):

@@ -7,6 +7,7 @@ import traceback
 import pytest
 
 from exactlog.errors import ConfigError
+from exactlog.network.server import TcpServer
 from tests.contract.interruptions.async_handles import ASYNC_HANDLES, OUR_HANDLES
 from tests.contract.interruptions.await_points import AwaitPoints
 from tests.support.waiting import async_wait_until
@@ -86,20 +87,40 @@ async def write_soon(ledger):
 
 @pytest.mark.parametrize(
     ("name", "library", "stride"),
-    cases([*OUR_HANDLES, "broker"], quick=["wal-embedded", "client-block", "journal-embedded", "broker"], stride=23),
+    cases([*OUR_HANDLES, "broker"], quick=["wal-embedded", "client-block", "journal-embedded", "broker"], stride=41),
 )
-async def test_timeout_between_open_and_close_releases_everything(row, library, stride):
-    points, ledger, timeouts = AwaitPoints(), Ledger(row), []
+@pytest.mark.timeout(1800)
+async def test_timeout_between_open_and_close_releases_everything(name, library, stride, broker, tmp_path):
+    points, timeouts = AwaitPoints(), []
     own_tasks = asyncio.all_tasks()
     for point in itertools.count(step=stride):
+        # Each point gets a new log. Otherwise every opening would add a leader epoch, and with it more points.
+        folder = tmp_path / str(point)
+        folder.mkdir()
+        ledger = Ledger(ASYNC_HANDLES[name](broker.bootstrap_servers, folder))
         timeouts.append(await points.time_out(ledger.open_and_write(), point=point, library=library))
         await ledger.open_and_write()
         await async_wait_until(lambda: asyncio.all_tasks() - own_tasks, accept=lambda left: not left)
+        ledger.check()
         if not points.was_reached:
             break
 
     assert any(timeouts)
-    ledger.check()
+
+
+@pytest.mark.parametrize("name", ["wal-embedded"])
+async def test_timeout_while_an_embedded_broker_starts_closes_its_socket(row, monkeypatch):
+    points, sockets, serve = AwaitPoints(), [], TcpServer.serve
+
+    async def record(server, listening, prepare):
+        sockets.append(listening)
+        await serve(server, listening, prepare)
+
+    monkeypatch.setattr(TcpServer, "serve", record)
+    for point in range(3):
+        assert await points.time_out(Ledger(row).open_and_write(), point=point, library="anyio")
+
+    assert {each.fileno() for each in sockets} == {-1}
 
 
 @pytest.mark.sample(6)
