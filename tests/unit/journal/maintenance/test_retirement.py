@@ -9,12 +9,14 @@ from types import SimpleNamespace
 import pytest
 
 from exactlog.cli.main import main
+from exactlog.client import TopicPartition
 from exactlog.core.model.errors import ExactlogError, UnsupportedError
 from exactlog.journal import Journals
 from exactlog.journal.maintenance import retirement
 from exactlog.journal.stores import sql_tables
 from exactlog.journal.stores.store_url import journal_store
 from tests.support.waiting import async_wait_until
+from tests.unit.journal.interleaving import replicate
 from tests.unit.journal.replicating import pointer_at, replicating
 
 
@@ -149,3 +151,15 @@ async def test_topic_is_kept_if_the_store_cannot_drop_it(journals, journal, topi
     with pytest.raises(UnsupportedError):
         await retirement.retire(SimpleNamespace(store=object(), client=journals.parts.client), topic)
     assert await journal.pointer() == 1
+
+
+async def test_process_that_has_read_a_retired_source_erases_in_its_copy(journals, journal, topic, retire, monkeypatch):
+    monkeypatch.setattr("exactlog.journal.maintenance.erasure.REPLICATOR_IDLE_S", 0)
+    await journal.append(["secret"])
+    await replicate(journals, topic)
+    await journals.copy(topic, f"copy-{topic}")
+    assert await journal.pointer() == 1
+    assert await retire("--yes") == 0
+    assert await journals.parts.store.pointer(TopicPartition(topic, 0)) is None  # as its head cache would find
+
+    assert await journals[f"copy-{topic}", journal.key.id].erase() == 1
