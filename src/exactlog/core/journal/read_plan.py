@@ -94,6 +94,12 @@ class ReadPlan(Struct, frozen=True, kw_only=True):
             case _:
                 return ReadPath.STORE_THEN_LOG
 
+    def resumed(self, offset: int, state: JournalState | None) -> "ReadPlan":
+        """Return the plan without the log up to an offset, at which the journal had this state and no wanted event."""
+        if self.log is None or not self.log.offsets.start <= offset < self.log.offsets.end:
+            return self
+        return replace(self, log=LogPart(offsets=OffsetRange(offset + 1, self.log.offsets.end), before=state))
+
     def log_after(self, last_seq_nr: int | None) -> LogPart | None:
         """Return the part of the log that is still needed after the store has returned events up to this number.
 

@@ -185,10 +185,9 @@ class Appender:
                 result = await self._result(key, draft, record, before)
                 if result is not None:
                     if result.offset == record.offset and after is not None:
-                        assert after.state is not None, "the append has taken effect"
                         self.recent.add_own(record, after.state)
                         if draft.is_idempotent:
-                            self.event_ids.add_own(key, rows_of(record), before=before, after=after.state)
+                            self.event_ids.add_own(key, rows_of(record), before=before, after=after)
                     return result
                 self._metrics.renumbered.inc()
                 known = await self.load(key) if after is None else after

@@ -29,7 +29,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.append.index_cache import IndexCache
 from exactlog.journal.encoding.typed_events import EventCodec, TypedEvents
 from exactlog.journal.read.reading import EventReader
-from exactlog.journal.read.view import JournalView
+from exactlog.journal.read.view import JournalView, StateAtOffset
 
 _INDEX_BYTES: Final = 1_000
 _ID_BYTES: Final = 270
@@ -65,6 +65,7 @@ class _Index:
     def __init__(self, record_id: UUID | None) -> None:
         self.record_id = record_id
         self.seq_nr = 0
+        self.known: StateAtOffset | None = None  # the last state whose events were all indexed
         self.ids: dict[str, _Indexed] = {}
         self.keys: dict[str, Original] = {}
         self.steps: dict[str, dict[int, StoredStep]] = {}  # by the hash of a transaction's key, and by number
@@ -171,23 +172,27 @@ class EventIds:
         index = self._take(key, state.record_id)
         try:
             if index.seq_nr < state.seq_nr:
-                async for row in self._reader.read_view(key, view, SeqRange(SeqNr(index.seq_nr + 1), SEQ_NR_MAX)):
+                wanted = SeqRange(SeqNr(index.seq_nr + 1), SEQ_NR_MAX)
+                async for row in self._reader.read_view(key, view, wanted, index.known):
                     index.add(row, self._codec)
                 index.seq_nr = state.seq_nr
+                index.known = StateAtOffset(view.topic_partition, view.end - 1, state)
         finally:  # after a timeout or an outage, the next call continues the read
             if drops == self._drops[key.topic]:
                 self._put(key, index)
         return index
 
     def add_own(
-        self, key: JournalKey, rows: Sequence[EventRow], *, before: JournalState | None, after: JournalState
+        self, key: JournalKey, rows: Sequence[EventRow], *, before: JournalState | None, after: StateAtOffset
     ) -> None:
         """Index an append of this process, so that the next append need not read it back."""
-        index = self._take(key, after.record_id)
+        assert after.state is not None, "the append has taken effect"
+        index = self._take(key, after.state.record_id)
         if index.seq_nr == (0 if before is None else before.seq_nr):
             for row in rows:
                 index.add(row, self._codec)
-            index.seq_nr = after.seq_nr
+            index.seq_nr = after.state.seq_nr
+            index.known = after
         self._put(key, index)
 
     def _take(self, key: JournalKey, record_id: UUID | None) -> _Index:

@@ -17,7 +17,7 @@ from exactlog.journal.log.trim_retry import store_lacks_records
 from exactlog.journal.metrics import JournalMetrics, Spared
 from exactlog.journal.read.delete_retry import retry_after_delete
 from exactlog.journal.read.progress import ReadProgress
-from exactlog.journal.read.view import JournalView, ViewLoader
+from exactlog.journal.read.view import JournalView, StateAtOffset, ViewLoader
 from exactlog.journal.store_ports import EventualJournal
 from exactlog.journal.stores.counted_rows import range_within
 
@@ -61,13 +61,17 @@ class EventReader:
 
         return await retry_after_delete(key, attempt)
 
-    async def read_view(self, key: JournalKey, view: JournalView, wanted: SeqRange) -> AsyncIterator[EventRow]:
+    async def read_view(
+        self, key: JournalKey, view: JournalView, wanted: SeqRange, known: StateAtOffset | None = None
+    ) -> AsyncIterator[EventRow]:
         """Yield the events of a journal whose view is already loaded. Raises the errors of `read`.
 
         The events of an incarnation never change. So if a trim has overtaken the view, or its sources lack its newest
         event, a newer view supplies the rest.
+
+        `known` is a state from before the wanted events. It spares the fetch of the unreplicated actions up to it.
         """
-        plan = plan_read(wanted, head=view.stored.head, summary=view.summary)
+        plan = _plan_of(view, wanted, known)
         self._metrics.reads[plan.path].inc()
         if plan.state is None or plan.wanted is None:
             return
@@ -91,7 +95,7 @@ class EventReader:
             attempts = attempts + 1 if progress.last == returned_to else 0
             view = await self._views.load(key)
             progress.check_remains(view.state)
-            plan = plan_read(progress.remaining, head=view.stored.head, summary=view.summary)
+            plan = _plan_of(view, progress.remaining, None)
         raise JournalBusyError(
             f"cannot read journal {key}: its events after number {progress.last} were not found in {attempts} attempts",
             hint="read again; if the error recurs, the store has lost rows, so restore it or replicate into a new one",
@@ -144,6 +148,11 @@ class EventReader:
     async def _is_replicated(self, view: JournalView) -> bool:
         pointer = await self._store.pointer(view.topic_partition)
         return pointer is not None and pointer.offset >= view.end - 1
+
+
+def _plan_of(view: JournalView, wanted: SeqRange, known: StateAtOffset | None) -> ReadPlan:
+    plan = plan_read(wanted, head=view.stored.head, summary=view.summary)
+    return plan if known is None else plan.resumed(known.offset, known.state)
 
 
 async def _from_actions(

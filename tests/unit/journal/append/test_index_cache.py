@@ -13,7 +13,10 @@ from exactlog.journal import Journals, Retriable
 from exactlog.journal.append.event_ids import _Index
 from exactlog.journal.append.index_cache import LARGE_BYTES_MAX, LARGE_FROM_BYTES, SMALL_BYTES_MAX, IndexCache
 from exactlog.testing.journal_store_contract.action_script import WHOLE
+from tests.unit.journal import rivals
 from tests.unit.journal.interleaving import replicate
+
+journals = rivals.journals
 
 
 def misses(cache, sizes):
@@ -95,6 +98,20 @@ async def test_transfer_to_a_large_account_indexes_only_new_events(journals, top
         await transfer(journals, journals[topic, payer], shop)
 
     assert len(indexed) <= 6
+
+
+async def test_index_fetches_only_the_new_part_of_an_unreplicated_journal(journals, journal, topic):
+    for number in range(5):
+        last = await journal.append([1], event_ids=[str(number)])
+    log = journals.parts.log
+
+    for payer in range(3):
+        await journal.append([1])
+        with patch.object(log, "actions", wraps=log.actions) as fetches:
+            await transfer(journals, journals[topic, payer], journal)
+
+        starts = [call.args[1].start for call in fetches.call_args_list if call.args[2] == journal.key.id]
+        assert min(starts) > last.offset + payer
 
 
 async def test_failed_read_and_a_trim_of_another_topic_keep_the_index(journals, journal, indexed):
