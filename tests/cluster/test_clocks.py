@@ -2,9 +2,9 @@
 
 import pytest
 
+from exactlog.cluster.protocol.follower_clocks import WAIT_S, FollowerClocks
 from exactlog.cluster.serving.leader_node import LeaderNode
 from exactlog.cluster.status import ask_members, report_of_leader
-from exactlog.core.cluster.follower_clocks import WAIT_S, FollowerClocks
 from exactlog.testing import Cluster
 from tests.cluster.support import values_of
 from tests.cluster.test_operation import NO_FAILOVER

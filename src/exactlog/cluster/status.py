@@ -10,10 +10,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.broker.services import ClusterStatus, MemberStatus
+from exactlog.cluster.protocol.follower_clocks import describe_difference
 from exactlog.cluster.protocol.link import Link, LinkError
 from exactlog.cluster.protocol.tls import ClusterTls
 from exactlog.core.cluster.cluster_state_format import ClusterState, MemberEntry
-from exactlog.core.cluster.follower_clocks import describe_difference
 from exactlog.core.cluster.hint_limits import describe_outrun
 from exactlog.core.cluster.link_format import StatusRequest, StatusResponse
 from exactlog.core.config.broker_configs import parse_host_port

@@ -25,10 +25,10 @@ from typing import Final
 
 from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.errors import DeposedError
+from exactlog.cluster.protocol.follower_clocks import FollowerClocks
 from exactlog.cluster.protocol.link import Link
 from exactlog.cluster.protocol.state_store import StoredState
 from exactlog.core.cluster.entry_size import ENTRY_BYTES_MIN, next_entry_bytes
-from exactlog.core.cluster.follower_clocks import FollowerClocks
 from exactlog.core.cluster.hint_limits import NeededHints
 from exactlog.core.cluster.link_format import Forward, Hello
 from exactlog.core.cluster.member import MemberState

@@ -32,6 +32,7 @@ from exactlog.cluster.errors import DeposedError
 from exactlog.cluster.protocol.etcd_access import EtcdAccess
 from exactlog.cluster.protocol.feed import serve_follower
 from exactlog.cluster.protocol.follower import Follower
+from exactlog.cluster.protocol.follower_clocks import describe_difference
 from exactlog.cluster.protocol.handover import Handover
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Dial, Link, LinkClosedError, LinkError
@@ -40,7 +41,6 @@ from exactlog.cluster.protocol.repairer import Repairer
 from exactlog.cluster.protocol.state_store import StateStore, StoredState
 from exactlog.cluster.protocol.tls import ClusterTls
 from exactlog.core.cluster.cluster_state_format import ClusterState, MemberEntry
-from exactlog.core.cluster.follower_clocks import describe_difference
 from exactlog.core.cluster.hint_limits import HintLimits, NeededHints
 from exactlog.core.cluster.link_format import (
     BlockRequest,
