@@ -62,7 +62,7 @@ def warn_of_expired_rows(expired: Iterable[ExpiredRows], warn: Callable[[str], N
     for (topic, retention_ms), count in totals.items():
         limit = f"its retention (retention.ms={retention_ms})"
         if retention_ms is None:
-            limit = "the default retention of 7 days (this user may not read the topic's own settings)"
+            limit = "the default retention of 7 days (this user may not read its settings without describe-configs)"
         command = f"exactlog topic alter {topic} -c retention.ms=-1 -b {shlex.quote(bootstrap)}"
         warn(
             f"{count} row(s) written to topic {topic} have timestamps older than {limit}, so the broker may delete "
