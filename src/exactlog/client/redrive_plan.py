@@ -10,13 +10,10 @@ from exactlog.client.denials import is_denial
 from exactlog.client.groups import GroupDescription
 from exactlog.client.offset_reset import offsets_of
 from exactlog.client.ports import LATEST, Client, IsolationLevel, TopicDescription
-from exactlog.client.wire.rejections import denial
 from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
 from exactlog.core.group.limits import is_sink_record
-from exactlog.core.model.authorization import Operation
 from exactlog.core.model.errors import ConfigError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
-from exactlog.core.security.needs import on_group
 
 
 class RedrivePlan(Struct, frozen=True, kw_only=True):
@@ -108,17 +105,16 @@ async def other_readers(client: Client, plan: RedrivePlan, report: Callable[[str
     readers = {}
     denials: list[KafkaError] = []
     # A listing omits the groups that the user may not describe. A request for the name `*` is denied to such a user.
+    # It lies between two listings, so if it succeeds, one of them is complete even if the permission has just changed.
+    listings = await client.list_groups()
     with _collecting_denial(denials):
         await client.list_committed_offsets("*")
-    listings = await client.list_groups()
-    if not denials and all(each.group_id != plan.group_id for each in listings):  # it has just been withdrawn
-        denials.append(denial("list groups", on_group(Operation.DESCRIBE, "*")))
-    for listing in listings:
-        if listing.group_id == plan.group_id or is_sink_record(listing.group_id):
+    for group_id in sorted({each.group_id for each in (*listings, *await client.list_groups())}):
+        if group_id == plan.group_id or is_sink_record(group_id):
             continue
         with _collecting_denial(denials), suppress(NotFoundError):  # it may have been deleted after the listing
-            if common := await _sources_read_by(client, await client.describe_group(listing.group_id), plan):
-                readers[listing.group_id] = common
+            if common := await _sources_read_by(client, await client.describe_group(group_id), plan):
+                readers[group_id] = common
     if denials:
         report(f"cannot check whether hidden groups would also read the resent records: {denials[0]}")
     return readers
