@@ -51,11 +51,14 @@ class Job(ExitStack):
         expected: the result of `data` after an administrator's run.
         expected_with_released: that result for a user with the released rights, if it is another one.
         unguarded: the rights of checks that stop an administrator. Without one, the job warns and does its work.
+        stalls_after_brief_loss_of: a known limit, which the manual states. If only the request for its assignment is
+            denied, librdkafka assigns no partition of that topic, reports nothing, and waits for the next rebalance.
     """
 
     added = ()
     expected_with_released = None
     unguarded = ()
+    stalls_after_brief_loss_of = ()
 
     def __init__(self, broker, parent, messages):
         super().__init__()
@@ -381,6 +384,7 @@ class Processing(Reader):
     row = "Run a `Processor`"
     released = (READ, WRITE_OUTPUT, "write topic @-failed", "read group @", "write id @-*")
     added = ("describe-configs topic @-failed",)
+    stalls_after_brief_loss_of = (READ,)
     database = None
 
     def set_up(self):
@@ -390,7 +394,7 @@ class Processing(Reader):
         transaction.send(self.output, record.value())
 
     def processor(self):
-        config = self.login | {"log_level": 0, "fetch.wait.max.ms": 20}
+        config = self.login | {"log_level": 0, "topic.metadata.refresh.interval.ms": 1000, "fetch.wait.max.ms": 20}
         options = {"dead_letter_topic": f"{self.name}-failed", "retries": 0, "database": self.database}
         return Processor(config, group=self.name, name="only", topics=[self.name], handle=self.handle, **options)
 
@@ -414,7 +418,7 @@ class TransactionBlock(Processing):
     added = ()
 
     def run(self):
-        config = self.login | {"log_level": 0}
+        config = self.login | {"log_level": 0, "topic.metadata.refresh.interval.ms": 1000}
         group = {"group.id": self.name, "auto.offset.reset": "earliest", "enable.auto.commit": False}
         with closing(Consumer(config | group | {"fetch.wait.max.ms": 20, "enable.partition.eof": True})) as consumer:
             try:

@@ -2,6 +2,7 @@
 
 import re
 from pathlib import Path
+from traceback import format_exception_only
 from typing import NamedTuple
 
 import pytest
@@ -28,7 +29,7 @@ def outcome_of(job):
     try:
         job.run()
     except (ExactlogError, PersistenceError) as error:
-        job.messages.lines.append(f"{error} {getattr(error, 'hint', '')}")
+        job.messages.lines.append("".join(format_exception_only(error)))
     lines = job.messages.take()
     with job.as_admin():
         data = tuple(job.data())
@@ -121,9 +122,10 @@ def test_missing_right_changes_nothing_or_is_named(check):
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(("kind", "withdrawn"), list(cases(each_resource)))
-def test_rights_that_are_withdrawn_at_any_request_and_given_back_lose_no_progress(check):
+def test_rights_that_are_withdrawn_at_any_request_and_given_back_lose_no_progress(check, kind, withdrawn):
     request_count = check(range(0))
-    for number in range(request_count):
-        check(range(number, number + 1))
+    if set(withdrawn).isdisjoint(kind.stalls_after_brief_loss_of):
+        for number in range(request_count):
+            check(range(number, number + 1))
     for number in range(1, request_count, 4):  # the rest of the run is denied too, including its cleanup
         check(ALWAYS[number:])
