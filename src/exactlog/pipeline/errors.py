@@ -68,6 +68,11 @@ _STAGE_FAILED: Final = re.compile(
 )
 _EXECUTOR_LOST: Final = re.compile(r"ExecutorLostFailure \([^)]*\)(?: Reason: (?P<why>.*))?")
 _OUT_OF_MEMORY: Final = re.compile(r"\b(?:java|org|io)\.[\w.]*OutOf(?:Direct)?Memory(?:Error|Exception)\b.*")
+_SHUTTING_DOWN: Final = re.compile(
+    r"SparkContext (?:was|has been) shut ?down|stopped SparkContext|Spark(?:Context|Env\$?)\.\w+\(\)\" is null"
+    r"|\APy4JJavaError\Z|\AAn error occurred while calling \S+\Z"
+)
+"""A local JVM exits when a task runs out of memory. The job then often fails only with an effect of that exit."""
 _CHANGED_SHUFFLE: Final = re.compile(r"(?:stage|Task) with indeterminate (?:output|results)|[Rr]ollback failed due to")
 _CHANGED_STATE: Final = re.compile(
     r"STATE_STORE_(?:KEY|VALUE)_SCHEMA_NOT_COMPATIBLE|STREAMING_STATEFUL_OPERATOR_NOT_MATCH_IN_STATE_METADATA"
@@ -285,6 +290,8 @@ def _unknown(error: BaseException, text: str) -> ExactlogError:
     if "AnalysisException" in kinds or "ParseException" in kinds:
         return SparkRefusedError(message)
     hint = _CHANGED_STATE_HINT if _CHANGED_STATE.search(text) else ""
+    if _SHUTTING_DOWN.search(text):
+        hint = f"Spark has stopped, which it does when memory runs out. Unless you stopped it, raise {_DRIVER_MEMORY}."
     return SparkFailedError(f"{type(error).__name__}: {message}" if message else type(error).__name__, hint=hint)
 
 

@@ -83,6 +83,18 @@ def test_lack_of_memory_names_the_setting_to_raise(cause, setting):
     assert setting in explain(JavaError(LOST_TASK.format(cause))).hint
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Job 0 cancelled because SparkContext was shut down",
+        'Cannot invoke "cleanupQueryJobs(long)" because "org.apache.spark.SparkContext.dagScheduler()" is null',
+        "An error occurred while calling o61.collectToPython",
+    ],
+)
+def test_error_of_an_exiting_jvm_names_the_memory_setting(text):
+    assert "spark.driver.memory" in explain(JavaError(text)).hint
+
+
 def test_last_error_of_a_chain_is_returned():
     text = (
         IN_A_WORKER

@@ -19,7 +19,7 @@ SMALL_BATCHES_MIN: Final = 10
 
 
 class RecentBatches:
-    """What one run of a stream has written through one sink."""
+    """The history of one sink in one run of a stream."""
 
     def __init__(self) -> None:
         self.has_written = False
