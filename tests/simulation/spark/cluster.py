@@ -14,13 +14,16 @@ from exactlog.pipeline import session
 from tests.peers.java_options import QUICK_START
 from tests.peers.spark_cluster import spark_home
 from tests.simulation.running import ROOT
+from tests.simulation.sizes import draw
 from tests.simulation.spark import daemon
+from tests.simulation.spark.worker_sizes import SEED_VARIABLE, announce_seed
 from tests.support.waiting import wait_until
 
 HANG_S = 600
 TASKS = 4
 """The tasks of a writing stage. They outnumber the cores, so some start only after others have finished."""
 _EXECUTORS = 2
+_SPILL_ROWS = "spark.shuffle.spill.numElementsForceSpillThreshold"
 _JAVA_OPTIONS = " ".join([*QUICK_START, "-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote"])
 
 _FOR_FAULTS = {
@@ -29,7 +32,6 @@ _FOR_FAULTS = {
     "spark.buffer.size": "1024",  # Python then gets the first rows of a small task before its source fails.
     "spark.deploy.maxExecutorRetries": "-1",
     "spark.shuffle.readHostLocalDisk": "false",  # On a real cluster, a lost executor's disk is on another machine.
-    "spark.master.rest.enabled": "false",
 }
 _FOR_SPEED = {
     "spark.driver.extraJavaOptions": _JAVA_OPTIONS,
@@ -42,7 +44,8 @@ _FOR_SPEED = {
 
 
 @contextmanager
-def running_cluster(*, compares_reruns):
+def two_executors(config):
+    """Yield a session with two executor processes, and the folder of their files."""
     with TemporaryDirectory(ignore_cleanup_errors=True) as folder, pytest.MonkeyPatch.context() as patch:
         # Spark's workers write below its home, so they get one that only links to the installed files.
         for name in ("bin", "jars", "python"):
@@ -52,11 +55,24 @@ def running_cluster(*, compares_reruns):
         patch.setenv("SPARK_LOCAL_IP", "127.0.0.1")
         patch.setenv("PYSPARK_PYTHON", sys.executable)
         patch.setenv("PYTHONPATH", str(ROOT), prepend=os.pathsep)
-        config = _FOR_FAULTS | _FOR_SPEED | {"spark.local.dir": folder}
-        with session(f"local-cluster[{_EXECUTORS},1,1024]", config=config) as spark:
+        settings = _FOR_SPEED | config | {"spark.local.dir": folder, "spark.master.rest.enabled": "false"}
+        with session(f"local-cluster[{_EXECUTORS},1,1024]", config=settings) as spark:
+            yield spark, Path(folder)
+
+
+@contextmanager
+def running_cluster(first_seed, *, compares_reruns):
+    # An executor reads this setting only when it starts. Nearby seeds share it, so a replay usually gets the same one.
+    spill_rows = draw(first_seed // 1000, _SPILL_ROWS, least=8, real=2**31 - 1)
+    print(f"{_SPILL_ROWS}={spill_rows}", flush=True)
+    with TemporaryDirectory() as seed_folder, pytest.MonkeyPatch.context() as patch:
+        patch.setenv(SEED_VARIABLE, str(Path(seed_folder, "seed")))
+        patch.setenv("PYTHONPATH", str(Path(__file__).with_name("startup")), prepend=os.pathsep)
+        announce_seed(first_seed)
+        with two_executors(_FOR_FAULTS | {_SPILL_ROWS: str(spill_rows)}) as (spark, folder):
             if not compares_reruns:
                 _disable_comparison(spark, patch)
-            yield Cluster(spark, Path(folder), compares_reruns and not pyspark.__version__.startswith("4.0."))
+            yield Cluster(spark, folder, compares_reruns and not pyspark.__version__.startswith("4.0."))
 
 
 def _disable_comparison(spark, patch):

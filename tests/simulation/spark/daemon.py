@@ -2,8 +2,8 @@
 
 It makes each task report to the search at three points, and wait for the response:
 
-- `read`: the task has read two batches of a partition, a file or a key range, and more follow.
-- `write`: a writing task has handled its first Arrow batch.
+- `read`: the task has read two batches of a partition, a file or a key range, or its only one.
+- `write`: a writing task has handled its first Arrow batch. After a shuffle, it also reports its first records.
 - `done`: a writing task has finished, but Spark does not know that yet.
 
 It also imports the libraries before it forks. Spark discards a worker after each failure, and a new one would
@@ -20,6 +20,8 @@ from typing import NamedTuple
 from pyspark import TaskContext, daemon
 
 from exactlog.core.model.errors import UnavailableError
+from tests.simulation.sizes import PIPELINE, use_sizes
+from tests.simulation.spark.worker_sizes import follow_seed
 
 RUN_PROPERTY = "exactlog.search.run"
 """The local property that holds the port of the search, and the number of the run."""
@@ -35,7 +37,6 @@ _PRELOADED = (
     "exactlog.pipeline.exactly_once",
     "exactlog.pipeline.read.batch_reader",
     "exactlog.pipeline.read.stream_reader",
-    "exactlog.pipeline.write.routing",
 )
 _PARENT = os.getppid()
 
@@ -65,14 +66,21 @@ def _reach(point):
 
 
 def _reaching(point, batches, *, after):
+    count = 0
     for count, batch in enumerate(batches, start=1):
         yield batch
         if count == after:
             _reach(point)
+    if 0 < count < after:
+        _reach(point)
 
 
 def _watched_source(read):
     return lambda *arguments: _reaching("read", read(*arguments), after=2)
+
+
+def _watched_records(read):
+    return lambda *arguments: _reaching("write", read(*arguments), after=1)
 
 
 def _in_small_batches(read):
@@ -110,7 +118,7 @@ def _prepare_for_tasks():
     from exactlog.pipeline.load.file_reader import LoadedFile
     from exactlog.pipeline.read import arrow_rows
     from exactlog.pipeline.read.broker_source import BrokerSource
-    from exactlog.pipeline.write import task_writer
+    from exactlog.pipeline.write import routing, task_writer
     from exactlog.pipeline.write.batch_writer import BatchWriter
     from exactlog.pipeline.write.stream_writer import StreamWriter
 
@@ -120,6 +128,7 @@ def _prepare_for_tasks():
         (LoadedFile, "rows", _watched_source),
         (journal_export, "_batches", _watched_source),
         (tasks, "_run_task", _watched_function),
+        (routing, "records_of", _watched_records),
         (runner, "_run_items", _watched_function),
         (journal_tasks, "replicate_rows", _watched_function),
         (BatchWriter, "write", _watched_writer),
@@ -132,6 +141,8 @@ def _prepare_for_tasks():
         setattr(owner, name, replace(getattr(owner, name)))
     for module in _PRELOADED:
         importlib.import_module(module)
+    use_sizes(None, PIPELINE)  # This imports the modules of the table. The values above become the largest ones.
+    follow_seed(PIPELINE)
     gc.freeze()
 
 

@@ -3,6 +3,7 @@
 import json
 import sqlite3
 from contextlib import closing
+from unittest.mock import patch
 
 from pyspark import StorageLevel
 
@@ -11,13 +12,17 @@ from exactlog.client import IsolationLevel, TopicPartition
 from exactlog.client.ports import LATEST
 from exactlog.pipeline.capabilities import has_admission_control
 from exactlog.pipeline.connection import TIMEOUT_PROPERTY, Connection
+from tests.security.least_privilege import grant, properties
 from tests.simulation.exports.tables import OwnedDelta, OwnedIceberg, OwnedParquet
+from tests.simulation.sizes import drawn
 from tests.simulation.spark.cluster import TASKS
 from tests.simulation.spark.sources import Files, JournalStore, JournalTopics, Topics, with_client
 from tests.support.waiting import async_wait_until
 
 _TOPIC = "target"
 _APP_ID = "search"
+_WRITE_RIGHTS = ["write topic @", "read topic @", "write id exactlog-sink-*", "read group exactlog-sink-*"]
+_MICRO_BATCH_ROWS = 80
 _TABLES = {"delta": OwnedDelta, "iceberg": OwnedIceberg, "parquet": OwnedParquet}
 _RANDOM = "reflect('java.util.UUID', 'randomUUID')"  # Spark's uuid() has a seed, so a rerun repeats its values.
 
@@ -43,6 +48,9 @@ class Job:
         self._folder = folder
         self._checkpoint = str(folder / "checkpoint")
         self.source = self._new_source()
+        if plan.restricted:
+            grant(self._source_broker, ["read topic @"], "*")
+            grant(self._target_broker, _WRITE_RIGHTS, _TOPIC)
 
     def expected_ids(self):
         return set(self.source.keys)
@@ -56,11 +64,21 @@ class Job:
 
     def _connection(self, broker):
         timeout = {} if self.timeout_ms is None else {TIMEOUT_PROPERTY: str(self.timeout_ms)}
-        return Connection.of(broker.client_config() | timeout)
+        login = properties(broker, "alice") if self._plan.restricted else broker.client_config()
+        return Connection.of(login | timeout)
+
+    def _bytes_per_batch(self, module):
+        """Draw the size of a micro-batch, unless the aborted records alone would fill dozens."""
+        return drawn(None if self._plan.aborts else self._plan.seed, f"pipeline.{module}.BYTES_PER_BATCH_DEFAULT")
 
     def _read(self, reader):
         options = self._connection(self._source_broker).options()
-        options |= {"valueSchema": "id BIGINT", "minPartitions": 2, "failOnDataLoss": not self.accepts_loss}
+        options |= {"valueSchema": "id BIGINT", "failOnDataLoss": not self.accepts_loss}
+        options |= (
+            {"subscribePattern": ".*", "startingOffsets": "earliest"} if self._plan.ported else {"minPartitions": 2}
+        )
+        if self._plan.one_writer and has_admission_control():
+            options["maxRowsPerTrigger"] = _MICRO_BATCH_ROWS
         return reader.format("exactlog").load(**options)
 
     def _user_steps(self, records):
@@ -71,6 +89,10 @@ class Job:
             # does not cover a cache. Guarantees lists both exceptions, so such a job shuffles by a stable column.
             is_covered = self._cluster.compares_reruns and not plan.user_cache
             rows = rows.repartition(TASKS, "id") if plan.random_column and not is_covered else self._shuffled(rows)
+        if plan.sorted_input:  # After `orderBy`, Spark would merge so few rows into one task.
+            rows = rows.repartitionByRange(TASKS, "id").sortWithinPartitions("id")
+        if plan.ties:
+            rows = rows.selectExpr("*", "id div 50 AS day")
         return rows.persist(StorageLevel.DISK_ONLY) if plan.user_cache else rows
 
     def _shuffled(self, rows):
@@ -101,9 +123,14 @@ class _IntoTopic(Job):
 
     def _sequence_of(self, number):
         """Return a value that is equal for the rows whose order the job must keep."""
-        if not self._plan.ordered:
+        plan = self._plan
+        is_sorted = plan.sorted_input or (plan.ordered and not plan.ties)
+        may_interleave = plan.job in {"plain", "plain-stream"} and not plan.ported
+        if may_interleave or (plan.user_shuffle and not is_sorted):
             return number
-        return number % 2 if self._plan.overlap == "other" else None
+        run = number % 2 if plan.overlap == "other" else None
+        # Each of several micro-batches takes rows from all partitions, and is sorted by itself.
+        return run if is_sorted and not plan.one_writer else (run, self.source.origin_of(number))
 
     def _sink_arguments(self):
         return {
@@ -112,7 +139,7 @@ class _IntoTopic(Job):
             "txn_app_id": _APP_ID,
             "value_format": "json",
             "key_column": "tag" if self._plan.keyed else None,
-            "order_by": ["id"] if self._plan.ordered else [],
+            "order_by": ["day" if self._plan.ties else "id"] if self._plan.ordered else [],
         }
 
     def _plain(self, writer):
@@ -168,13 +195,11 @@ class Copy(_IntoTopic):
             txn_app_id=_APP_ID,
             checkpoint=self._checkpoint,
             fail_on_data_loss=not self.accepts_loss,
+            bytes_per_batch=self._bytes_per_batch("jobs.topic_copy"),
         )
 
     def _new_source(self):
         return Topics(self._source_broker, partitions=TASKS, has_aborts=self._plan.aborts)
-
-    def _sequence_of(self, number):
-        return self.source.keys[number].rpartition(b"-")[0]  # The key starts with the source's topic and partition.
 
 
 class Load(_IntoTopic):
@@ -225,7 +250,12 @@ class Upsert(Export):
 class Replicate(Job):
     def run(self, half):
         source, store = self._connection(self._source_broker), f"sqlite:{self._folder / 'store.db'}"
-        pipeline.replicate_journals(self._spark, bootstrap=source, store=store, checkpoint=self._checkpoint)
+        settings = pipeline.ReplicationSettings(bytes_per_batch=self._bytes_per_batch("event_journal.driver"))
+        # SQLite stands in for a database server here. Its single task would hide a partition that was split.
+        with patch("exactlog.pipeline.event_journal.driver._has_one_writer", return_value=False):
+            pipeline.replicate_journals(
+                self._spark, bootstrap=source, store=store, checkpoint=self._checkpoint, settings=settings
+            )
 
     def stored_ids(self):
         with closing(sqlite3.connect(self._folder / "store.db")) as store:

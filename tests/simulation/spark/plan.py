@@ -3,6 +3,8 @@
 import random
 from typing import NamedTuple
 
+from tests.simulation.sizes import has_real_sizes
+
 _OF_TASKS = ("source", "kill", "source-down")
 _OF_BROKERS = (*_OF_TASKS, "restart", "outage")
 _OF_SHUFFLES = ("files", *_OF_TASKS, "files", "restart", "outage")  # Lost files are the cheapest way to rerun a stage.
@@ -51,6 +53,11 @@ class Plan(NamedTuple):
         overlap: whether a second run starts during the first, with the `same` rows or with the `other` half of them.
         growth: what the source gains after an earlier, undisturbed run. None means that there is no such run.
         expired: whether `some` or `all` records of one new partition are deleted before the job sees it.
+        ties: whether many rows are equal in the column of `order_by`.
+        sorted_input: whether the user's steps sort the rows into several tasks.
+        ported: whether the job reads with the options of Spark's Kafka source, and so keeps each partition's order.
+        one_writer: whether the `even` or the `odd` ones of several micro-batches are expected to be small.
+        restricted: whether the job's user has only the permissions that the manual lists.
     """
 
     seed: int
@@ -70,6 +77,12 @@ class Plan(NamedTuple):
     overlap: str | None
     growth: str | None
     expired: str | None
+    ties: bool
+    sorted_input: bool
+    ported: bool
+    one_writer: str | None
+    restricted: bool
+    small_sizes: bool
 
     def features(self):
         """Return the names of the choices, for the report."""
@@ -107,7 +120,7 @@ def plan_of(seed):
         aborts=aborts,
         random_column=has_steps and not sometimes(),
         keyed=has_steps and job != "transform" and not sometimes(),
-        ordered=job in {"write", "sink"} and sometimes(),
+        ordered=(ordered := job in {"write", "sink"} and sometimes()),
         user_shuffle=has_steps and (needs_shuffle or sometimes()),
         user_cache=job in _BATCH_WRITES and not uses_own_cache and (fault == "blocks" or sometimes()),
         table_format=choose(_FORMATS.get(job, [None])),
@@ -115,6 +128,12 @@ def plan_of(seed):
         overlap=None if job in _STREAMS else "other" if uses_own_cache else overlap,
         growth=growth,
         expired=choose([None, "some", "all"]) if may_expire else None,
+        ties=ordered and not sometimes(),
+        sorted_input=job == "write" and sometimes(),
+        ported=job in {"plain", "plain-stream"} and not sometimes(),
+        one_writer=choose([None, "even", "even", "odd"]) if job in {"sink", "copy"} else None,
+        restricted=job != "journal-export" and choose([True, False]),
+        small_sizes=not has_real_sizes(seed),
     )
 
 

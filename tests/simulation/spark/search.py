@@ -14,11 +14,14 @@ import pyspark
 
 from demo.environment import isolate
 from demo.ports import reserve_ports
-from exactlog.testing import Broker
+from exactlog.testing import Broker, Security
+from tests.security.support import USERS
 from tests.simulation.search import MEMORY_FOLDER, chosen_seeds
+from tests.simulation.sizes import PIPELINE, drawn_sizes
 from tests.simulation.spark.cluster import running_cluster
 from tests.simulation.spark.plan import plan_of
 from tests.simulation.spark.points import Points
+from tests.simulation.spark.worker_sizes import announce_seed
 from tests.simulation.spark.workload import Scenario
 
 _BROKER_CONFIG = {"offsets.topic.num.partitions": 1, "transaction.state.log.num.partitions": 1}
@@ -34,7 +37,7 @@ def search(options):
     isolate(os.environ)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     features, outcomes, failed = Counter(), Counter(), []
-    with Points() as points, running_cluster(compares_reruns=not options.no_comparison) as cluster:
+    with Points() as points, running_cluster(options.seed, compares_reruns=not options.no_comparison) as cluster:
         gc.freeze()
         for plan in map(plan_of, chosen_seeds(options, is_wanted)):
             found = _report_seed(plan, cluster, points, options)
@@ -82,10 +85,13 @@ def _report_seed(plan, cluster, points, options):
 def _run_seed(plan, cluster, points, history):
     # Nothing else may take a broker's port during an outage, and no task of an earlier seed may reach it.
     source_port, target_port = reserve_ports(2)
+    security = Security(USERS, protocol="SASL_PLAINTEXT", acls=True) if plan.restricted else None
+    announce_seed(plan.seed)
     with (
+        drawn_sizes(plan.seed, PIPELINE),
         TemporaryDirectory(dir=MEMORY_FOLDER, ignore_cleanup_errors=True) as folder,  # A failed task may still write.
-        Broker(port=source_port, config=_BROKER_CONFIG) as source,
-        Broker(port=target_port, config=_BROKER_CONFIG) as target,
+        Broker(port=source_port, config=_BROKER_CONFIG, security=security) as source,
+        Broker(port=target_port, config=_BROKER_CONFIG, security=security) as target,
     ):
         scenario = Scenario(plan, cluster, points, brokers=(source, target), folder=Path(folder), history=history)
         scenario.run()

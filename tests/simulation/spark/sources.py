@@ -4,12 +4,13 @@ import asyncio
 import itertools
 import json
 
-from exactlog.client import NewRecord, TopicPartition, connect
+from exactlog.client import ClientSettings, NewRecord, TopicPartition, connect
 from exactlog.client.wire.partitioner import partition_of_key
 from exactlog.core.journal.event_journal_format import encode_action
 from exactlog.core.journal.keys import JournalKey
 from exactlog.pipeline.read.planning import SHARED_OFFSETS_MAX
 from exactlog.testing.journal_store_contract.action_script import ActionScript
+from tests.security.least_privilege import properties
 from tests.simulation.spark.daemon import BATCH_ROWS
 from tests.support.journal_streams import replicate_embedded
 
@@ -22,8 +23,10 @@ _ABORTED = [NewRecord(b"aborted")] * (SHARED_OFFSETS_MAX // 3)
 
 
 def with_client(broker, work):
+    settings = ClientSettings(properties=properties(broker, "admin") if broker.security else {})
+
     async def connected():
-        async with connect(f"kafka://{broker.bootstrap_servers}") as client:
+        async with connect(f"kafka://{broker.bootstrap_servers}", settings) as client:
             return await work(client)
 
     return asyncio.run(connected())
@@ -59,6 +62,10 @@ class Topics:
             with_client(self._broker, self._abort)
         if expired is not None:
             self._expire(TopicPartition(topic, self.counts[topic] - 1), _ROWS if expired == "all" else BATCH_ROWS // 2)
+
+    def origin_of(self, number):
+        """Return a row's topic and partition, with which its key starts."""
+        return self.keys[number].rpartition(b"-")[0]
 
     def _create(self, topic, partitions):
         self._broker.create_topic(topic, partitions, {"retention.ms": -1})
@@ -129,3 +136,6 @@ class Files:
             ids = range(len(self.keys), len(self.keys) + _ROWS)
             (self.folder / f"{ids.start}.jsonl").write_text("".join(f'{{"id": {number}}}\n' for number in ids))
             self.keys |= dict.fromkeys(ids)
+
+    def origin_of(self, number):
+        return number // _ROWS

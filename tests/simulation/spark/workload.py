@@ -1,5 +1,6 @@
 """One seed: an optional earlier run, the run that the fault strikes, and another run if that one fails."""
 
+import itertools
 import threading
 from collections import Counter
 from concurrent.futures import Future
@@ -7,6 +8,7 @@ from unittest.mock import patch
 
 from exactlog import pipeline
 from exactlog.pipeline.write import job_turns
+from exactlog.pipeline.write.recent_batches import RecentBatches
 from tests.simulation.spark import causes
 from tests.simulation.spark.cluster import HANG_S
 from tests.simulation.spark.daemon import RUN_PROPERTY
@@ -32,8 +34,21 @@ class Scenario:
         self._job = JOB_CLASSES[plan.job](plan, cluster, brokers, folder)
         self._fault = Fault(plan, cluster, brokers, history.note)
         self._arrivals = []
+        self._predictions = itertools.cycle([plan.one_writer == "even", plan.one_writer == "odd"])
 
     def run(self):
+        with patch.object(RecentBatches, "expects_small", self._predict_small):
+            self._run()
+
+    def _predict_small(self):
+        """Let the seed choose each micro-batch's route, because the result must be right after any prediction."""
+        is_small = next(self._predictions)
+        self._outcomes.add("used one writer" if is_small else "used several writers")
+        if {"used one writer", "used several writers"} <= self._outcomes:
+            self._outcomes.add("switched routes")
+        return is_small
+
+    def _run(self):
         batch_rows = _SMALL_BATCH_ROWS if self._plan.small_batches else 10_000
         self._cluster.spark.conf.set("spark.sql.execution.arrow.maxRecordsPerBatch", batch_rows)
         if self._plan.growth is not None:
