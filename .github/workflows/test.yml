@@ -118,6 +118,7 @@ jobs:
           - failover
           - kafka
           - lakes
+          - spark-gigabytes
           - spark-journal
           - spark-sink
           - spark-programs

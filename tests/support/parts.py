@@ -49,6 +49,7 @@ PARTS = (
     Part("failover", ("cluster/*",), is_serial=True),
     Part("kafka", ("conformance/*", "security/*"), "peer", is_serial=True),
     Part("lakes", ("pipeline/test_lake_*", "contract/test_object_stores.py"), is_serial=True),
+    Part("spark-gigabytes", ("pipeline/test_gigabytes.py",), is_serial=True),
     Part("spark-journal", ("pipeline/test_journal_*", "pipeline/test_jobs_*"), is_serial=True),
     Part("spark-sink", ("pipeline/test_sink*", "pipeline/*_copy.py", "pipeline/*_kafka.py"), is_serial=True),
     Part("spark-programs", ("pipeline/*", "simulation/test_spark.py"), "own Spark", is_serial=True),
