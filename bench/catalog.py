@@ -32,6 +32,7 @@ from bench import (
     soak,
     spark,
     spark_growth,
+    spark_sink,
     spark_writes,
     stalls,
     table_age,
@@ -75,7 +76,9 @@ SECTIONS: Final = (
     Section("Spark", delta_log_size.ROWS),
     Section("Spark", spark_growth.ROWS),
     Section("Spark", upsert_costs.ROWS),
-    Section("Spark", (*spark.ROWS, *spark_writes.ROWS)),  # last, because its JVM lives until this process ends
+    # These come last, because their JVM lives until this process ends.
+    Section("Spark", (*spark.ROWS, *spark_writes.ROWS, *spark_sink.ROWS)),
+    Section("Spark", spark_sink.TCP_ROWS),
 )
 ROWS: Final = tuple(row for section in SECTIONS for row in section.rows)
 TARGETS: Final = {

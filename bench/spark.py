@@ -64,9 +64,16 @@ Export = Callable[[Session, str, Path], None]
 
 
 @cache
+def spark_config(_session: Session) -> dict[str, str]:
+    """Return the settings of a section's Spark, which its first side may change."""
+    return dict(CONFIG)
+
+
+@cache
 def shared_spark(session: Session) -> SparkSession:
     master = f"local[{os.cpu_count()}]"
-    return session.enter_context(pipeline.session(master, app_name="bench", config=CONFIG, jars=spark_jars()))
+    spark = pipeline.session(master, app_name="bench", config=spark_config(session), jars=spark_jars())
+    return session.enter_context(spark)
 
 
 def spark_broker(session: Session) -> ServedBroker:

@@ -1,10 +1,9 @@
-"""Upserts, loads, writes and streams on Spark, compared with Delta's MERGE, one core and Spark's Kafka connector.
+"""Upserts and loads on Spark, compared with Delta's MERGE, one core and Spark's Kafka connector.
 
 An upsert creates a table from distinct keys in random order, and then applies updates of a fifth of them.
 """
 
 import re
-import statistics
 import subprocess
 import sys
 import time
@@ -17,10 +16,8 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from confluent_kafka import Producer
 from deltalake import DeltaTable
 from pyspark.sql import DataFrame
-from pyspark.sql.streaming.readwriter import DataStreamWriter
 
 from bench.loads import create_topic
 from bench.rows import VALUE, Figures, MeasurementError, Row, Run, Session, Side, seconds_of
@@ -36,9 +33,6 @@ from tests.peers import PROJECT
 _SCHEMA: Final = "n BIGINT, note STRING"
 _PER_PROCESSOR: Final = "per_processor_second"
 _UPDATED_EVERY: Final = 5
-_MICRO_BATCH_ROWS: Final = 100
-_STREAM_ROWS: Final = 120
-_STREAM_PARTITIONS: Final = 12
 _OWN_DRIVER: Final = """
 import sys
 from exactlog.pipeline import export_delta, session
@@ -50,20 +44,20 @@ print(open("/proc/self/status").read())
 Upsert = Callable[[Session, str, Path], object]
 
 
-def _address(session: Session) -> str:
+def broker_address(session: Session) -> str:
     return spark_broker(session).address
 
 
-def _connector(session: Session) -> dict[str, str]:
-    return {"kafka.bootstrap.servers": _address(session)}
+def connector_options(session: Session) -> dict[str, str]:
+    return {"kafka.bootstrap.servers": broker_address(session)}
 
 
-def _new_topic(session: Session) -> str:
-    return create_topic(_address(session), partitions=4)
+def new_topic(session: Session) -> str:
+    return create_topic(broker_address(session), partitions=4)
 
 
-def _require_records(session: Session, topic: str, count: int) -> None:
-    found = sum(map(len, pipeline.read_arrow(bootstrap=_address(session), topics=[topic])))
+def require_records(address: str, topic: str, count: int) -> None:
+    found = sum(map(len, pipeline.read_arrow(bootstrap=address, topics=[topic])))
     if found != count:
         raise MeasurementError(f"the topic has {found:,} records instead of {count:,}")
 
@@ -76,7 +70,7 @@ def _write_keys(session: Session, topic: str, numbers: range, *, n: int) -> None
     keys = pa.array(np.random.default_rng(n).permutation(numbers)).cast(pa.string())
     values = pc.binary_join_element_wise(f'{{"n":{n},"note":"{"x" * 60}', keys, '"}', "")
     batches = pa.table({"key": keys, "value": values}).to_batches(10_000)
-    commit_task(WriteOptions(bootstrap=_address(session), topic=topic), f"bench-{topic}", batches, spread_from=0)
+    commit_task(WriteOptions(bootstrap=broker_address(session), topic=topic), f"bench-{topic}", batches, spread_from=0)
 
 
 def _require_table(target: Path, *, rows: int, updated: int) -> None:
@@ -88,7 +82,7 @@ def _require_table(target: Path, *, rows: int, updated: int) -> None:
 def _export_upsert(session: Session, topic: str, target: Path) -> None:
     pipeline.export_delta(
         shared_spark(session),
-        bootstrap=_address(session),
+        bootstrap=broker_address(session),
         topics=[topic],
         target=target,
         schema=_SCHEMA,
@@ -111,7 +105,7 @@ def _delta_merge(session: Session, topic: str, target: Path) -> None:
             "WHEN MATCHED THEN UPDATE SET * WHEN NOT MATCHED THEN INSERT *"
         )
 
-    options = {"kafka.bootstrap.servers": _address(session), "kafka.isolation.level": "read_committed"}
+    options = {"kafka.bootstrap.servers": broker_address(session), "kafka.isolation.level": "read_committed"}
     source = (
         shared_spark(session).readStream.format("kafka").options(**options, **TUNED_SOURCE, startingOffsets="earliest")
     )
@@ -123,7 +117,7 @@ def _upserting(upsert: Upsert, *, divisor: int = 1) -> Side:
     def run(session: Session, _seconds: float) -> Figures:
         keys = range(_key_count(session) // divisor)
         updated = keys[::_UPDATED_EVERY]
-        topic = _new_topic(session)
+        topic = new_topic(session)
         target = new_folder() / "table"
         seconds = 0.0
         for n, numbers in enumerate((keys, updated)):
@@ -140,10 +134,10 @@ def _driver_peak(divisor: int, session: Session) -> Run:
 
     def run(_seconds: float) -> Figures:
         keys = range(_key_count(session) // divisor)
-        topic = _new_topic(session)
+        topic = new_topic(session)
         target = new_folder() / "table"
         _write_keys(session, topic, keys, n=0)
-        command = [sys.executable, "-c", _OWN_DRIVER, _address(session), topic, str(target), _SCHEMA]
+        command = [sys.executable, "-c", _OWN_DRIVER, broker_address(session), topic, str(target), _SCHEMA]
         (kib,) = re.findall(r"VmHWM:\s*(\d+)", subprocess.check_output(command, text=True))
         _require_table(target, rows=len(keys), updated=0)
         return {VALUE: int(kib) * 1024 / 1e6}
@@ -164,21 +158,31 @@ def _flight_count(session: Session) -> int:
 
 def _loaded(session: Session, _seconds: float, *, is_parallel: bool) -> Figures:
     count = _flight_count(session)
-    topic = _new_topic(session)
-    command = ["-q", "-b", _address(session), "pipeline", "load", str(_flight_files(count)), topic, "--null", "NA"]
+    topic = new_topic(session)
+    command = [
+        "-q",
+        "-b",
+        broker_address(session),
+        "pipeline",
+        "load",
+        str(_flight_files(count)),
+        topic,
+        "--null",
+        "NA",
+    ]
     if is_parallel:
         command += ["--master", str(shared_spark(session).sparkContext.master)]
     with (new_folder() / "report.json").open("w") as report, redirect_stdout(report):
         began = time.process_time()
         seconds = seconds_of(partial(main, [*command, "--infer-numbers"]))
         processor_s = time.process_time() - began
-    _require_records(session, topic, count)
+    require_records(broker_address(session), topic, count)
     return {VALUE: count / seconds} | ({} if is_parallel else {_PER_PROCESSOR: count / processor_s})
 
 
 def _loaded_by_spark(session: Session, _seconds: float) -> Figures:
     count = _flight_count(session)
-    topic = _new_topic(session)
+    topic = new_topic(session)
     folder = _flight_files(count)
     spark = shared_spark(session)
     jvm: Any = spark._jvm  # noqa: SLF001  no public API has the process id
@@ -186,107 +190,19 @@ def _loaded_by_spark(session: Session, _seconds: float) -> Figures:
     began_ms = processor_ms(pid)
     rows = spark.read.csv(str(folder), header=True, inferSchema=True, nullValue="NA")
     values = rows.selectExpr("to_json(struct(*), map('ignoreNullFields', 'false')) AS value")
-    values.write.format("kafka").options(**TUNED_SINK, **_connector(session)).save(topic=topic)
+    values.write.format("kafka").options(**TUNED_SINK, **connector_options(session)).save(topic=topic)
     processor_s = (processor_ms(pid) - began_ms) / 1000
-    _require_records(session, topic, count)
+    require_records(broker_address(session), topic, count)
     return {VALUE: count / processor_s}
 
 
-def _records(numbers: DataFrame) -> DataFrame:
-    return numbers.selectExpr("string(id) AS key", "repeat(md5(string(id)), 3) AS value")
-
-
-def _written(session: Session, _seconds: float, *, is_ours: bool, is_plain: bool = False) -> Figures:
-    count = session.records(1_000_000, quick=10_000)
-    topic = _new_topic(session)
-    rows = _records(shared_spark(session).range(count))
-    began = time.perf_counter()
-    if is_plain:
-        rows.write.format("exactlog").mode("append").save(bootstrap=_address(session), topic=topic)
-    elif is_ours:
-        pipeline.write_exactly_once(rows, bootstrap=_address(session), topic=topic, txn_app_id=topic, txn_version=0)
-    else:
-        rows.write.format("kafka").options(**TUNED_SINK, **_connector(session)).save(topic=topic)
-    seconds = time.perf_counter() - began
-    _require_records(session, topic, count)
-    return {VALUE: count / seconds}
-
-
-def _micro_batches(session: Session, _seconds: float, *, is_ours: bool) -> Figures:
-    count = session.size(20, quick=2)
-    folder = new_folder()
-    for number in range(count):
-        (folder / f"{number}.csv").write_text("\n".join(map(str, range(_MICRO_BATCH_ROWS))))
-    source = shared_spark(session).readStream.option("maxFilesPerTrigger", 1).csv(str(folder), "id INT")
-    return _streamed_to_topic(
-        session, _records(source), _new_topic(session), count * _MICRO_BATCH_ROWS, is_ours=is_ours
-    )
-
-
-def _micro_batches_of_many_tasks(session: Session, _seconds: float, *, is_ours: bool) -> Figures:
-    """Both sides read with Spark's Kafka source, which has a task for each partition."""
-    micro_batches = session.size(20, quick=2)
-    source = shared_spark(session).readStream.format("kafka").options(**_connector(session), **TUNED_SOURCE)
-    topic = _stream_input(session, micro_batches)
-    rows = source.load(subscribe=topic, startingOffsets="earliest", maxOffsetsPerTrigger=_STREAM_ROWS)
-    count = micro_batches * _STREAM_ROWS
-    return _streamed_to_topic(session, rows.select("key", "value"), _new_topic(session), count, is_ours=is_ours)
-
-
-def _streamed_to_topic(session: Session, rows: DataFrame, topic: str, count: int, *, is_ours: bool) -> Figures:
-    writer = rows.writeStream
-    if is_ours:
-        writer.foreachBatch(pipeline.exactly_once_sink(bootstrap=_address(session), topic=topic, txn_app_id=topic))
-    else:
-        writer.format("kafka").options(**TUNED_SINK, **_connector(session), topic=topic)
-    figures = _streamed(writer, count)
-    _require_records(session, topic, count)
-    return figures
-
-
-def _streamed(writer: DataStreamWriter, count: int) -> Figures:
-    """Run a stream of `count` rows to its end, and return the median time of its micro-batches."""
-    query = writer.trigger(availableNow=True).start(checkpointLocation=str(new_folder()))
-    query.awaitTermination()
-    if (found := sum(each.numInputRows for each in query.recentProgress)) != count:
-        raise MeasurementError(f"the stream read {found:,} rows instead of {count:,}")
-    return {VALUE: statistics.median(each.durationMs["triggerExecution"] for each in query.recentProgress)}
-
-
-@cache
-def _stream_input(session: Session, micro_batches: int) -> str:
-    """Return a topic that has one record batch in each partition for each micro-batch, as live producers leave it."""
-    topic = create_topic(_address(session), partitions=_STREAM_PARTITIONS)
-    producer = Producer({"bootstrap.servers": _address(session), "linger.ms": 1_000})
-    for _ in range(micro_batches):
-        for number in range(_STREAM_ROWS):
-            producer.produce(topic, b"x" * 96, b"%d" % number, partition=number % _STREAM_PARTITIONS)
-        producer.flush()
-    return topic
-
-
-def _from_topic(session: Session, _seconds: float, *, is_ours: bool, is_written: bool) -> Figures:
-    micro_batches = session.size(20, quick=2)
-    options = _connector(session) | {"kafka.isolation.level": "read_committed"} | ({} if is_ours else TUNED_SOURCE)
-    source = shared_spark(session).readStream.format("exactlog" if is_ours else "kafka").options(**options)
-    topic = _stream_input(session, micro_batches)
-    rows = source.load(subscribe=topic, startingOffsets="earliest", maxOffsetsPerTrigger=_STREAM_ROWS)
-    count = micro_batches * _STREAM_ROWS
-    if not is_written:
-        return _streamed(rows.writeStream.format("noop"), count)
-    target = create_topic(_address(session), partitions=_STREAM_PARTITIONS)
-    return _streamed_to_topic(session, rows.select("key", "value"), target, count, is_ours=is_ours)
-
-
-def _side(run: Callable[..., Figures], **arguments: bool) -> Side:
+def warmed_side(run: Callable[..., Figures], **arguments: int) -> Side:
     return partial(warmed_up, partial(run, **arguments))
 
 
 _UPSERT: Final = _upserting(_export_upsert)
-_LOAD: Final = _side(_loaded, is_parallel=False)
+_LOAD: Final = warmed_side(_loaded, is_parallel=False)
 _TENTH: Final = "A tenth of the rows"
-_KAFKA_SINK: Final = "Tuned Kafka sink, at least once"
-_KAFKA_WRITE: Final = _side(_written, is_ours=False)
 
 ROWS: Final = (
     Row(
@@ -322,7 +238,7 @@ ROWS: Final = (
         "Load of 16 CSV files, in processor time without the broker's, `flush.mode=none`",
         "rows/s",
         _LOAD,
-        _side(_loaded_by_spark),
+        warmed_side(_loaded_by_spark),
         "Warm Spark that infers types, and the tuned Kafka sink",
         (_PER_PROCESSOR, VALUE),
         rounds_max=3,
@@ -331,57 +247,9 @@ ROWS: Final = (
         "spark-parallel-load",
         "Load of 16 CSV files on all cores of a running Spark, `flush.mode=none`",
         "rows/s",
-        _side(_loaded, is_parallel=True),
+        warmed_side(_loaded, is_parallel=True),
         _LOAD,
         "One core, without Spark",
         rounds_max=2,
-    ),
-    Row(
-        "spark-sink-rate",
-        "Exactly-once batch write in Spark, `flush.mode=none`",
-        "rows/s",
-        _side(_written, is_ours=True),
-        _KAFKA_WRITE,
-        _KAFKA_SINK,
-    ),
-    Row(
-        "spark-sink-plain",
-        "Atomic `df.write`, `flush.mode=none`",
-        "rows/s",
-        _side(_written, is_ours=True, is_plain=True),
-        _KAFKA_WRITE,
-        _KAFKA_SINK,
-    ),
-    Row(
-        "spark-sink-micro",
-        "Exactly-once micro-batch of 100 rows, `flush.mode=none`",
-        "ms",
-        _side(_micro_batches, is_ours=True),
-        _side(_micro_batches, is_ours=False),
-        _KAFKA_SINK,
-    ),
-    Row(
-        "spark-sink-tasks",
-        "Exactly-once micro-batch of 120 rows in 12 tasks, `flush.mode=none`",
-        "ms",
-        _side(_micro_batches_of_many_tasks, is_ours=True),
-        _side(_micro_batches_of_many_tasks, is_ours=False),
-        _KAFKA_SINK,
-    ),
-    Row(
-        "spark-stream-source",
-        "Read of a micro-batch of 120 rows from 12 partitions",
-        "ms",
-        _side(_from_topic, is_ours=True, is_written=False),
-        _side(_from_topic, is_ours=False, is_written=False),
-        "Tuned Kafka source",
-    ),
-    Row(
-        "spark-stream-topic",
-        "Exactly-once micro-batch of 120 rows between topics of 12 partitions, `flush.mode=none`",
-        "ms",
-        _side(_from_topic, is_ours=True, is_written=True),
-        _side(_from_topic, is_ours=False, is_written=True),
-        "Tuned Kafka source and sink, at least once",
     ),
 )
