@@ -84,7 +84,8 @@ def test_batches_that_wait_for_the_disk_count_as_used_space(cluster, free, tight
         return any(BURST_REASON in reason for reason in reasons)
 
     try:
-        producer.produce("t", bytes(600_000), partition=0)  # its two copies leave less than the reserve
+        # Its two copies leave less than the reserve. It does not fill an entry, which would make later batches wait.
+        producer.produce("t", bytes(505_000), partition=0)
         wait_until(is_next_batch_rejected)
     finally:
         may_write.set()
