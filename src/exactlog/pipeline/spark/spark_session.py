@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote, urlsplit
 
 from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.pipeline.capabilities import checkpoint_package, is_connect
@@ -354,7 +355,9 @@ def _reuse(
 
 
 def _require_loaded(loaded: str | None, jars: Sequence[str | Path]) -> None:
-    missing = [str(jar) for jar in jars if str(jar) not in (loaded or "").split(",")]
+    names = set((loaded or "").split(","))
+    paths = {Path(unquote(urlsplit(name).path)).resolve() for name in names}  # The JVM lists its jars as URLs.
+    missing = [str(jar) for jar in jars if str(jar) not in names and Path(jar).resolve() not in paths]
     if missing:
         raise SessionRunningError(
             f"Spark is already running without {', '.join(missing)}; it loads jars only when it starts",
