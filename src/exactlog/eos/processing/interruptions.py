@@ -1,4 +1,7 @@
-"""The exceptions that interrupt a processor's work. The processor recovers from them, so `run` does not raise them."""
+"""The exceptions that interrupt a processor's work. The processor handles them, so `run` does not raise them."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 
 class AbortedError(Exception):
@@ -7,6 +10,10 @@ class AbortedError(Exception):
 
 class OutputRejectedError(AbortedError):
     """The client or the broker rejected a record of the output."""
+
+
+class LookupInterruptedError(Exception):
+    """A signal handler raised the cause while the processor read a topic's settings, so no record is at fault."""
 
 
 class DatabaseOutageError(Exception):
@@ -19,3 +26,19 @@ class RestartNeededError(Exception):
 
 class PositionsChangedError(RestartNeededError):
     """The database has other positions than this worker last saw, so it has called no handler."""
+
+
+@contextmanager
+def raising_interruptions() -> Iterator[None]:
+    """Raise a signal handler's own exception in place of the errors that wrap it.
+
+    confluent-kafka's admin client runs signal handlers, but does not check whether they have raised. Python then
+    raises a `SystemError` with that exception as its cause, from the same call or a later one.
+    """
+    try:
+        yield
+    except (LookupInterruptedError, SystemError) as wrapper:
+        error: BaseException = wrapper
+        while isinstance(error, LookupInterruptedError | SystemError) and error.__cause__ is not None:
+            error = error.__cause__
+        raise error from error.__cause__

@@ -11,7 +11,7 @@ from confluent_kafka import KafkaException
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.batch import ANY_PARTITION, Data, Output
-from exactlog.eos.processing.interruptions import OutputRejectedError
+from exactlog.eos.processing.interruptions import LookupInterruptedError, OutputRejectedError
 from exactlog.eos.processing.settings import NAME, ProcessorJob
 
 _RULES_AGE_S_MAX: Final = 60.0
@@ -53,7 +53,7 @@ class OutputValidator:
                 if rules is not None and not self._problem(output, rules):
                     continue
                 # Only current settings may reject a record.
-                rules = self._rules[topic] = self._blocking(partial(self._load, topic))
+                rules = self._rules[topic] = self._look_up(topic)
                 problem = self._problem(output, rules)
             except (TypeError, ValueError) as error:
                 problem = str(error)
@@ -82,9 +82,15 @@ class OutputValidator:
             return f"a record of {size} bytes is too large for its max.message.bytes={rules.batch_bytes_max}"
         return ""
 
-    def _load(self, topic: str) -> _TopicLimits:
+    def _look_up(self, topic: str) -> _TopicLimits:
         if not NAME.fullmatch(topic):
             raise ValueError("it is not a valid topic name")
+        try:
+            return cast("_TopicLimits", self._blocking(partial(self._load, topic)))
+        except Exception as error:  # `_load` handles the broker's errors
+            raise LookupInterruptedError from error
+
+    def _load(self, topic: str) -> _TopicLimits:
         try:
             partition_count = len(self._admin.describe(topic).partitions)
         except KafkaException:  # the producer creates the topic, or reports the error

@@ -20,6 +20,7 @@ from exactlog.eos.processing import arguments
 from exactlog.eos.processing.batch import ProcessorTransaction
 from exactlog.eos.processing.event_loops import SubmitCoroutine, own_event_loop
 from exactlog.eos.processing.failures import describe
+from exactlog.eos.processing.interruptions import raising_interruptions
 from exactlog.eos.processing.settings import (
     NAME,
     ProcessorJob,
@@ -202,7 +203,8 @@ class Processor:
     def _run(self, submit: SubmitCoroutine, *, follow: bool) -> None:
         from exactlog.eos.processing.run import run  # noqa: PLC0415  imports confluent-kafka
 
-        run(self._job, submit, follow=follow)
+        with raising_interruptions():
+            run(self._job, submit, follow=follow)
 
     def _separate_from_parent(self) -> None:
         """Replace the state that a forked child must not share with its parent and its siblings."""

@@ -23,7 +23,7 @@ from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.batch import Output, partition_of
 from exactlog.eos.processing.calls import CallResults, HandlerCaller
 from exactlog.eos.processing.failures import LETTER_HINT, record_failed
-from exactlog.eos.processing.interruptions import DatabaseOutageError, OutputRejectedError
+from exactlog.eos.processing.interruptions import DatabaseOutageError, LookupInterruptedError, OutputRejectedError
 from exactlog.eos.processing.output_checks import OutputValidator
 from exactlog.eos.processing.settings import ProcessorJob, RunCoroutine
 from exactlog.eos.processing.sql_progress import SqlProgress
@@ -117,6 +117,8 @@ class SqlHandlerCaller:
                 self._database.execute(_SAVEPOINT)
                 self._released = None
                 outcome = self._attempted = self._calls.handle(records, seconds, connection, self._keep)
+                if isinstance(outcome.error, LookupInterruptedError):
+                    raise outcome.error
                 if outcome.error is not None:
                     self._roll_back(cast("Exception", outcome.error), keeps_others=self._can_keep(outcome))
                 self._database.execute(f"RELEASE {_SAVEPOINT}")
