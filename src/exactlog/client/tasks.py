@@ -14,12 +14,9 @@ async def all_of(works: Iterable[Awaitable[Result]]) -> list[Result]:
 
     After an error, a plain `asyncio.gather` leaves the others running, and may raise it instead of a cancellation.
     """
-    results = []
-    for outcome in await outcomes_of(works):
-        if isinstance(outcome, BaseException):
-            raise outcome
-        results.append(outcome)
-    return results
+    tasks = [asyncio.ensure_future(work) for work in works]
+    await outcomes_of(tasks)
+    return [task.result() for task in tasks]  # a result may itself be an exception
 
 
 async def outcomes_of(works: Iterable[Awaitable[Result]]) -> list[Result | BaseException]:
