@@ -12,6 +12,7 @@ from pathlib import Path
 from types import MappingProxyType, TracebackType
 from typing import IO, Any, Self
 
+from demo.ports import reserve_ports
 from demo.story import DemoFailedError
 from demo.waiting import SAMPLE_SECONDS, IdleTimer
 
@@ -36,7 +37,7 @@ class ServedBroker:
     """A broker process on one data directory. As a context manager, it always ends the process.
 
     Args:
-        port: 0 picks a free port.
+        port: 0 reserves a free port, so that no other socket takes it during a restart.
         command: the command that runs `exactlog`. The default is the one in this environment.
         environment: additional environment variables.
 
@@ -56,7 +57,7 @@ class ServedBroker:
         command: Sequence[str] = (str(EXACTLOG),),
         environment: Mapping[str, str] = MappingProxyType({}),
     ) -> None:
-        self.port = port
+        self.port = port or reserve_ports(1)[0]
         self.ready: dict[str, Any] = {}
         self.start_seconds = 0.0
         self._data_directory = data_directory
@@ -90,7 +91,7 @@ class ServedBroker:
         self.stop()
 
     def start(self, *, kill_at: str | None = None) -> None:
-        """Start the broker, on its previous port if it had one.
+        """Start the broker.
 
         Args:
             kill_at: a crash point at which the broker kills itself (`EXACTLOG_KILL_AT`).
