@@ -13,6 +13,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.simulation.broker import SimulatedBroker
+from tests.simulation.sizes import JOURNAL, use_sizes
 from tests.simulation.virtual_time import VirtualLoop, real_monotonic
 from tests.simulation.world import HANG_S, World
 
@@ -22,6 +23,8 @@ _REPORTS_PER_KIND = 3
 
 def search(workload, options):
     """Run the seeds that the command line asks for, and return whether all have passed."""
+    # This imports the modules of the sizes. Inside the first seed, an import could use up some of its random numbers.
+    use_sizes(None, JOURNAL)
     if not options.real_time:
         # A collection closes abandoned generators, at a moment that would depend on the earlier seeds.
         gc.freeze()
