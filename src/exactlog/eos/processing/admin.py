@@ -163,7 +163,11 @@ class TopicAdmin:
     def _offsets(self, partitions: Collection[PartitionKey], which: object) -> dict[PartitionKey, int]:
         wanted = {TopicPartition(*partition): which for partition in partitions}
         requests = self._connected().list_offsets(wanted, request_timeout=TIMEOUT_S)
-        return {(each.topic, each.partition): self._result(request).offset for each, request in requests.items()}
+        try:
+            return {(each.topic, each.partition): self._result(request).offset for each, request in requests.items()}
+        except KafkaException:
+            self.close()  # after a broker's restart, this client would keep sending the old leader epoch
+            raise
 
     def _connected(self) -> Any:
         if self._client is None:
