@@ -11,7 +11,6 @@ import pandas as pd
 import pyarrow as pa
 import pydantic
 import pytest
-from django.db.models import QuerySet
 from eventsourcing.application import Application
 from eventsourcing.domain import Aggregate
 from pyspark.sql import Row
@@ -51,14 +50,6 @@ class Model(pydantic.BaseModel):
 class Names(pydantic.RootModel[list[str]]):
     def __iter__(self):
         return iter(self.root)
-
-
-def django_query(rows):
-    """Return a query that has already fetched its rows, so that it needs no database."""
-    query = QuerySet()
-    query._fields = ("name",)
-    query._result_cache = rows
-    return query
 
 
 @pytest.fixture(scope="module")
@@ -122,10 +113,23 @@ def test_tuple_column_and_iterator_are_sequences_of_records_without_a_warning(st
     write, read = store
     names = COLUMNS["name"]
     forms = [names, tuple(names), iter(names), pd.DataFrame(COLUMNS)["name"], dict.fromkeys(names).keys()]
-    forms += [Names(names), django_query(names)]
+    forms += [Names(names)]
     for given in forms:
         write(given)
     assert (read(), logged()) == (names * len(forms), [])
+
+
+@pytest.mark.peer
+def test_django_query_is_a_sequence_of_records_without_a_warning(store, logged):
+    models = pytest.importorskip("django.db.models", reason="Django is missing; make test-full installs it")
+    write, read = store
+    query = models.QuerySet()
+    query._fields = ("name",)
+    query._result_cache = COLUMNS["name"]  # it has fetched its rows, so it needs no database
+
+    write(query)
+
+    assert (read(), logged()) == (COLUMNS["name"], [])
 
 
 def test_table_stores_a_set_and_warns_once_of_its_order(table, logged):
