@@ -36,7 +36,7 @@ from exactlog.testing.loop_thread import LoopDiedError, LoopThread, StalledError
 from exactlog.testing.security import Security
 from exactlog.testing.temporary_folder import TemporaryFolder
 from exactlog.testing.throwaway_node import Identity, ThrowawayNode
-from exactlog.testing.topic_records import TopicRecord, to_bytes, wait_for_records
+from exactlog.testing.topic_records import TopicRecord, to_bytes, wait_for_markers, wait_for_records
 from exactlog.user_paths import user_path
 
 Result = TypeVar("Result")
@@ -338,6 +338,7 @@ class Broker:
         check_number("timeout_s", timeout_s)
 
         async def read() -> list[TopicRecord]:
+            await wait_for_markers(self._running_node().services, topic, timeout_s=timeout_s)
             async with self._connect() as client:
                 return await wait_for_records(client, topic, count=count, timeout_s=timeout_s)
 

@@ -9,11 +9,15 @@ from uuid import UUID
 
 import msgspec
 
+from exactlog.broker.services import BrokerServices
 from exactlog.client.ports import EARLIEST, LATEST, Client, IsolationLevel
+from exactlog.client.transactions import PREPARE_ABORT, PREPARE_COMMIT
 from exactlog.core.model.ids import Offset, TopicPartition
+from exactlog.core.transaction.requests import TransactionDescription
 
 _logger = logging.getLogger(__name__)
 
+_DECIDED_STATES: Final = (PREPARE_COMMIT, PREPARE_ABORT)
 _POLL_S: Final = 0.01
 _SHOWN_RECORDS_MAX: Final = 10
 _SHOWN_CHARACTERS_MAX: Final = 300
@@ -49,6 +53,24 @@ def _to_json_value(value: object) -> object:
     if isinstance(value, date):  # a subclass, such as freezegun's
         return value.isoformat()
     raise TypeError(f"cannot encode {type(value).__name__} as JSON; encode it yourself and pass the bytes")
+
+
+async def wait_for_markers(services: BrokerServices, topic: str, *, timeout_s: float) -> None:
+    """Wait for the markers of the topic's decided transactions. In memory or with `files`, they follow the response.
+
+    An offline partition delays them without a limit. After the timeout, the caller reads what a consumer would get.
+    """
+
+    def decided() -> set[TransactionDescription]:
+        prepared = (each for each in services.transactions.descriptions() if each.state in _DECIDED_STATES)
+        return {each for each in prepared if any(partition.topic == topic for partition in each.partitions)}
+
+    now = asyncio.get_running_loop().time
+    deadline = now() + timeout_s
+    awaited = decided()
+    while awaited and now() < deadline:
+        await sleep(_POLL_S)
+        awaited &= decided()
 
 
 async def wait_for_records(client: Client, topic: str, *, count: int, timeout_s: float) -> list[TopicRecord]:

@@ -1,11 +1,12 @@
-"""`wait_until_consumed` and `wait_for_assignment`."""
+"""`wait_until_consumed`, `wait_for_assignment`, and the wait of `records` for markers."""
 
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from confluent_kafka import Consumer, Producer, ShareConsumer, TopicPartition
 
-from exactlog.testing import AsyncBroker
+from exactlog.testing import AsyncBroker, Broker
+from exactlog.testing.faults import armed
 from tests.support.waiting import TIMEOUT_S, wait_until
 
 
@@ -27,6 +28,16 @@ def open_transaction(broker, topic):
     producer.produce(topic, b"order", partition=0)
     assert producer.flush(TIMEOUT_S) == 0
     return producer
+
+
+@pytest.mark.parametrize("config", [{"in.memory": True}, {"commit.engine": "files"}], ids=["memory", "files"])
+def test_records_include_a_committed_transaction_whose_marker_is_late(tmp_path, config):
+    with Broker(None if "in.memory" in config else tmp_path, config=config) as broker:
+        producer = open_transaction(broker, "orders")
+        with armed("txn.marker.before", OSError("the marker needs a second attempt")):
+            producer.commit_transaction()
+
+            assert [record.value for record in broker.records("orders")] == [b"order"]
 
 
 def test_uncommitted_record_is_awaited_but_markers_and_aborted_records_are_not(broker):
