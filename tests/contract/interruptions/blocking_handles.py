@@ -1,5 +1,6 @@
 """The table of blocking handles. Each row opens one, writes numbers through it, and reads them back without it."""
 
+import asyncio
 import sqlite3
 from contextlib import closing
 from functools import partial
@@ -12,6 +13,7 @@ from eventsourcing.utils import Environment
 from exactlog.client import connect
 from exactlog.client.blocking_loop import BlockingLoop
 from exactlog.client.ports import LATEST
+from exactlog.client.transactions import PREPARE_ABORT, PREPARE_COMMIT
 from exactlog.core.journal.errors import JournalError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
@@ -66,6 +68,8 @@ class Handle:
 
     def _committed(self, topic):
         async def read(client):
+            while await client.list_transactions(states=[PREPARE_COMMIT, PREPARE_ABORT]):  # noqa: ASYNC110
+                await asyncio.sleep(0.005)  # in memory, a transaction's markers follow its response
             partition, committed = TopicPartition(topic, 0), IsolationLevel.READ_COMMITTED
             end = (await client.list_offsets({partition: LATEST}, isolation=committed))[partition].offset
             records = client.consume({partition: 0}, ends={partition: end}, isolation=committed)
