@@ -15,7 +15,7 @@ from uuid import NAMESPACE_URL, uuid5
 
 import pyarrow as pa
 import pyarrow.parquet as pq
-from confluent_kafka import Consumer, KafkaException, Producer
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from eventsourcing.application import Application
 from eventsourcing.domain import Aggregate
 
@@ -51,14 +51,11 @@ class Job(ExitStack):
         expected: the result of `data` after an administrator's run.
         expected_with_released: that result for a user with the released rights, if it is another one.
         unguarded: the rights of checks that stop an administrator. Without one, the job warns and does its work.
-        stalls_after_brief_loss_of: a known limit, which the manual states. If only the request for its assignment is
-            denied, librdkafka assigns no partition of that topic, reports nothing, and waits for the next rebalance.
     """
 
     added = ()
     expected_with_released = None
     unguarded = ()
-    stalls_after_brief_loss_of = ()
 
     def __init__(self, broker, parent, messages):
         super().__init__()
@@ -384,7 +381,6 @@ class Processing(Reader):
     row = "Run a `Processor`"
     released = (READ, WRITE_OUTPUT, "write topic @-failed", "read group @", "write id @-*")
     added = ("describe-configs topic @-failed",)
-    stalls_after_brief_loss_of = (READ,)
     database = None
 
     def set_up(self):
@@ -428,7 +424,7 @@ class TransactionBlock(Processing):
 
     def copy(self, producer, consumer):
         producer.init_transactions(TIMEOUT_S)
-        consumer.subscribe([self.name])
+        consumer.assign([TopicPartition(self.name, 0)])  # a subscription can stall in librdkafka, outside the block
         record = consumer.poll(TIMEOUT_S)
         if record.error() is None:
             with transaction_sync(producer, consumer, records=[record]) as transaction:

@@ -124,8 +124,7 @@ def test_missing_right_changes_nothing_or_is_named(check):
 @pytest.mark.parametrize(("kind", "withdrawn"), list(cases(each_resource)))
 def test_rights_that_are_withdrawn_at_any_request_and_given_back_lose_no_progress(check, kind, withdrawn):
     request_count = check(range(0))
-    if set(withdrawn).isdisjoint(kind.stalls_after_brief_loss_of):
-        for number in range(request_count):
-            check(range(number, number + 1))
+    for number in range(request_count):
+        check(range(number, number + 1))
     for number in range(1, request_count, 4):  # the rest of the run is denied too, including its cleanup
         check(ALWAYS[number:])

@@ -108,16 +108,17 @@ class TopicAdmin:
         return offsets
 
     def group_phase(self, group: str) -> GroupPhase:
-        request = self._connected().describe_consumer_groups([group], request_timeout=_TIMEOUT_S_MAX)[group]
-        try:
-            found = self._coordinator_result(request)
-        except KafkaException as error:  # a mixed group is denied if another member reads a hidden topic
-            _logger.info("The processor cannot describe group %s: %s", group, error.args[0].str())
-            return GroupPhase.MIXED
-        # An old librdkafka reports no type, and sees no members in a group of the consumer protocol.
-        if not found.members or (hasattr(found, "type") and found.type.name == "CONSUMER"):
+        found = self._classic_group(group)
+        if found is None:
             return GroupPhase.MIXED
         return GroupPhase.CLASSIC_STABLE if found.state.name == "STABLE" else GroupPhase.CLASSIC_REBALANCING
+
+    def assigned_topics(self, group: str) -> set[str] | None:
+        """Return the topics of which some member has a partition, or None unless the group is classic and stable."""
+        found = self._classic_group(group)
+        if found is None or found.state.name != "STABLE":
+            return None
+        return {each.topic for member in found.members for each in member.assignment.topic_partitions}
 
     def ranges(self, partitions: Collection[PartitionKey]) -> dict[PartitionKey, PartitionHistory]:
         """Return histories that have only the topic's id and the range of offsets."""
@@ -136,6 +137,18 @@ class TopicAdmin:
 
     def close(self) -> None:
         self._client = None
+
+    def _classic_group(self, group: str) -> Any:
+        """Describe a group. Return None if that fails, or if it has a member of the consumer protocol."""
+        request = self._connected().describe_consumer_groups([group], request_timeout=_TIMEOUT_S_MAX)[group]
+        try:
+            found = self._coordinator_result(request)
+        except KafkaException as error:  # a mixed group is denied if another member reads a hidden topic
+            _logger.info("The processor cannot describe group %s: %s", group, error.args[0].str())
+            return None
+        # An old librdkafka reports no type, and sees no members in a group of the consumer protocol.
+        is_mixed = not found.members or (hasattr(found, "type") and found.type.name == "CONSUMER")
+        return None if is_mixed else found
 
     def _create_dead_letter_topic(self, topic: str) -> None:
         """Lift the size limit if the broker allows it, because a letter is larger than its record."""

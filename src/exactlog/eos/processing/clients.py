@@ -32,6 +32,7 @@ from exactlog.eos.processing.membership import (
     MembershipGuard,
 )
 from exactlog.eos.processing.settings import ProcessorJob, selects, uses_classic_protocol
+from exactlog.eos.processing.unassigned import UnassignedTopics
 
 _logger = logging.getLogger("exactlog.eos")
 
@@ -86,6 +87,7 @@ class ClientPair:
         except KafkaException as error:
             raise ConfigError(f"confluent-kafka rejects the settings: {error.args[0].str()}") from error
         self.membership = self._new_guard()
+        self.unassigned = UnassignedTopics(admin, job.group, job.topics if self.is_classic else ())
         self._first_input: dict[str, int] | None = None
 
     def _new_guard(self) -> MembershipGuard:

@@ -194,6 +194,7 @@ class ProcessingLoop:
                 partition = self._assignment.begin(key, start.unsent)
                 partition.history = start.history
                 partition.unsaved = start.unsaved
+        self._clients.unassigned.note_assignment({each.key[0] for each in self._assignment})
         self._state = LoopState.PROCESSING
 
     def _on_revoke(self, revoked: Sequence[TopicPartition]) -> None:
@@ -268,6 +269,8 @@ class ProcessingLoop:
         self._was_idle = is_idle
         if (unstarted := self._unstarted()) and monotonic() >= self._start_retry_at and self._find_starts(unstarted):
             self._restart("a partition or the database is available again")
+        if (topic := self._clients.unassigned.find()) is not None:
+            self._restart(f"no member was assigned {topic}; each member's user needs read on the topic")
 
     def _catch_up(self) -> None:
         """Act on the events of the partitions whose earlier records are now all committed."""
