@@ -13,6 +13,7 @@ from exactlog.testing import Broker
 from tests.conformance.eos import processors
 from tests.conformance.eos.client_adapters import Judge
 from tests.conformance.eos.processors import ORDERS, copy, final_invoices
+from tests.http.support import with_client
 from tests.peers.apache_kafka import ApacheKafka, kafka_jars
 from tests.peers.gate import skip_without_peer
 from tests.support.waiting import TIMEOUT_S, wait_until
@@ -48,6 +49,18 @@ def test_processor_continues_if_only_its_consumer_is_fenced(broker, start):
 
     assert final_invoices(broker) == [*ORDERS, b"5"]
     assert not running.done()
+
+
+def test_processor_without_partitions_leaves_its_group_when_it_stops(broker, start):
+    start(name="a")
+    assert final_invoices(broker) == ORDERS
+    standby = start(name="b")
+    broker.wait_for_assignment("billing", members=2, timeout_s=TIMEOUT_S)
+
+    standby.stop()
+    standby.result(TIMEOUT_S)
+
+    assert len(with_client(broker.bootstrap_servers, lambda client: client.describe_group("billing")).members) == 1
 
 
 def test_predecessor_that_rejoins_without_its_member_id_yields_to_the_successor(broker, start):

@@ -361,8 +361,12 @@ class ClientPair:
         with suppress(KafkaException):  # a fenced consumer has already been removed
             self.consumer.unsubscribe()
             deadline = monotonic() + _LEAVE_TIMEOUT_S
-            while self.consumer.assignment() and monotonic() < deadline:
+            while self._has_yet_to_leave() and monotonic() < deadline:
                 self.consumer.poll(0.01)
+
+    def _has_yet_to_leave(self) -> bool:
+        """A classic member must serve the revocation of an empty assignment too. It forgets its id when it leaves."""
+        return bool(self.consumer.assignment() or (self._is_static and self.is_classic and self.consumer.memberid()))
 
 
 class _ProducerCallbacks:
