@@ -12,8 +12,9 @@ from typing import Final
 
 from msgspec import Struct
 
+from exactlog.client.denials import Visibility
 from exactlog.client.groups import CommittedOffset
-from exactlog.client.offset_reset import TO_END, ResetTarget, reset_offsets
+from exactlog.client.offset_reset import TO_END, ResetTarget, offsets_of, reset_offsets
 from exactlog.client.ports import EARLIEST, LATEST, Client, IsolationLevel
 from exactlog.client.redrive_expiry import check_never_redriven
 from exactlog.client.redrive_plan import RedrivePlan, offsets_at
@@ -22,6 +23,7 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.group.limits import REDRIVE_SUFFIX
 from exactlog.core.group.share.dead_letter_format import DeadLetter, copy_of, decode_dead_letter, redriven_record
 from exactlog.core.group.share.redrive_progress_format import RedriveProgress, decode_redrive_progress, encode_skipped
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -257,19 +259,30 @@ class Redrive:
 
     async def _skip(self, letter: DeadLetter, offset: int, progress: RedriveProgress) -> None:
         topic = letter.source.topic
-        reason = "the group does not read there"
+        is_valid = reason_name_is_invalid(topic) is None
         if topic in self._plan.compacted:
             reason = "the topic is compacted"
             self._compacted.add(topic)
         elif topic in self._library_topics:
             reason = f"the topic holds {self._library_topics[topic].value}"
-        if reason_name_is_invalid(topic) is None:
-            with suppress(NotFoundError):  # this fails if the topic is only hidden from the user
-                await self._client.describe_topic(topic, configs="none")
+        elif is_valid and await self._is_read_now(letter.source):
+            reason = f"the group has just begun to read there, or {Visibility.VISIBLE.explain(topic, Operation.WRITE)}"
+        else:
+            reason = "the group does not read there"
+        if is_valid:
             progress.skipped.setdefault(letter.source, offset)
             reason += "; the next redrive tries it again"
         self.counts.skipped += 1
         self._report(f"the job at offset {letter.offset} of {letter.source} is skipped: {reason}")
+
+    async def _is_read_now(self, source: TopicPartition) -> bool:
+        """Request an offset that the plan's listing did not have. This fails if the topic is still hidden."""
+        with suppress(NotFoundError):
+            described = await self._client.describe_topic(source.topic, configs="none")
+            if any(each.partition == source.partition for each in described.partitions):
+                group = await self._client.describe_group(self._plan.group_id)
+                return source in await offsets_of(self._client, group, [source])
+        return False
 
     async def _jobs_of(self, source: TopicPartition, letters: Sequence[DeadLetter]) -> list[NewRecord]:
         if not self._plan.is_share_group:
