@@ -15,7 +15,7 @@ from uuid import NAMESPACE_URL, uuid5
 
 import pyarrow as pa
 import pyarrow.parquet as pq
-from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaException, Producer
 from eventsourcing.application import Application
 from eventsourcing.domain import Aggregate
 
@@ -424,8 +424,10 @@ class TransactionBlock(Processing):
 
     def copy(self, producer, consumer):
         producer.init_transactions(TIMEOUT_S)
-        consumer.assign([TopicPartition(self.name, 0)])  # a subscription can stall in librdkafka, outside the block
-        record = consumer.poll(TIMEOUT_S)
+        consumer.subscribe([self.name])
+        while (record := consumer.poll(10)) is None:  # after a denied assignment, librdkafka needs a rebalance
+            consumer.unsubscribe()
+            consumer.subscribe([self.name])
         if record.error() is None:
             with transaction_sync(producer, consumer, records=[record]) as transaction:
                 self.handle(record, transaction)
