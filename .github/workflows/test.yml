@@ -126,6 +126,8 @@ jobs:
           - demo
           - deploy
           - peers
+          - interruptions
+          - permissions
           - libraries
           - core
           - files-engine

@@ -57,6 +57,8 @@ PARTS = (
     Part("demo", ("demo/*", "packaging/*"), is_serial=True),
     Part("deploy", ("deploy/*",), is_serial=True),
     Part("peers", trait="peer", is_serial=True),
+    Part("interruptions", ("contract/interruptions/*",)),
+    Part("permissions", ("contract/permissions/*",)),
     Part("libraries", ("unit/pipeline/*", "unit/wal/*", "unit/journal/*", "conformance/event*")),
     Part("core"),
 )

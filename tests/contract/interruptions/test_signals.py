@@ -28,12 +28,18 @@ CALLS = [
     *(f"{handle}:read" for handle in READERS),
     *(f"{handle}:{call}" for handle in OWNERS for call in ("open", "close")),
 ]
+
+
+def marks_of(call, event):
+    """Each point of a processor takes two runs. So its cases run side by side, and Ctrl-C is left to the long tier."""
+    if not call.startswith("processor"):
+        return ()
+    return pytest.mark.long if event == "ctrl-c" else pytest.mark.xdist_group(call.partition(":")[0])
+
+
 # A handler has nothing to close before the opening has returned. A processor's `stop` only sets a flag.
-# Each point of a processor takes two runs, so its second kind of exception is left to the long tier.
 CASES = [
-    pytest.param(
-        f"{call}:{event}", marks=pytest.mark.long if call.startswith("processor") and event == "ctrl-c" else ()
-    )
+    pytest.param(f"{call}:{event}", marks=marks_of(call, event))
     for call in CALLS
     for event in EVENTS
     if "close" not in event or not (call.endswith("open") or call.startswith(("processor", "block")))
