@@ -83,6 +83,9 @@ def test_event_journal_keeps_events_snapshots_and_deletions(stored, replicate):
 @pytest.mark.slow
 def test_events_that_an_earlier_release_purged_or_deleted_can_be_erased(stored):
     log, store = f"embedded:{stored / 'events' / 'log'}", f"sqlite:///{stored / 'events' / 'store.db'}"
+    # The first release gave the topic the default retention, which would delete the old events after the first erasure.
+    with Broker(data_dir=stored / "events" / "log") as broker:
+        assert main(["-b", broker.bootstrap_servers, "topic", "alter", "orders", "-c", "retention.ms=-1"]) == 0
     assert files_with('{"n":1}', stored / "events") != []
     with Journals.open_sync(log, store=store, replicate=["orders"]) as journals:
         assert (journals["orders", "purged"].erase(), journals["orders", "trimmed"].erase(to=1)) == (1, 1)
