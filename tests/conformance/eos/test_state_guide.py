@@ -10,9 +10,23 @@ import pytest
 from tests.support.guide_programs import example
 
 SALES = [(1, "09:15"), (2, "10:09"), (4, "09:59"), ("many", "09:30"), (8, "10:10"), (16, "09:58"), (32, "13:00")]
+FAULTS = [
+    "aborted_input",
+    "after_handler",
+    "error",
+    "freeze",
+    "kill_after",
+    "kill_before",
+    "lost_response",
+    "restart",
+    "stall",
+]
+REQUESTS = ["AddPartitionsToTxn", "Produce", "AddOffsetsToTxn", "TxnOffsetCommit", "EndTxn"]
+"""A processor sends no OffsetCommit, so those cases would be skipped."""
 
 
 @pytest.mark.slow
+@pytest.mark.exactlog_sweep(faults=FAULTS, requests=REQUESTS)
 def test_totals_windows_and_late_sales_are_exact(exactlog_sweep, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "sales.py").write_text(example("keep-state.md", "class Sale("))
