@@ -22,7 +22,7 @@ from exactlog.pipeline.write.batch_record import BatchId
 from exactlog.pipeline.write.job_turns import begin_in_turn
 from exactlog.pipeline.write.micro_batch_writes import MicroBatchWrites, running_execution
 from exactlog.pipeline.write.record_input import check_input_schema, record_columns, with_registered_schema
-from exactlog.pipeline.write.sink_transaction import TaskFailure, TaskOutcome, UnlikeReportError, abort, begin, commit
+from exactlog.pipeline.write.sink_transaction import TaskFailure, TaskOutcome, UnreportedRowsError, abort, begin, commit
 from exactlog.pipeline.write.task_writer import (
     RETRIED_HINT,
     RetriedTaskError,
@@ -46,10 +46,9 @@ class TaskResultMessage(WriterCommitMessage):
     attempt's error, which says that the first attempt has aborted the transaction.
     """
 
-    def __init__(self, outcome: TaskOutcome | TaskFailure, execution: str | None = None, *, is_retry: bool) -> None:
+    def __init__(self, outcome: TaskOutcome | TaskFailure, execution: str | None = None) -> None:
         self.outcome = outcome
         self.execution = execution
-        self.is_retry = is_retry
 
 
 class RunningTask(Struct, frozen=True):
@@ -58,7 +57,6 @@ class RunningTask(Struct, frozen=True):
     number: int
     query: str | None
     micro_batch: int | None
-    is_retry: bool = False
 
     @property
     def spread_from(self) -> int:
@@ -96,7 +94,7 @@ def _task_of(context: TaskContext) -> RunningTask:
     micro_batch = context.getLocalProperty(BATCH_PROPERTY)
     query = context.getLocalProperty(QUERY_PROPERTY)
     number = None if micro_batch is None else int(micro_batch)
-    return RunningTask(context.partitionId(), query, number, is_retry=context.attemptNumber() > 0)
+    return RunningTask(context.partitionId(), query, number)
 
 
 def running_task(*, owns_partitions: bool = False) -> RunningTask:
@@ -132,13 +130,14 @@ def outcomes_of(messages: Sequence[WriterCommitMessage | None]) -> list[TaskOutc
 
 
 @contextmanager
-def explaining_retries(messages: Sequence[WriterCommitMessage | None]) -> Iterator[None]:
-    """Raise `RetriedTaskError` if a commit finds unreported rows, and a task was retried."""
+def explaining_retries() -> Iterator[None]:
+    """Raise `RetriedTaskError` if a commit finds unreported rows.
+
+    Only those rows show that a task ran twice. Its attempt number does not, because a rerun stage counts from 0 again.
+    """
     try:
         yield
-    except UnlikeReportError as error:
-        if not any(isinstance(each, TaskResultMessage) and each.is_retry for each in messages):
-            raise
+    except UnreportedRowsError as error:
         raise RetriedTaskError(
             "Spark retried a task that had already sent rows, so the whole batch is aborted", hint=RETRIED_HINT
         ) from error
@@ -172,7 +171,7 @@ class BatchWriter(DataSourceArrowWriter):
             outcome = run_task(
                 self._options, self._transaction, batch, rows, spread_from=task.spread_from, shares_as=task.number
             )
-            return TaskResultMessage(outcome, None if version is None else running_execution(), is_retry=task.is_retry)
+            return TaskResultMessage(outcome, None if version is None else running_execution())
 
     def commit(self, messages: Sequence[WriterCommitMessage | None]) -> None:
         if self._transaction is None:
@@ -180,7 +179,7 @@ class BatchWriter(DataSourceArrowWriter):
         ends = outcomes_of(messages)
         skipped = {topic for end in ends if isinstance(end, TaskOutcome) for topic in end.skipped}
         execution = next((each.execution for each in messages if isinstance(each, TaskResultMessage)), None)
-        with preserve_hints(), explaining_retries(messages):
+        with preserve_hints(), explaining_retries():
             writes = None if execution is None else MicroBatchWrites(self._options, execution)
             if writes is not None:
                 writes.check(skipped)

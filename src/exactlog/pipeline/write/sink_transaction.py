@@ -113,6 +113,10 @@ class UnlikeReportError(ExactlogError):
     retryable = True
 
 
+class UnreportedRowsError(UnlikeReportError):
+    """A partition holds more records than the tasks reported, so a task that Spark replaced has written to it."""
+
+
 class SinkTransaction(msgspec.Struct, frozen=True):
     """A batch's transaction, as it is sent to the tasks and back to the process that ends it.
 
@@ -475,28 +479,32 @@ async def _verify_written_records(
     described = await client.describe_transaction(shared.transactional_id)
     unreported = [each for each in described.partitions if each not in reported and not is_internal(each.topic)]
     if unreported and described.producer_epoch == shared.producer_epoch:
-        raise UnlikeReportError(f"a lost task has written to {unreported[0]}", hint=_RUN_AGAIN)
+        raise UnreportedRowsError(f"a lost task has written to {unreported[0]}", hint=_RUN_AGAIN)
     producers = await client.describe_producers(reported)
     for partition in written:
         found = next(
             (each for each in producers[partition.topic_partition] if each.producer_id == shared.producer_id), None
         )
-        holds = (
-            found is not None
-            and found.producer_epoch == shared.producer_epoch
-            and found.last_sequence == (partition.count - 1) % (SEQUENCE_MAX + 1)
-            and partition.first_offset in {None, found.txn_start_offset}
-        )
-        if not holds and found is not None and found.producer_epoch > shared.producer_epoch:
-            raise ProducerFencedError(
-                ErrorCode.PRODUCER_FENCED, f"{partition.topic_partition} was written to in a later epoch"
-            )
-        if not holds:
-            raise UnlikeReportError(
-                f"{partition.topic_partition} does not hold the {partition.count} records that the tasks wrote from "
-                f"offset {partition.first_offset}; its producer state is {found}",
+        _verify_partition(partition, found, shared)
+
+
+def _verify_partition(written: WrittenPartition, found: ActiveProducer | None, shared: SharedTransaction) -> None:
+    name, last_sequence = written.topic_partition, (written.count - 1) % (SEQUENCE_MAX + 1)
+    if found is not None and found.producer_epoch > shared.producer_epoch:
+        raise ProducerFencedError(ErrorCode.PRODUCER_FENCED, f"{name} was written to in a later epoch")
+    if found is not None and found.producer_epoch == shared.producer_epoch and found.last_sequence is not None:
+        if found.last_sequence > last_sequence:
+            raise UnreportedRowsError(
+                f"a lost task has written to {name}, which holds more than the {written.count} records of the reports",
                 hint=_RUN_AGAIN,
             )
+        if found.last_sequence == last_sequence and written.first_offset in {None, found.txn_start_offset}:
+            return
+    raise UnlikeReportError(
+        f"{name} does not hold the {written.count} records that the tasks wrote from offset {written.first_offset}; "
+        f"its producer state is {found}",
+        hint=_RUN_AGAIN,
+    )
 
 
 def _explained_begin(error: KafkaError, options: WriteOptions) -> ExactlogError:

@@ -95,12 +95,12 @@ class StreamWriter(DataSourceStreamArrowWriter):
             outcome = run_task(
                 self._options, self._transaction, batch, rows, spread_from=task.spread_from, shares_as=task.number
             )
-            return TaskResultMessage(outcome, is_retry=task.is_retry)
+            return TaskResultMessage(outcome)
 
     def commit(self, messages: Sequence[WriterCommitMessage | None], batchId: int) -> None:  # noqa: N803
         if self._options.is_at_least_once:
             return
-        with preserve_hints(), explaining_retries(messages), driver_client(self._options) as thread:
+        with preserve_hints(), explaining_retries(), driver_client(self._options) as thread:
             description = input_in_directory(self._checkpoint, batchId)
             commit(self._options, outcomes_of(messages), fingerprint(description), thread=thread)
             if (target := self._target()) is not None:

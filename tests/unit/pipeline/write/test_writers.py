@@ -218,12 +218,14 @@ def test_other_query_with_the_same_txn_app_id_fails_on_the_driver(options, task)
 
 
 @pytest.mark.parametrize("is_stream", [False, True])
-def test_retried_task_commits_unless_an_earlier_attempt_has_sent_rows(options, task, is_stream):
+@pytest.mark.parametrize("partition", [0, 1])
+@pytest.mark.parametrize("attempt", [pytest.param(1, id="retried task"), pytest.param(0, id="rerun stage")])
+def test_retried_task_commits_unless_an_earlier_attempt_has_sent_rows(options, task, is_stream, partition, attempt):
     def write(*first_attempt):
         copy = sent(stream_writer(options) if is_stream else BatchWriter(SCHEMA, options | {"txnversion": "0"}, False))
         task()
-        copy.write(iter(rows(*first_attempt)))
-        task(attempt=1)
+        copy.write(iter(rows(*first_attempt, partition=partition)))
+        task(attempt=attempt)
         copy.commit([sent(copy.write(iter(rows(b"x"))))], *[0] * is_stream)
 
     with pytest.raises(RetriedTaskError):
