@@ -13,15 +13,22 @@ _CONNECTOR: Final = "Spark's Kafka connector"
 
 HEADLINES: Final = {
     "txn-interpreted": Caption(
-        "Transactions of 200 Go clients with quick retries, **plain installation**",
+        "Transactions of 200 Go clients that retry after 1 ms, **plain installation**",
         f"{_KAFKA}, in its best round. Its rate varies threefold between runs",
     ),
     "txn-many-2-default": Caption("The same transactions, **compiled**", "The same round of Kafka"),
-    "txn-fake-synced": Caption("The same transactions, compiled", "kfake, a test broker in Go, set to sync each write"),
     "txn-commit-p99": Caption("Time within which 99% of those commits finish, compiled", _KAFKA),
     "produce-default": Caption("Writes of 1 KiB records by one client, compiled", _KAFKA),
+    "processor": Caption(
+        "Orders billed by `Processor`, 1,000 in each transaction, compiled",
+        "A hand-written transaction loop, on the same exactlog broker",
+    ),
     "spark-typed": Caption(
-        "Reads of JSON into columns in Spark, compiled", f"{_CONNECTOR}, on the same exactlog broker"
+        "JSON records read into columns in Spark, compiled", f"{_CONNECTOR}, on the same exactlog broker"
+    ),
+    "spark-export-rate": Caption(
+        "JSON records exported to Delta Lake in Spark, compiled",
+        f"{_CONNECTOR} and Delta Lake's own writer, on the same exactlog broker",
     ),
 }
 """The rows that the README repeats, if they have a published figure."""
