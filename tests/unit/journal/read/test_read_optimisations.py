@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import AsyncExitStack
+from contextvars import ContextVar
 
 import pytest
 
@@ -49,14 +50,17 @@ class Counts:
 
 
 class WaitingStore(MemoryJournalStore):
-    """Blocks pointer reads until the pointer reaches `wanted`."""
+    """Blocks pointer reads until the pointer reaches `wanted`, but only in the context that has set it.
 
-    wanted = -1
+    A replicator also checks its pointer. If it waited too, the pointer would never move.
+    """
+
+    wanted = ContextVar("wanted", default=-1)
 
     async def pointer(self, topic_partition):
         while True:
             pointer = await super().pointer(topic_partition)
-            if self.wanted < 0 or (pointer is not None and pointer.offset >= self.wanted):
+            if self.wanted.get() < 0 or (pointer is not None and pointer.offset >= self.wanted.get()):
                 return pointer
             await asyncio.sleep(0.01)
 
@@ -69,7 +73,7 @@ async def test_replicated_mark_avoids_log_read(log_url, topic):
         async with replicating(log_url, store, topic):
             await pointer_at(store, topic, told.offset)
             counts = Counts(journals)
-            store.wanted = told.offset + 1  # the read's mark
+            store.wanted.set(told.offset + 1)  # the read's mark
             assert await numbers(journal) == [1, 2]
     assert (counts[Spared.LOG], counts["scans"], counts["log_reads"]) == (1, 0, 0)
 
