@@ -97,7 +97,8 @@ def test_refill_writes_each_missing_row_once_and_sends_only_new_output(broker, b
     with_client(broker.bootstrap_servers, redrive)
     with pytest.raises(LogChangedError) as caught:
         books.run(broker)
-    assert "refill=True" in caught.value.hint
+    assert "run(refill=True)" in caught.value.hint
+    assert "run(accept_loss=True)" in caught.value.hint
 
     books.run(broker, refill=True, batch_records_max=size, **LETTERS)
 

@@ -86,6 +86,6 @@ class BatchCommitter:
         else:  # a redrive of a dead letter would write the rows again
             hint = (
                 "Its rows are committed, and its output is stored. Make the topic accept the output and run again, or "
-                "run once with accept_loss=True to drop it."
+                "call run(accept_loss=True) once to drop it."
             )
             raise failures.record_failed(record, error, hint) from error

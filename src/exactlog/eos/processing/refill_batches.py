@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("exactlog.eos")
 
-ACCEPT_LOSS: Final = "run once with refill=True and accept_loss=True"
+ACCEPT_LOSS: Final = "call run(refill=True, accept_loss=True) once"
 
 
 class RefillDispatcher:

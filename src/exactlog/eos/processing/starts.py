@@ -46,7 +46,7 @@ class StartResolver:
         if group is not None and group.has_database:
             self._report(
                 "the group has a database, but this processor has none, so its rows would be missing",
-                "Pass database=. To continue without it, run once with accept_loss=True.",
+                "Pass database=. To continue without it, call run(accept_loss=True) once.",
             )
         return self._checked(group and group.position)
 
@@ -77,7 +77,7 @@ class StartResolver:
             if check_continuity(stored.position, self._history) is None:  # otherwise that change is the cause
                 self._report(
                     f"the group's offset was deleted, has expired or was lost in a restore, and {reached}",
-                    "To continue at the database's offset, run once with accept_loss=True.",
+                    "To continue at the database's offset, call run(accept_loss=True) once.",
                 )
             return stored.position, []
         offset = group.position.offset
@@ -86,14 +86,14 @@ class StartResolver:
             cause = f"or has run without the database, and {reached}" if is_same_topic else "in a restored or new topic"
             self._report(
                 f"the group was reset to offset {offset}, {cause}",
-                f"To continue at offset {offset}, run once with accept_loss=True. The handler then writes the rows of "
-                "all later records, even if the database has them.",
+                f"To continue at offset {offset}, call run(accept_loss=True) once. The handler then writes the rows "
+                "of all later records, even if the database has them.",
             )
             return group.position, []
         if offset < stored.sent:
             self._report(
                 f"the log went back: the group had committed offset {stored.sent}, and now has offset {offset}",
-                "To keep the database's rows and continue without their lost output, run once with accept_loss=True.",
+                "To keep the database's rows and continue without their lost output, call run(accept_loss=True) once.",
             )
         return stored.position, [each for each in stored.unsent if each[0] >= offset]
 
@@ -111,7 +111,7 @@ class StartResolver:
         return history.advance(position, max(position.offset, history.start_offset))
 
     def _report_change(self, change: LogChange) -> None:
-        hint = "To accept the loss and continue, run once with accept_loss=True"
+        hint = "To accept the loss and continue, call run(accept_loss=True) once"
         if change.kind.is_other_log:
             effect = f"It then handles every record from offset {change.resume.offset} on, even a copy of an old one"
             self._report(change.reason, f"{hint}. {effect}.")
@@ -141,8 +141,8 @@ def report_gap(
     )
     hint = (
         "Check that all workers use the same database, and that migrations keep its table of positions. "
-        f"{restore} run with refill=True, which writes the missing rows. To continue without them, run once with "
-        "accept_loss=True."
+        f"{restore} call run(refill=True), which writes the missing rows. To continue without them, call "
+        "run(accept_loss=True) once."
     )
     report_loss(job, partition, reason, hint)
 
