@@ -10,25 +10,28 @@ from bench.report import Caption
 _KAFKA: Final = "Kafka, which does not sync"
 _SYNCED_KAFKA: Final = "Kafka, set to sync"
 _CONNECTOR: Final = "Spark's Kafka connector"
+_SAME_BROKER: Final = "on the same exactlog broker"
 
 HEADLINES: Final = {
     "txn-interpreted": Caption(
-        "Transactions of 200 Go clients that retry after 1 ms, **plain installation**",
-        f"{_KAFKA}, in its best round. Its rate varies threefold between runs",
+        "One-record transactions of 200 Go clients that first retry a request after 1 ms, **plain installation**",
+        f"{_KAFKA}, in its fastest measurement. That rate varies threefold when the benchmark is repeated",
     ),
-    "txn-many-2-default": Caption("The same transactions, **compiled**", "The same round of Kafka"),
-    "txn-commit-p99": Caption("Time within which 99% of those commits finish, compiled", _KAFKA),
-    "produce-default": Caption("Writes of 1 KiB records by one client, compiled", _KAFKA),
+    "txn-many-2-default": Caption("The same transactions, **compiled broker**", "The same measurement of Kafka"),
+    "txn-commit-p99": Caption(
+        "Time within which 99% of their commit calls return (less is better), compiled broker", _KAFKA
+    ),
+    "produce-default": Caption(
+        "Batched writes of 1 KiB records by one Go client, without transactions, compiled broker", _KAFKA
+    ),
     "processor": Caption(
-        "Orders billed by `Processor`, 1,000 in each transaction, compiled",
-        "A hand-written transaction loop, on the same exactlog broker",
+        "Orders billed by `Processor`, 1,000 in each transaction, compiled broker",
+        f"A hand-written Python loop with the same transactions, {_SAME_BROKER}",
     ),
-    "spark-typed": Caption(
-        "JSON records read into columns in Spark, compiled", f"{_CONNECTOR}, on the same exactlog broker"
-    ),
+    "spark-typed": Caption("JSON records read into columns in Spark, compiled broker", f"{_CONNECTOR}, {_SAME_BROKER}"),
     "spark-export-rate": Caption(
-        "JSON records exported to Delta Lake in Spark, compiled",
-        f"{_CONNECTOR} and Delta Lake's own writer, on the same exactlog broker",
+        "JSON records exported to Delta Lake in Spark, compiled broker",
+        f"{_CONNECTOR} and Delta Lake's own writer, {_SAME_BROKER}",
     ),
 }
 """The rows that the README repeats, if they have a published figure."""
