@@ -22,6 +22,7 @@ from exactlog.journal.stores import sql_tables
 from exactlog.journal.stores.sql_connection import PAGE_BYTES_MAX, PAGE_ROWS_MAX
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 from exactlog.testing.journal_store_contract.action_script import ActionScript
+from tests.support.sent_requests import suspend_log_start_checks
 from tests.unit.journal import rivals
 from tests.unit.journal.interleaving import replicate
 
@@ -185,7 +186,8 @@ async def test_backlog_is_replicated_and_listed_in_few_queries(journals, topic, 
 
 
 @around(GROUP_RECORDS_MAX, GROUP_BYTES_MAX)
-async def test_concurrent_appends_fill_their_requests(journals, topic, count, size, fill):
+async def test_concurrent_appends_fill_their_requests(journals, topic, monkeypatch, *, count, size, fill):
+    suspend_log_start_checks(monkeypatch)  # after a check, the appends would continue one by one
     writers = [journals[topic, name] for name in range(count + 1)]  # the first one is sent alone
     await asyncio.gather(*(each.append([0]) for each in writers))
 
