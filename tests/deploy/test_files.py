@@ -8,8 +8,8 @@ import shutil
 import signal
 import subprocess
 import sys
-import urllib.request
 from contextlib import suppress
+from http import HTTPStatus
 from pathlib import Path
 
 import pytest
@@ -91,8 +91,10 @@ def test_prometheus_scrapes_a_broker_with_the_configuration_of_the_guide(tmp_pat
     address = f"127.0.0.1:{reserve_ports(1)[0]}"
 
     def is_up():
-        with suppress(OSError), urllib.request.urlopen(f"http://{address}/api/v1/query?query=up", timeout=10) as reply:
-            return [each["value"][1] for each in json.load(reply)["data"]["result"]] == ["1"]
+        with suppress(ConnectionError):
+            reply = Http(f"http://{address}").get("/api/v1/query?query=up")
+            if reply.status != HTTPStatus.SERVICE_UNAVAILABLE:
+                return [each["value"][1] for each in reply.json["data"]["result"]] == ["1"]
         return False  # Prometheus is still starting
 
     options = {"security": security} if is_secured else {"config": {"http.token": "a-long-secret"}}
