@@ -17,6 +17,7 @@ pytest.register_assert_rewrite(*(f"tests.{folder.name}" for folder in Path(__fil
 
 from demo.environment import isolate
 from exactlog import compiled
+from exactlog.cli.commands.serve import COMPILED_THROW_WARNING
 from exactlog.cli.process_memory import collect_rarely
 from tests.peers import PROJECT
 from tests.peers.apache_cassandra import ApacheCassandra, cassandra_jars
@@ -72,6 +73,8 @@ def pytest_configure(config: pytest.Config) -> None:
         if not compiled.is_broker_compiled():
             raise pytest.UsageError(compiled.describe_broker_form())
         skip_tests_that_patch_compiled_code()
+        # `serve` has the same filter.
+        config.addinivalue_line("filterwarnings", f"ignore:{COMPILED_THROW_WARNING}:DeprecationWarning")
     config.pluginmanager.register(SharedBrokers())
     config.pluginmanager.register(LeftoverClients())
     config.pluginmanager.register(Leaks())

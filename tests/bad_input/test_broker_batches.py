@@ -5,6 +5,7 @@ import threading
 
 import pytest
 
+from demo.served_broker import ServedBroker
 from exactlog.broker.state import long_work
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.error_code import ErrorCode
@@ -13,7 +14,7 @@ from exactlog.core.record import batch_format, record_validation
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import CRC_POSITION, checksum
 from exactlog.core.record.control_record_format import TransactionMarker, build_marker_batch
-from tests.support.raw_client import BY_NAME, batch_of, produce_request, sequenced
+from tests.support.raw_client import BY_NAME, RawClient, batch_of, produce_request, sequenced
 
 LENGTH, MAGIC, ATTRIBUTES, LAST_OFFSET_DELTA, PRODUCER_EPOCH, SEQUENCE, COUNT = 8, 16, 21, 23, 51, 53, 57
 
@@ -148,3 +149,13 @@ def test_requests_waiting_for_validation_share_a_memory_limit(raw, connect, monk
     assert first.receive().responses[0].partition_responses[0].base_offset == 0
     assert raw.produce(topic, sequenced(1, 1, b"third")).error_code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
     assert raw.produce(topic, sequenced(1, 0, b"second")).base_offset == 1
+
+
+@pytest.mark.slow
+def test_served_broker_rejects_undecodable_records_although_warnings_are_errors(tmp_path):
+    """In the full tier, it runs compiled, and then passes the error to a generator in a deprecated way."""
+    served = ServedBroker(tmp_path / "data", log=tmp_path / "log", environment={"PYTHONWARNINGS": "error"})
+    with served, RawClient(served.port) as raw:
+        response = raw.produce(raw.create_topic(), unreadable(Compression.GZIP))
+
+    assert response.error_code == ErrorCode.INVALID_RECORD

@@ -5,6 +5,7 @@ import logging
 import os
 import re
 import signal
+import warnings
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -38,6 +39,11 @@ _logger = logging.getLogger(__name__)
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 KILL_AT: Final = "EXACTLOG_KILL_AT"
 ANY_ADDRESS: Final = frozenset({"0.0.0.0", "::", ""})  # noqa: S104  compared, not bound
+COMPILED_THROW_WARNING: Final = r"the \(type, exc, tb\) signature of throw\(\) is deprecated"
+"""From Python 3.12 on, mypyc's code causes this warning whenever it passes an exception to something that it awaits.
+
+With `PYTHONWARNINGS=error`, the warning would replace that exception, even a cancellation.
+"""
 
 
 class RunningNode(Protocol):
@@ -173,6 +179,8 @@ def run_broker(
     """Run a broker in this process until a signal stops it. Import no storage or broker module before this call."""
     config = with_absolute_paths(config)
     compiled.prefer_broker_build()
+    if compiled.is_broker_compiled():
+        warnings.filterwarnings("ignore", COMPILED_THROW_WARNING, DeprecationWarning)
     with permanent_objects():
         from exactlog.node.node import Node  # noqa: PLC0415  slow to import, so load it after the options are parsed
         from exactlog.storage.fs import spare_files  # noqa: PLC0415
