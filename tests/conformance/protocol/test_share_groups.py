@@ -39,6 +39,7 @@ from tests.support.raw_shares import (
 from tests.support.raw_transactions import TransactionalProducer
 from tests.support.valid_requests import VALID_REQUESTS
 from tests.support.waiting import wait_until
+from tests.support.watching import wait_published
 
 NOT_HELD = ErrorCode.INVALID_RECORD_STATE
 FOREVER_MS = 3_600_000
@@ -204,11 +205,12 @@ def test_kill_keeps_members_verdicts_and_counts_but_no_locks(
     assert member.heartbeat(epoch).error_code == ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def test_acknowledgement_that_cannot_be_written_fails_and_its_records_return(raw, topic, join):
+def test_acknowledgement_that_cannot_be_written_fails_and_its_records_return(broker, raw, topic, join):
     raw.produce(topic, jobs(2))
     member = join()
     member.fetch()
     assert member.acknowledge((0, 0, ACCEPT)) == 0
+    wait_published(broker)  # otherwise the fault may hit the background publication of a version
     with faults.armed("storage.round.before_write", OSError(errno.ENOSPC, "full")):
         assert member.acknowledge((1, 1, ACCEPT)) == ErrorCode.NOT_LEADER_OR_FOLLOWER
     assert member.fetch() == [(1, 1, 1)]
