@@ -26,7 +26,7 @@ class IoThread:
         self._thread: Thread | None = None
         self._is_stopped = False
         self._submitted = 0
-        self._finished = 0  # Only the thread writes this, so the two counts need no lock.
+        self._finished = 0  # Only the thread writes this once it has started, so the two counts need no lock.
 
     @property
     def is_idle(self) -> bool:
@@ -34,7 +34,7 @@ class IoThread:
         return self._finished == self._submitted
 
     def submit(self, work: Work) -> None:
-        """Queue a task.
+        """Queue a task, or run it in the caller's thread if Python cannot start another.
 
         Raises:
             RuntimeError: the thread has been stopped.
@@ -42,11 +42,12 @@ class IoThread:
         if self._is_stopped:
             raise RuntimeError("the group commit I/O thread has stopped")
         if self._thread is None:
-            # A daemon thread lets the process exit even if its broker was never stopped. That exit acts like a kill.
-            self._thread = self._runtime.thread(target=self._run, name="exactlog-round", daemon=True)
-            self._thread.start()
+            self._thread = self._start()
         self._submitted += 1
-        self._queue.put(work)
+        if self._thread is None:
+            self._perform(work)  # Nothing is queued before the thread starts, so the order holds.
+        else:
+            self._queue.put(work)
 
     def stop(self) -> None:
         """Wait for all queued tasks to finish, and end the thread."""
@@ -56,10 +57,22 @@ class IoThread:
             self._thread.join()
             self._thread = None
 
+    def _start(self) -> Thread | None:
+        # A daemon thread lets the process exit even if its broker was never stopped. That exit acts like a kill.
+        thread = self._runtime.thread(target=self._run, name="exactlog-round", daemon=True)
+        try:
+            thread.start()
+        except RuntimeError:  # The process may not have more threads, or it is ending on Python 3.12.0 to 3.12.2.
+            return None
+        return thread
+
     def _run(self) -> None:
         while (work := self._queue.get()) is not None:
-            try:
-                work()
-            except BaseException:  # Later tasks must still run.
-                _logger.critical("a task on the group commit I/O thread raised an unexpected error", exc_info=True)
-            self._finished += 1
+            self._perform(work)
+
+    def _perform(self, work: Work) -> None:
+        try:
+            work()
+        except BaseException:  # Later tasks must still run.
+            _logger.critical("a task on the group commit I/O thread raised an unexpected error", exc_info=True)
+        self._finished += 1

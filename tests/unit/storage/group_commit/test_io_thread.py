@@ -41,5 +41,24 @@ def test_failing_task_is_logged_and_the_next_one_runs(caplog):
     assert "SystemExit" in caplog.text
 
 
+def test_caller_runs_the_tasks_until_a_thread_can_start(monkeypatch):
+    thread, done = IoThread(), []
+
+    def reject(_):
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    def record_thread():
+        done.append(threading.current_thread().name)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", reject)
+        thread.submit(record_thread)
+        assert thread.is_idle
+    thread.submit(record_thread)
+    thread.stop()
+
+    assert done == [threading.current_thread().name, "exactlog-round"]
+
+
 def test_unused_thread_stops_immediately():
     IoThread().stop()
