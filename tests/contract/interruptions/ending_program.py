@@ -54,7 +54,7 @@ def thread_after_main(row):
         threading.main_thread().join()
         try:
             row.write(2)
-        except row.closed_errors as error:
+        except (*row.closed_errors, RuntimeError) as error:
             print(error)
         row.close()
 
