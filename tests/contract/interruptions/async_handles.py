@@ -88,8 +88,10 @@ class GroupMember(Produces):
         raise AssertionError("records() has ended, although the member has no end offsets")
 
     def stored(self):
-        assert list(self.received) == super().stored()
-        return list(self.received)
+        """The member has received a prefix of the log, because a cancelled write can land after the last one."""
+        stored = super().stored()
+        assert list(self.received) == stored[: len(self.received)]
+        return stored
 
 
 class WalWrites(AsyncHandle):
