@@ -12,7 +12,7 @@ from exactlog.core.codec.wire_types import Versions
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError, NotFoundError, UnavailableError, UnsupportedError
 from exactlog.core.protocol.api_keys import ApiKey
-from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest
+from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from exactlog.core.protocol.messages.metadata import MetadataRequest
 from exactlog.core.protocol.messages.produce import ProduceRequest
 from exactlog.core.record.batch_builder import NewRecord
@@ -203,7 +203,7 @@ async def test_rejection_uses_no_sequence():
     assert (first.producer_id, first.base_sequence) == (second.producer_id, second.base_sequence)
 
 
-async def test_unknown_outcome_replaces_the_producer_id():
+async def test_unknown_outcome_raises_the_epoch():
     cluster = cluster_with(1)
     cluster.scripts[ApiKey.PRODUCE].append(lambda *_: None)
     async with running(cluster) as client:
@@ -216,8 +216,31 @@ async def test_unknown_outcome_replaces_the_producer_id():
         assert error.value.code == "outcome-unknown"
         await client.produce("orders", [NewRecord(b"b")])
     first, second = sent_headers(cluster)
-    assert first.producer_id != second.producer_id
+    assert (second.producer_id, second.producer_epoch) == (first.producer_id, first.producer_epoch + 1)
     assert contents(cluster) == [[b"b"]]
+
+
+async def test_unknown_outcome_in_the_last_epoch_replaces_the_producer_id():
+    cluster = cluster_with(1)
+    last = InitProducerIdResponse(producer_id=7, producer_epoch=2**15 - 1)
+    cluster.scripts[ApiKey.INIT_PRODUCER_ID].append(lambda *_: last)
+    cluster.scripts[ApiKey.PRODUCE].append(lambda *_: None)
+    async with running(cluster) as client:
+        with impatient(SETTINGS, deadline_ms=300), pytest.raises(OutcomeUnknownError):
+            await client.produce("orders", [NewRecord(b"a")])
+        await client.produce("orders", [NewRecord(b"b")])
+    assert [(sent.producer_id, sent.producer_epoch) for sent in sent_headers(cluster)] == [(7, 2**15 - 1), (1_001, 0)]
+
+
+async def test_sequence_error_after_a_lost_response_raises_the_epoch():
+    cluster = cluster_with(1)
+    cluster.scripts[ApiKey.PRODUCE].extend([hang_up, reject(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)])
+    async with running(cluster) as client:
+        with pytest.raises(OutcomeUnknownError):
+            await client.produce("orders", [NewRecord(b"a")])
+        await client.produce("orders", [NewRecord(b"b")])
+    first, _, last = sent_headers(cluster)
+    assert (last.producer_id, last.producer_epoch) == (first.producer_id, first.producer_epoch + 1)
 
 
 async def test_concurrent_calls_keep_each_partition_in_sequence():

@@ -1,5 +1,8 @@
 """The client against exactlog and against Apache Kafka."""
 
+import asyncio
+from functools import partial
+
 import pytest
 from confluent_kafka import Producer as ConfluentProducer
 
@@ -7,6 +10,7 @@ from exactlog.broker.request_context import RequestContext
 from exactlog.client.adapters import connect
 from exactlog.client.ports import EARLIEST, HIGH_WATERMARK, LATEST, ClientSettings, IsolationLevel
 from exactlog.client.transactions import OutcomeUnknownError
+from exactlog.client.wire.produce_exchange import exchange_produce
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers
 from exactlog.core.model.error_code import ErrorCode
@@ -91,6 +95,34 @@ async def test_produced_records_are_consumed_with_every_compression(bootstrap, t
         read = await read_all(client, topic, 2)
     assert len(read) == len(placed) == 40
     assert all(placed[partition, offset].value == value for partition, offset, value in read)
+
+
+@pytest.mark.parametrize("earlier", [[], [b"earlier"]], ids=["first write", "later write"])
+@pytest.mark.parametrize("arrives_late", [False, True], ids=["in time", "late"])
+async def test_cancelled_write_never_follows_the_next_one(bootstrap, topic, earlier, arrives_late, monkeypatch):
+    held = asyncio.Queue()
+
+    async def hold(*arguments, **options):
+        held.put_nowait(partial(exchange_produce, *arguments, **options))
+        await asyncio.Event().wait()
+
+    async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
+        await client.create_topic(topic, partition_count=1)
+        await read_all(client, topic, 1)  # waits for the leader, because the held request is not retried
+        await client.produce(topic, [NewRecord(value) for value in earlier])
+        with monkeypatch.context() as patch:
+            patch.setattr("exactlog.client.wire.producer.exchange_produce", hold)
+            write = asyncio.create_task(client.produce(topic, [NewRecord(b"cancelled")]))
+            deliver = await held.get()
+        write.cancel()
+        await asyncio.wait([write])
+        if not arrives_late:
+            await deliver()
+        await client.produce(topic, [NewRecord(b"next")])
+        if arrives_late:
+            await deliver()
+        values = [value for *_, value in await read_all(client, topic, 1)]
+    assert values == earlier + ([b"next"] if arrives_late else [b"cancelled", b"next"])
 
 
 async def test_list_offsets_finds_earliest_latest_and_timestamps(bootstrap, topic):

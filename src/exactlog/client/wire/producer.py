@@ -39,6 +39,7 @@ from exactlog.core.protocol.messages.init_producer_id import InitProducerIdReque
 from exactlog.core.protocol.messages.produce import PartitionProduceData, PartitionProduceResponse
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.security.needs import on_topic
+from exactlog.core.transaction.entry import EPOCH_MAX
 
 _SEQUENCE_LOST: Final = frozenset(
     {
@@ -164,10 +165,7 @@ class WireProducer:
         try:
             base_offset = await retry(f"produce to {topic_partition}", attempt, self._settings)
         except BaseException as error:
-            is_sequence_lost = isinstance(error, ExactlogError) and error.kafka_error in _SEQUENCE_LOST
-            if (may_be_appended or is_sequence_lost) and self._session is session:
-                # Reusing the sequence would make the broker acknowledge and drop the next batch as a duplicate.
-                self._session = None
+            self._update_session(session, error, may_be_appended=may_be_appended)
             if may_be_appended and isinstance(error, ExactlogError):
                 raise OutcomeUnknownError(
                     f"outcome unknown: {error}",
@@ -180,6 +178,15 @@ class WireProducer:
                 session.next_sequences[topic_partition], len(records)
             )
         return base_offset
+
+    def _update_session(self, used: IdempotentSession | None, error: BaseException, *, may_be_appended: bool) -> None:
+        """Replace the session of a failed batch if its sequence is in doubt, unless another batch has done so."""
+        if used is None or self._session is not used:
+            return
+        if may_be_appended:
+            self._session = _in_next_epoch(used)
+        elif isinstance(error, ExactlogError) and error.kafka_error in _SEQUENCE_LOST:
+            self._session = None
 
     async def _send(
         self,
@@ -216,6 +223,19 @@ class WireProducer:
             if self._session is None:
                 self._session = IdempotentSession(await self.identity_for(topic))
             return self._session
+
+
+def _in_next_epoch(session: IdempotentSession) -> IdempotentSession | None:
+    """Return the session that follows a batch with an unknown outcome, or None if its id has no epoch left.
+
+    That batch may be stored, so with the same sequence the broker would drop the next one as a duplicate. It may also
+    still be on its way, so under a new producer id it could land after the next one. A higher epoch prevents both: its
+    sequences start again, and a partition that has seen it rejects the older one (KIP-360).
+    """
+    identity = session.identity
+    if identity.producer_epoch >= EPOCH_MAX:
+        return None
+    return IdempotentSession(ProducerIdentity(identity.producer_id, ProducerEpoch(identity.producer_epoch + 1)))
 
 
 def _build(
