@@ -7,6 +7,7 @@ import click
 import pytest
 
 from exactlog.cli.main import cli, main
+from tests.support.broker_fixtures import exactlog_broker  # noqa: F401  a fixture
 
 # A command is imported on first use. During a test, it would keep a constant that this test has patched.
 for command in cli.list_commands(click.Context(cli)):
@@ -42,7 +43,7 @@ def clean_environment(monkeypatch):
 
 
 @pytest.fixture
-def run(exactlog_broker, capsys, monkeypatch, clean_environment):
+def run(exactlog_broker, capsys, monkeypatch, clean_environment):  # noqa: F811
     """Return a function that runs the command line against a real broker."""
     monkeypatch.setenv("EXACTLOG_BOOTSTRAP", exactlog_broker.bootstrap_servers)
 
