@@ -17,6 +17,7 @@ from exactlog.core.model.errors import DecodeError, UnavailableError, Unsupporte
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
 from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
+from exactlog.core.protocol.messages.produce import ProduceRequest, ProduceResponse
 from tests.support.patience import impatient
 from tests.unit.client.toy_broker import HangUpError, ToyCluster, running
 from tests.unit.network.harness import respond_later, serving
@@ -137,6 +138,20 @@ async def test_cancelled_request_closes_a_connection_without_other_callers():
         with pytest.raises(asyncio.CancelledError):
             await asking
         assert connection.is_closed
+
+
+async def test_cancelled_write_keeps_its_connection_until_its_deadline():
+    cluster = ToyCluster()
+    async with connected(cluster) as connection:
+        cluster.scripts[ApiKey.PRODUCE].append(lambda *_: None)
+        cluster.scripts[ApiKey.METADATA].append(lambda *_: None)
+        write = ProduceRequest(acks=-1, timeout_ms=1, topic_data=())
+        writing = asyncio.create_task(connection.request(write, ProduceResponse, version=9, timeout_ms=200))
+        await asyncio.sleep(0)
+        writing.cancel()
+        await asyncio.wait([writing])
+        with pytest.raises(UnavailableError, match="no response to Produce within 200 ms"):
+            await ask_metadata(connection)
 
 
 async def test_cancelled_request_keeps_its_deadline():

@@ -1,14 +1,17 @@
 """The client against exactlog and against Apache Kafka."""
 
 import asyncio
+import contextlib
+import threading
 from functools import partial
 
 import pytest
 from confluent_kafka import Producer as ConfluentProducer
 
 from exactlog.broker.request_context import RequestContext
+from exactlog.broker.topics.partition_lookup import open_partitions
 from exactlog.client.adapters import connect
-from exactlog.client.ports import EARLIEST, HIGH_WATERMARK, LATEST, ClientSettings, IsolationLevel
+from exactlog.client.ports import ACKS_LEADER, EARLIEST, HIGH_WATERMARK, LATEST, ClientSettings, IsolationLevel
 from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.client.wire.produce_exchange import exchange_produce
 from exactlog.core.codec.compression import Compression
@@ -123,6 +126,38 @@ async def test_cancelled_write_never_follows_the_next_one(bootstrap, topic, earl
             await deliver()
         values = [value for *_, value in await read_all(client, topic, 1)]
     assert values == earlier + ([b"next"] if arrives_late else [b"cancelled", b"next"])
+
+
+WRITES_WITHOUT_SEQUENCE = {
+    "append": lambda client, topic, value: client.append(topic, 0, [NewRecord(value)], txn_id=value.decode()),
+    "acks=1": lambda client, topic, value: client.produce(topic, [NewRecord(value)], acks=ACKS_LEADER),
+}
+
+
+@pytest.mark.parametrize("write", WRITES_WITHOUT_SEQUENCE.values(), ids=WRITES_WITHOUT_SEQUENCE)
+@pytest.mark.parametrize("cancels_another_call", [False, True], ids=["once", "twice"])
+async def test_cancelled_write_without_sequence_keeps_its_place(
+    our_broker, topic, write, cancels_another_call, monkeypatch
+):
+    has_arrived = threading.Event()
+
+    async def open_slowly(*arguments):
+        await open_partitions(*arguments)
+        has_arrived.set()
+        await asyncio.sleep(0.3)
+
+    monkeypatch.setattr("exactlog.broker.apis.produce.open_partitions", open_slowly)
+    async with connect(f"kafka://{our_broker}", SETTINGS) as client:
+        await client.create_topic(topic, partition_count=1)
+        cancelled = asyncio.create_task(write(client, topic, b"cancelled"))
+        assert await asyncio.to_thread(has_arrived.wait, 60)
+        cancelled.cancel()
+        await asyncio.wait([cancelled])
+        if cancels_another_call:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(client.list_topics(), 0.02)
+        await write(client, topic, b"next")
+        assert await read_all(client, topic, 1) == [(0, 0, b"cancelled"), (0, 1, b"next")]
 
 
 async def test_list_offsets_finds_earliest_latest_and_timestamps(bootstrap, topic):

@@ -3,7 +3,8 @@
 Kafka's protocol cannot withdraw a request, and a broker responds in order. Closing the socket is the only way to end
 a cancelled request, but it also fails every other request there. So a cancellation has three cases:
 
-- Without another caller, the socket is closed.
+- Without another caller, the socket is closed, unless a write is still pending on it. The broker may yet store that
+  write, and only the order of one connection keeps the next write behind it.
 - Otherwise the request stays, and its response is dropped. It keeps its deadline, because callers that all give up
   early would never notice a dead connection.
 - A long poll would hold up the later requests. Once the earlier ones have their responses, the socket is closed, and
@@ -121,6 +122,7 @@ class WireConnection:
         self._lost_as: type[UnavailableError] = UnavailableError
         self._callers = 0
         self._cancelled_polls: set[int] = set()  # correlation ids
+        self._last_write: int | None = None  # its correlation id
         self._renewing: asyncio.Task[None] | None = None
         self._loop = asyncio.get_running_loop()
         self._receiving = asyncio.create_task(self._receive())
@@ -358,6 +360,8 @@ class WireConnection:
         reply: asyncio.Future[bytes] = self._loop.create_future()
         reply.add_done_callback(_retrieve_exception)
         self._pending[correlation_id] = reply
+        if request.api_key == ApiKey.PRODUCE:
+            self._last_write = correlation_id
         timeout_ms = self.request_timeout_ms if timeout_ms is None else timeout_ms
         sent_at = self._loop.time()
         try:
@@ -379,7 +383,7 @@ class WireConnection:
 
     def _abandon(self, correlation_id: int, api_key: int, sent_at: float, timeout_ms: int) -> None:
         """Handle the cancellation of a request that has no response yet. The module's docstring has the cases."""
-        if self._callers <= 1:
+        if self._callers <= 1 and self._last_write not in self._pending:
             self._displace()
             return
         timeout_ms = min(timeout_ms, self._settings.deadline_ms)  # the operation's deadline also cancels a request
