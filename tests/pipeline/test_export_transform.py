@@ -6,10 +6,11 @@ from functools import partial
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from deltalake import write_deltalake
 from pyspark.sql import functions as sf
 
 from exactlog.cli.main import main
-from exactlog.errors import ExactlogError, InvalidOptionError, SchemaDiffersError, TableRuleError
+from exactlog.errors import ExactlogError, InvalidOptionError, SchemaDiffersError, TableRuleError, TargetError
 from exactlog.log import open_partition
 from exactlog.pipeline import export_delta, load_files, read_arrow
 from exactlog.testing import Broker
@@ -74,6 +75,29 @@ def test_function_joins_an_aggregated_lookup_into_a_table_that_had_no_transform(
 
     assert cells(kind, "total", "staff", "_offset") == [(50, None, 0), (150, None, 1), (0.5, 2, 2), (1, None, 3)]
     assert [part.rows for part in report.partitions] == [2]
+
+
+def test_copied_table_is_rejected_if_the_query_keeps_the_positions(export, tmp_path):
+    query = "SELECT id, _topic, _log_partition, _offset FROM records"
+    export(transform=query)
+    copy = Delta(tmp_path / "copy")
+    write_deltalake(copy.address, Delta(tmp_path / "lake").rows())
+
+    with pytest.raises(TargetError, match="offset 0 of topic orders"):
+        export(transform=query, target=copy.address)
+
+    assert cells(copy, "id") == [(1,), (2,)]
+
+
+def test_copied_table_gets_a_warning_if_the_query_drops_the_positions(export, tmp_path, caplog):
+    query = "SELECT id FROM records"
+    export(transform=query)
+    copy = Delta(tmp_path / "copy")
+    write_deltalake(copy.address, Delta(tmp_path / "lake").rows())
+
+    export(transform=query, target=copy.address)
+
+    assert caplog.text.count("has rows but no progress") == 1
 
 
 @pytest.mark.parametrize(
