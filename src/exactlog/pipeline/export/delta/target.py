@@ -263,7 +263,10 @@ class DeltaTarget:
         self._require_same_mode()
         stored = self._log.columns()
         written = list(filter(self._is_written, stored.names))
-        require_fitting(self._location, stored, columns, written=written, is_empty=not self._log.table.file_uris())
+        require_fitting(self._location, stored, columns, written=written, has_rows=self._has_rows)
+
+    def _has_rows(self) -> bool:
+        return bool(self._log.files())
 
     def _transact(self, prepare: Callable[[Rewrites], Change | None], columns: ExportColumns) -> None:
         """Prepare a change on the newest snapshot and commit it. Start again if another writer commits first."""
@@ -345,7 +348,7 @@ class DeltaTarget:
 
     def _require_same_mode(self) -> None:
         was_upsert = self._progress.identifier(self._log.table, UPSERT_ID) is not None
-        if was_upsert or (self._is_upsert and self._log.table.file_uris()):
+        if was_upsert or (self._is_upsert and self._has_rows()):
             require_same_mode(self._location, was_upsert=was_upsert, is_upsert=self._is_upsert)
 
     def _change_of_schema(self, columns: ExportColumns, rewrites: Rewrites) -> Change | None:

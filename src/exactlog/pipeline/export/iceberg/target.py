@@ -280,7 +280,7 @@ class IcebergTarget:
                 f"another program has renamed, dropped or changed {', '.join(changed)} in {self._address}",
                 hint="Undo the change, or export into a new table.",
             )
-        require_fitting(self._address, stored, columns, written=written.names, is_empty=not self._has_rows())
+        require_fitting(self._address, stored, columns, written=written.names, has_rows=self._has_rows)
 
     def _has_planned_layout(self) -> bool:
         """Return whether the table is as it was opened, apart from new optional columns."""

@@ -1,6 +1,6 @@
 """Fits the columns of an export into a table that others may have created or extended."""
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from copy import copy
 
 from msgspec.structs import replace
@@ -21,13 +21,14 @@ def is_foreign(table: StructType) -> bool:
 
 
 def require_fitting(
-    target: object, stored: StructType, wanted: ExportColumns, *, written: Collection[str], is_empty: bool
+    target: object, stored: StructType, wanted: ExportColumns, *, written: Collection[str], has_rows: Callable[[], bool]
 ) -> None:
     """Raise `SchemaDiffersError` unless the table can take the wanted columns. It may also have others.
 
     Args:
         written: the columns that earlier runs have filled, and that this one must therefore fill too.
-        is_empty: whether the table has no rows. A foreign table then gets the columns of the log.
+        has_rows: called only for a foreign table, because it may read the table's whole log. Without rows, that table
+            gets the columns of the records.
     """
     if wanted.retype_rows is not None:  # The table was opened with these columns, and only their types differ.
         return
@@ -36,7 +37,7 @@ def require_fitting(
     if not is_flat(names):
         own |= {*COLUMN_NAMES, DATE}
     shared = [field for field in stored if field.name in own]
-    if shared and is_empty and is_foreign(stored):
+    if shared and is_foreign(stored) and not has_rows():
         shared += [field for field in wanted.written_type if field.name not in stored.names]
     require_only_new_fields(target, StructType(shared), wanted, can_widen=True)
     extended(stored, wanted.written_type, can_widen=False)  # This rejects names that differ only in case.
