@@ -9,10 +9,11 @@ from types import SimpleNamespace
 import pytest
 from deltalake import DeltaTable
 
+from exactlog.errors import StorageError
 from exactlog.pipeline import export_parquet
 from exactlog.pipeline.export.columns.export_columns import export_columns
 from exactlog.pipeline.export.delta.checkpoints import superseded
-from exactlog.pipeline.export.delta.log import LOG, checkpoint_name, commit_name
+from exactlog.pipeline.export.delta.log import LOG, DeltaLog, checkpoint_name, commit_name
 from exactlog.pipeline.export.delta.retention import FILE_RETENTION
 from exactlog.pipeline.export.run import following
 from exactlog.pipeline.export.state import ExportState
@@ -151,6 +152,31 @@ def test_busy_export_settles_at_a_commit_a_minute_and_is_quick_after_a_rest(tmp_
 
     *gaps, rest = (later - earlier for earlier, later in pairwise(sorted(committed_at)))
     assert (gaps[:36], gaps[-2:], rest, report.lag) == ([5] * 36, [settled_s] * 2, 85, 0)
+
+
+@delta
+def test_log_file_that_vanishes_under_a_snapshot_is_a_storage_error(kind, run):
+    """Newer versions of delta-rs read the log again to list the files. The driver outlasts only our own errors."""
+    export = run(BYTES)
+    export.commit(Record(None, b"v"))
+    log = DeltaLog(kind.location)
+    log.load()
+    kind.location.child(f"{LOG}/{commit_name(1)}").delete()
+
+    with pytest.raises(StorageError, match="cannot read"):
+        log.files()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["delta-s3"], indirect=True)
+def test_bucket_that_fails_under_a_snapshot_is_a_storage_error(kind, run, s3, monkeypatch):
+    monkeypatch.setenv("AWS_SESSION_TOKEN", "under-a-snapshot")
+    export = run(BYTES)
+    export.commit(Record(None, b"v"))
+    s3.expire_token("under-a-snapshot")
+
+    with pytest.raises(StorageError, match="cannot read"):
+        export.target.maintain()
 
 
 @pytest.mark.slow

@@ -9,7 +9,8 @@ import logging
 import tempfile
 import time
 import uuid
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
@@ -160,7 +161,8 @@ class DeltaLog:
         import pyarrow.compute as pc  # noqa: PLC0415
 
         self._renew_keys()
-        actions = pa.table(self.table.get_add_actions(flatten=False))
+        with snapshot_errors(self.location):
+            actions = pa.table(self.table.get_add_actions(flatten=False))
         if not actions.num_rows:
             return []
         names = self.table.metadata().partition_columns
@@ -326,6 +328,21 @@ def open_table(location: Location, version: int | None = None) -> "DeltaTable":
 
     with location.errors("read"):
         return DeltaTable(location.url, version=version, storage_options=storage_options(location))
+
+
+@contextmanager
+def snapshot_errors(location: Location) -> Iterator[None]:
+    """Raise `StorageError` if a query of an open snapshot fails.
+
+    delta-rs may keep neither the files nor the transaction identifiers in memory. It then reads the log for each query.
+    """
+    from deltalake.exceptions import DeltaError as LibraryError  # noqa: PLC0415  optional dependency
+
+    try:
+        with location.errors("read"):
+            yield
+    except LibraryError as error:
+        raise StorageError(f"cannot read {location}: {first_line(error)}") from safe_cause(error)
 
 
 def storage_options(location: Location) -> dict[str, str] | None:

@@ -21,7 +21,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 from urllib.parse import unquote
 
-from exactlog.pipeline.export.delta.log import LOG, added_names, commit_info, open_table
+from exactlog.pipeline.export.delta.log import LOG, added_names, commit_info, open_table, snapshot_errors
 from exactlog.pipeline.export.delta.transactions import read_tail
 from exactlog.pipeline.export.losses import how_to_accept
 from exactlog.pipeline.export.plan import ExportedUpTo
@@ -162,7 +162,8 @@ class DeltaProgress:
             self._identifiers[key] = self._read_identifiers(table.version())
         known = self._identifiers[key]
         if name not in known.values and not known.is_complete:
-            known.values[name] = table.transaction_version(name)
+            with snapshot_errors(self._location):
+                known.values[name] = table.transaction_version(name)
         return known.values.get(name)
 
     def _read_identifiers(self, version: int) -> _Identifiers:
@@ -265,7 +266,8 @@ class DeltaProgress:
         from deltalake.exceptions import DeltaError  # noqa: PLC0415  optional dependency
 
         if restore not in self._restored_versions:
-            files = set(self._at(restore).file_uris())
+            with snapshot_errors(self._location):
+                files = set(self._at(restore).file_uris())
             names = {unquote(uri).rpartition("/")[2] for uri in files}
             # Opening an old version replays up to a day of commits, so its own commit is checked first.
             matches = (
@@ -275,7 +277,8 @@ class DeltaProgress:
                 and set(open_table(self._location, version).file_uris()) == files
             )
             try:
-                self._restored_versions[restore] = next(matches)
+                with self._location.errors("read"):
+                    self._restored_versions[restore] = next(matches)
             except (DeltaError, StopIteration) as error:
                 raise self._unknown(restore, "the restored version is no longer in the table's log") from safe_cause(
                     error
