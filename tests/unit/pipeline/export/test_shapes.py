@@ -58,6 +58,12 @@ def wrong_filters(kind):
     return wrong
 
 
+def unmeasured_columns(kind):
+    """Return the columns for which some file has no count of NULLs."""
+    counts = pa.Table.from_struct_array(pa.table(kind.table().get_add_actions())["null_count"])
+    return {name for name in counts.column_names if counts[name].null_count}
+
+
 @pytest.mark.parametrize("upsert", [False, pytest.param(True, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(
     "kind", ["delta", *(pytest.param(each, marks=pytest.mark.slow) for each in ("iceberg", "delta-s3"))], indirect=True
@@ -107,11 +113,14 @@ def test_upgrade_step_repairs_files_with_too_few_statistics(kind, export, monkey
         released.setattr("exactlog.pipeline.export.delta.target.with_null_columns", lambda stats, _: stats)
         for rows in growing_rows():
             export(rows, upsert=upsert)
-    assert ("field_2 IS NULL" if upsert else "_is_deleted = False") in wrong_filters(kind)
+    # Only older versions of the package misread these files, so the test checks the cause.
+    misread = "field_2" if upsert else "_is_deleted"
+    assert misread in unmeasured_columns(kind)
 
     kind.table().optimize.z_order(["_offset"])
     export([{"id": 6}], upsert=upsert)
 
+    assert misread not in unmeasured_columns(kind)
     assert wrong_filters(kind) == []
     assert sorted(kind.rows()["id"].to_pylist()) == list(range(7))
 
