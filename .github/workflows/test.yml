@@ -137,7 +137,7 @@ jobs:
       - uses: actions/setup-python@v7
         with:
           python-version: |
-            3.14
+            3.15
             3.11
       - uses: actions/setup-java@v6
         with:

@@ -37,3 +37,9 @@ def test_ci_uses_the_oldest_and_the_two_newest_supported_pythons():
     used = re.findall(r"python_of (3\.\d+)", (PROJECT / ".ci/run").read_text())
 
     assert used == [CLAIMED_PYTHONS[0], *CLAIMED_PYTHONS[-2:]]
+
+
+def test_full_tier_gets_the_pythons_that_the_packaging_tests_need():
+    job = (PROJECT / ".github/workflows/test.yml").read_text().partition("\n  test-full:\n")[2]
+
+    assert re.findall(r"^ {12}(3\.\d+)$", job, re.MULTILINE) == [CLAIMED_PYTHONS[-1], CLAIMED_PYTHONS[0]]
