@@ -15,7 +15,7 @@ _SAME_BROKER: Final = "on the same exactlog broker"
 HEADLINES: Final = {
     "txn-interpreted": Caption(
         "Transactions of one record each, by 200 Go clients, **plain installation**",
-        f"{_KAFKA}. Its rate varies threefold, and this is its best. All clients retry after 1 ms",
+        f"{_KAFKA}. Its rate varies widely, and this is its best. All clients retry after 1 ms",
     ),
     "txn-many-2-default": Caption("The same transactions, **compiled broker**", "The same measurement of Kafka"),
     "txn-commit-p99": Caption(
