@@ -1,6 +1,7 @@
 """Outages, dead letters and rejected output of a processor."""
 
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
@@ -210,3 +211,19 @@ def test_output_is_stored_after_rejected_offsets_although_its_first_response_was
 
     assert rejected.hits == 1
     assert invoices(broker) == ORDERS
+
+
+def test_stop_during_a_commit_in_an_outage_waits_for_only_one_transaction_timeout(broker):
+    def copy_and_stop(order, transaction):
+        processors.copy(order, transaction)
+        broker.kill()
+        billing.stop()
+        stopped_at.append(time.monotonic())
+
+    stopped_at = []
+    timeout_s = 6
+    billing = processor(broker, copy_and_stop, {"transaction.timeout.ms": timeout_s * 1000})
+
+    billing.run()
+
+    assert time.monotonic() - stopped_at[0] < 2 * timeout_s

@@ -88,7 +88,7 @@ class ClientPair:
         self.is_classic = uses_classic_protocol(settings.consumer)
         strategies = str(settings.consumer.get("partition.assignment.strategy", ""))
         self.is_eager = self.is_classic and "cooperative-sticky" not in strategies
-        self._timeout_s = settings.producer["transaction.timeout.ms"] / 1000
+        self._timeout_s: float = settings.producer["transaction.timeout.ms"] / 1000
         self.has_met_outage = False  # in `initialize`
         self._is_static = "group.instance.id" in settings.consumer
         self._member_id: str | None = None  # at the last assignment
@@ -211,19 +211,20 @@ class ClientPair:
             raise AbortedError("the consumer was removed from its group, or has yet to serve a rebalance")
         self._reports.undelivered = None
         self._producer.begin_transaction()
-        self._transaction_expires_at = monotonic() + self._timeout_s
+        self._transaction_expires_at = deadline = monotonic() + self._timeout_s
         try:
             self._produce(outputs)
+            deadline = monotonic() + self._timeout_s
             # Rejected offsets make librdkafka discard its queue, and use those sequence numbers again. If the broker
             # had stored such a record, it would drop the next output as a duplicate. So the queue is emptied first.
-            self._flush()
-            self._producer.send_offsets_to_transaction(offsets, membership, self._timeout_s)
+            self._flush(deadline)
+            self._producer.send_offsets_to_transaction(offsets, membership, self._step_timeout_s(deadline))
             if self._reports.undelivered is not None:  # only now, because the call above names the cause of a purge
                 raise KafkaException(self._reports.undelivered[1])
         except KafkaException as error:
             if error.args[0].retriable():
                 raise  # the call timed out and is still in progress, so librdkafka would reject an abort
-            self._producer.abort_transaction(self._timeout_s)
+            self._producer.abort_transaction(self._step_timeout_s(deadline))
             raise self._reason_for_abort(error.args[0], outputs) from error
         if not self.membership.has_kept_partitions():
             self._producer.abort_transaction(self._timeout_s)
@@ -231,9 +232,14 @@ class ClientPair:
         # No error of the commit is taken as an abort, because an earlier attempt of it may have succeeded.
         self._producer.commit_transaction(self._timeout_s)
 
-    def _flush(self) -> None:
+    def _step_timeout_s(self, deadline: float) -> float:
+        """Return the timeout of a step after the flush. An outage must not delay a stop by a timeout for each step."""
+        if self._job.is_stopping:
+            return max(deadline - monotonic(), _LEAVE_TIMEOUT_S)
+        return self._timeout_s
+
+    def _flush(self, deadline: float) -> None:
         """Wait for the deliveries, but only until one fails, because later records then stay queued until the abort."""
-        deadline = monotonic() + self._timeout_s
         while self._producer.flush(POLL_S) and self._reports.undelivered is None and monotonic() < deadline:
             pass
 
