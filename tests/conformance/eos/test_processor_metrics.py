@@ -3,6 +3,7 @@
 import asyncio
 import pickle
 import time
+from uuid import uuid4
 
 import pytest
 from confluent_kafka import Producer
@@ -255,3 +256,12 @@ def test_subclass_keeps_its_own_attribute_named_metrics(broker):
     billing.run(follow=False)
 
     assert billing.metrics == {"billed": len(ORDERS)}
+
+
+def test_group_given_as_a_uuid_is_labelled_with_its_text(broker):
+    group = uuid4()
+    billing = processor(broker, group=group)
+
+    billing.run(follow=False)
+
+    assert billing.metrics.snapshot()[f'exactlog_processor_records_total{{group="{group}",outcome="handled"}}'] == 5

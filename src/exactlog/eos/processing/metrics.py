@@ -32,7 +32,7 @@ class ProcessorMetrics:
         self.registry = registry = Registry()
         self.has_failed = False
         self._waits = waits
-        labels = {"group": group}
+        labels = {"group": str(group)}  # confluent-kafka accepts any object, such as a UUID
 
         def records(outcome: str) -> Counter:
             text = "Input records whose effect is committed."
