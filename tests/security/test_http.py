@@ -11,6 +11,7 @@ from itertools import count
 
 import pytest
 
+from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.security.acls import AclFilter
 from exactlog.core.security.credentials import Credential
@@ -234,6 +235,16 @@ def test_password_is_hashed_once(broker, user_with, monkeypatch):
 
     assert [http.get("cluster").status for _ in range(3)] == [200] * 3
     assert len(calls) == 1
+
+
+def test_denied_reset_in_a_transaction_has_the_kafka_error_and_the_outcome(broker, admin, user_with):
+    http = Https(broker, user_with(*READ, *WRITE, ("WRITE", ID)))
+
+    status, content = call(http, "POST /api/v1/transactions:run", admin.create_topic())
+
+    problem = json.loads(content)
+    assert (status, problem["kafka_error"]) == (403, ErrorCode.GROUP_AUTHORIZATION_FAILED)
+    assert problem["hint"].startswith("Nothing was committed.")
 
 
 def test_groups_and_transactions_show_no_topic_that_the_user_may_not_describe(broker, admin, user_with):

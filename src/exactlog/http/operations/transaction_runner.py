@@ -260,7 +260,8 @@ async def _mark_after_reset(caller: Caller, group: str, offsets: Sequence[Offset
     """Return the metadata for a group's offsets, so that a `Processor` keeps its mark if the request resets them."""
     if not any(each.group == group and _is_reset(each) for each in offsets):
         return ""
-    caller.require(Operation.READ, ResourceType.GROUP, group)  # a denial must name what the commit needs
+    if not caller.allows(Operation.READ, ResourceType.GROUP, group):
+        return ""  # the broker then rejects the offsets, and its error names what the commit needs
     committed = await (await caller.client()).list_committed_offsets(group)
     return kept_metadata(each.metadata for each in committed.values())
 
