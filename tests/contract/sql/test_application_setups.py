@@ -18,6 +18,8 @@ from exactlog.sql.engine_connections import finished
 from exactlog.sql.failures import translating_errors
 from exactlog.sql.guard import LOCK_WAIT_MS_MAX
 from exactlog.sql.locations import database_at
+from exactlog.testing import Cluster
+from tests.cluster.support import FAST, new_producer, produce, values_of
 from tests.contract.progress.test_databases import at_ports, keepalive_of
 from tests.contract.sql.test_sql_rules import on
 from tests.contract.sql.workers import POSTGRES, SQLITE, insert, scalar
@@ -90,6 +92,12 @@ def test_worker_runs_with_a_traced_sqlite(traced_sqlite, service):
 
 async def test_store_runs_with_a_traced_sqlite(traced_sqlite, tmp_path):
     await check_store(f"sqlite:///{tmp_path}/journals.db")
+
+
+def test_embedded_cluster_runs_with_a_traced_sqlite(traced_sqlite):
+    with Cluster(config=FAST) as cluster:
+        produce(new_producer(cluster.bootstrap_servers), "orders", [b"tea"])
+        assert values_of(cluster.bootstrap_servers, "orders") == [b"tea"]
 
 
 @on(POSTGRES)

@@ -28,7 +28,7 @@ class CatalogCopy(Catalog):
         self._path = f"{root}/{CATALOG_NAME}"
         try:
             with open_catalog_copy(content) as stored:
-                stored.backup(self._connection)
+                _copy(stored, self._connection)
             self._check_format()
         except sqlite3.DatabaseError as error:
             self._connection.close()
@@ -63,11 +63,16 @@ class ReplicatedCatalog(CatalogCopy):
             self._connection.close()
 
 
+def _copy(source: sqlite3.Connection, target: sqlite3.Connection) -> None:
+    # A tracer replaces a connection with a proxy, which `backup` rejects. Its cursors have the real connection.
+    source.backup(target.cursor().connection)
+
+
 def _serialize(connection: sqlite3.Connection) -> bytes:
     if hasattr(connection, "serialize"):  # SQLite 3.36 or later
         return connection.serialize()
     with tempfile.TemporaryDirectory(prefix="exactlog-catalog-") as directory:
         path = Path(directory, CATALOG_NAME)
         with closing(sqlite3.connect(path)) as copy:
-            connection.backup(copy)
+            _copy(connection, copy)
         return path.read_bytes()
