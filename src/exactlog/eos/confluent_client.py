@@ -96,11 +96,16 @@ class ConfluentClient:
         deadline = monotonic() + timeout_s
         while True:
             try:
-                self._producer.produce(message.topic, message.value, **given)
+                # By name, because the second parameter of a `SerializingProducer` is the key.
+                self._producer.produce(message.topic, value=message.value, **given)
             except BufferError:
                 if monotonic() >= deadline:
                     raise self._timed_out("the producer's queue stayed full until the timeout") from None
                 await self._call(self._producer.poll, _ROOM_POLL_S)
+            except self._kafka.KafkaException as error:
+                if error.args[0].name() == "_STATE":  # an earlier record may have been rejected
+                    self._raise_reason_for_abort()
+                raise
             else:
                 self._producer.poll(0)
                 return
@@ -116,7 +121,7 @@ class ConfluentClient:
             raise self._timed_out(f"{left} records are still in flight")
 
     def _raise_reason_for_abort(self) -> None:
-        """Raise the error for which librdkafka has purged the records, if any. Each transactional call repeats it."""
+        """Raise the error for which librdkafka requires an abort, if any. Each transactional call repeats it."""
         try:
             self._producer.begin_transaction()
         except self._kafka.KafkaException as error:

@@ -4,7 +4,8 @@ import time
 from contextlib import closing
 
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, Producer, SerializingProducer, TopicPartition
+from confluent_kafka.serialization import IntegerSerializer, StringSerializer
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.eos import AbortableError, FatalError, FencedError, transaction_sync
@@ -168,3 +169,31 @@ def test_block_with_output_names_its_expired_id_and_can_be_repeated():
 
         assert (raised.value.kafka_error, raised.value.retryable) == (ErrorCode.INVALID_PRODUCER_ID_MAPPING, True)
         assert [each.value for each in broker.records("orders")] == [b"b"]
+
+
+@pytest.mark.parametrize("key", [None, "anna"])
+def test_serializing_producer_serializes_the_key_and_the_value(key):
+    serializers = {"key.serializer": StringSerializer(), "value.serializer": IntegerSerializer()}
+    with Broker() as broker:
+        producer = SerializingProducer({**broker.client_config(), **QUIET, **serializers, "transactional.id": "shop"})
+
+        transaction_sync(producer).run(lambda txn: txn.send("orders", 7, key=key))
+
+        assert [(each.key, each.value) for each in broker.records("orders")] == [(key and b"anna", b"\0\0\0\7")]
+
+
+def test_send_after_a_rejected_record_names_the_rejection_and_the_producer_stays_usable(shop, producer):
+    small = shop.judge.create_topic(f"{shop.name}-small", max_message_bytes=1_000)
+
+    def send_too_much(txn):
+        txn.send(small, bytes(5_000))
+        producer.flush(PATIENCE_S)
+        txn.send(small, b"fits")
+
+    with pytest.raises(AbortableError) as raised:
+        transaction_sync(producer).run(send_too_much)
+    # The rejected record leaves a gap in the sequence numbers, which costs the next block one attempt.
+    transaction_sync(producer, retries=1).run(lambda txn: txn.send(small, b"next"))
+
+    assert (raised.value.kafka_error, raised.value.retryable) == (ErrorCode.MESSAGE_TOO_LARGE, False)
+    assert shop.judge.values(small) == [b"next"]
