@@ -10,7 +10,6 @@ from exactlog.pipeline import export_iceberg
 from exactlog.pipeline.export.iceberg import postgres
 from exactlog.pipeline.export.iceberg.catalog import open_catalog, table_address
 from exactlog.pipeline.export.run import following
-from exactlog.sql import postgres_servers
 from exactlog.testing import Broker
 from tests.support.spark_in_process import SparkInProcess
 from tests.support.tcp_proxy import TcpProxy, needs_packet_filter, shorten_keepalive
@@ -22,7 +21,7 @@ pytestmark = [pytest.mark.peer, needs_packet_filter, pytest.mark.timeout(120)]
 def proxy(postgresql, tmp_path, monkeypatch):
     """The only way to the catalog `lake`."""
     shorten_keepalive(monkeypatch)
-    monkeypatch.setattr(postgres_servers, "CONNECT_TIMEOUT_S", 2)
+    monkeypatch.setenv("PGCONNECT_TIMEOUT", "2")
     with TcpProxy(postgresql.port) as running:
         url = postgresql.create_database().replace(f":{postgresql.port}/", f":{running.port}/")
         monkeypatch.setenv("PYICEBERG_CATALOG__LAKE__URI", url.replace("postgresql:", "postgresql+psycopg:"))
@@ -95,3 +94,12 @@ def test_slow_server_keeps_its_connection(proxy, follow, caplog):
 
     assert follow(steps()) == [0, 1]
     assert "interrupted" not in caplog.text
+
+
+def test_catalog_waits_for_a_paused_server_to_resume(proxy, monkeypatch):
+    monkeypatch.delenv("PGCONNECT_TIMEOUT")
+    proxy.cut()
+    Timer(25, proxy.heal).start()  # pyiceberg connects twice, so this outlasts a timeout of 10 s.
+
+    with closing(open_catalog(table_address("shop.orders", "lake"))) as catalog:
+        assert catalog.list_namespaces() == []

@@ -1,13 +1,16 @@
 """A catalog in PostgreSQL that gives up on a dead connection. pyiceberg's would wait for a quarter of an hour."""
 
+import os
 from typing import Any, Final
 
 from pyiceberg.catalog.sql import SqlCatalog
 from sqlalchemy import Connection, event
 
-from exactlog.sql.postgres_servers import keep_libpq_alive, with_connect_timeout
+from exactlog.sql.postgres_servers import keep_libpq_alive
 
 _IDLE_MS_MAX: Final = 60_000
+_CONNECT_TIMEOUT_S: Final = 60
+"""A serverless database that has paused between two exports can take half a minute to accept a connection."""
 
 
 class KeptAliveCatalog(SqlCatalog):
@@ -21,7 +24,8 @@ class KeptAliveCatalog(SqlCatalog):
         super()._init_catalog()
 
     def _connect(self, _dialect: object, _record: object, arguments: list[Any], parameters: dict[str, Any]) -> object:
-        connection = self.engine.dialect.connect(*arguments, **with_connect_timeout(parameters))
+        defaults = {} if "PGCONNECT_TIMEOUT" in os.environ else {"connect_timeout": _CONNECT_TIMEOUT_S}
+        connection = self.engine.dialect.connect(*arguments, **(defaults | parameters))
         keep_libpq_alive(connection)
         return connection
 
