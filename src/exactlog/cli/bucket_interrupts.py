@@ -1,4 +1,4 @@
-"""Ends a command on an interrupt while it waits for a silent bucket.
+"""Ends a command on Ctrl-C or a second SIGTERM while it waits for a silent bucket.
 
 Python runs a signal's handler only when the main thread returns from a library, and the cleanup would then wait for the
 bucket again. But the interpreter writes the signal's number to the wakeup descriptor immediately, so another thread can
@@ -10,14 +10,13 @@ import signal
 import socket
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.pipeline.bucket_waits import longest_wait_s
 from exactlog.pipeline.locations import Location, StorageError
-from exactlog.pipeline.spark.signals import STOP_SIGNALS
 
 _WAIT_S_MAX: Final = 4.0
 _POLL_S: Final = 0.1
@@ -25,15 +24,13 @@ _PROBE_INTERVAL_S: Final = 1.0
 
 
 @contextmanager
-def ending_if_bucket_is_silent(probed: Location | None = None, *, stops_gracefully: bool = False) -> Iterator[None]:
-    """After Ctrl-C, exit as soon as a request has waited for a few seconds. The usual handlers still run.
+def ending_if_bucket_is_silent(probed: Location | None = None) -> Iterator[None]:
+    """After such a signal, exit as soon as a request has waited for a few seconds. The usual handlers still run.
 
     The block must not call asyncio's `add_signal_handler`, which takes the wakeup descriptor.
 
     Args:
         probed: where Spark's tasks send their requests. Those are invisible here, so this process sends its own.
-        stops_gracefully: whether the first SIGTERM or Ctrl-C lets the job finish its step. Only the second signal then
-            counts, because the request may be a slow commit that succeeds.
     """
     if threading.current_thread() is not threading.main_thread():
         yield
@@ -41,8 +38,7 @@ def ending_if_bucket_is_silent(probed: Location | None = None, *, stops_graceful
     has_ended = threading.Event()
     reader, writer = socket.socketpair()
     writer.setblocking(False)  # noqa: FBT003  it takes no keyword
-    arguments = (reader, probed, has_ended, _has_second_signal if stops_gracefully else _has_ctrl_c)
-    watch = threading.Thread(target=_watch, args=arguments, name="exactlog-signals", daemon=True)
+    watch = threading.Thread(target=_watch, args=(reader, probed, has_ended), name="exactlog-signals", daemon=True)
     watch.start()
     previous = signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)
     try:
@@ -55,11 +51,9 @@ def ending_if_bucket_is_silent(probed: Location | None = None, *, stops_graceful
         reader.close()
 
 
-def _watch(
-    signals: socket.socket, probed: Location | None, has_ended: threading.Event, is_interrupt: Callable[[bytes], bool]
-) -> None:
+def _watch(signals: socket.socket, probed: Location | None, has_ended: threading.Event) -> None:
     received = b""
-    while not is_interrupt(received):
+    while signal.SIGINT not in received and received.count(signal.SIGTERM) < 2:
         if not (number := signals.recv(1)):
             return
         received += number
@@ -70,14 +64,6 @@ def _watch(
         if waited_s is not None and waited_s >= _WAIT_S_MAX:
             os._exit(ExitCode.INTERRUPTED)
         time.sleep(_POLL_S)
-
-
-def _has_ctrl_c(received: bytes) -> bool:
-    return signal.SIGINT in received
-
-
-def _has_second_signal(received: bytes) -> bool:
-    return sum(number in STOP_SIGNALS for number in received) >= 2
 
 
 def _probe(location: Location, has_ended: threading.Event) -> None:

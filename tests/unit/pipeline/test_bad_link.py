@@ -1,11 +1,9 @@
 """Behind a slow, silent or meddling proxy, a load or an export is exact or fails with the cause."""
 
 import itertools
-import re
 import signal
 import subprocess
 import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
@@ -333,10 +331,10 @@ def test_silent_bucket_is_reported_and_the_job_fails_in_the_end(
     [
         ("load", "list-type", [signal.SIGINT]),
         ("load", r"GET .*b\.csv", [signal.SIGINT]),
-        ("delta-upsert", "PUT .*staging", [signal.SIGINT] * 2),
+        ("delta-upsert", "PUT .*staging", [signal.SIGINT]),
         ("delta-upsert", "PUT .*_delta_log", [signal.SIGTERM] * 2),
         ("iceberg-append", "PUT .*/part-", [signal.SIGTERM] * 2),
-        ("iceberg-append", "GET .*/snap-", [signal.SIGTERM, signal.SIGINT]),
+        ("iceberg-append", "GET .*/snap-", [signal.SIGINT]),
     ],
 )
 def test_signal_ends_a_command_while_the_bucket_is_silent(link, broker, name, silent_from, signals):
@@ -361,29 +359,4 @@ def test_signal_ends_a_command_while_the_bucket_is_silent(link, broker, name, si
 
     link.heal()
     job.run()
-    job.check()
-
-
-def test_first_ctrl_c_lets_an_export_finish_a_slow_commit(link, broker):
-    def interrupt_and_delay(method, target):
-        if method == "PUT" and re.search(r"_delta_log/0*[1-9]\.json", target):
-            link.heal()
-            process.send_signal(signal.SIGINT)
-            delayed.append(target)
-            time.sleep(6)  # After a second signal, the command would wait for only 4 s.
-
-    with skip_without_peer():
-        require_tools("java")
-    job = new_job("delta-upsert", link, broker)
-    delayed = []
-    link.relay.page = interrupt_and_delay
-    command = [sys.executable, "-c", PROGRAM, "-b", broker.bootstrap_servers, "pipeline", *job.arguments]
-
-    with subprocess.Popen(command) as process:
-        try:
-            assert process.wait(400) == ExitCode.OK
-        finally:
-            process.kill()
-
-    assert len(delayed) == 1
     job.check()

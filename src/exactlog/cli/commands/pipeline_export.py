@@ -186,7 +186,7 @@ def export(
     run: Callable[..., Any] = partial(run_export, settings=export_settings(topics=job.topics, **given))
     if topic_pattern is not None:
         run = partial(export_topics, pattern=topic_pattern, **given)
-    with running(settings, job) as (spark, stop), ending_if_bucket_is_silent(location, stops_gracefully=True):
+    with running(settings, job) as (spark, stop), ending_if_bucket_is_silent(location):
         report = run(spark, target=target, progress=settings.say, is_stopping=stop.is_requested)
     if topic_pattern is None:
         write_report(settings, report, rows_of="partitions", columns=_PARTITION_COLUMNS)

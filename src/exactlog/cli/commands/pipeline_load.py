@@ -155,7 +155,7 @@ def load(
     else:
         job = Job(path=None, bootstrap=options.connection, topics=(topic,), master=master, config=config, jars=())
         probed = files[0].source.location if files else None
-        with running(settings, job) as (spark, _), ending_if_bucket_is_silent(probed, stops_gracefully=True):
+        with running(settings, job) as (spark, _), ending_if_bucket_is_silent(probed):
             outcomes = load_in_tasks(SparkTasks(spark), files, say=settings.say)
     report = summarize(topic, outcomes, say=settings.say)
     write_object(msgspec.to_builtins(report), output=settings.output_of_list())
