@@ -60,7 +60,7 @@ def test_letter_is_not_resent_to_a_compacted_source(broker, http, topic, letters
 def test_browser_follows_an_expanded_letter_to_its_source(topic, letters, page, expect, tmp_path):
     page.goto(f"/topics/{letters}")
     page.locator("td.value summary").first.click()
-    expect(page.locator("table .notice code")).to_contain_text("exactlog group redrive")
+    expect(page.locator("table .notice code")).to_contain_text(["Error", "exactlog group redrive"])
     check_screen(page, tmp_path / "letter")
 
     press(page, f"{topic}:0 at 0", "link")
