@@ -1,11 +1,14 @@
 """Behind a slow, silent or meddling proxy, a load or an export is exact or fails with the cause."""
 
+import gzip
 import itertools
+import re
 import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from urllib.request import Request, urlopen
 
 import pytest
 
@@ -16,12 +19,13 @@ from exactlog.pipeline import bucket_waits
 from exactlog.pipeline.load.sources import find_files, open_local
 from exactlog.pipeline.locations import StorageError, parse_location
 from exactlog.testing import Broker
+from tests.peers.cloud_emulators import FakeGcs, running_fake_gcs
 from tests.peers.gate import skip_without_peer
 from tests.peers.seaweedfs import running_seaweedfs
 from tests.peers.toolchain import require_tools
 from tests.support.bad_links import CSV, EMPTY_PAGE, NOT_FOUND, PAGE, STATIC_PAGE, new_job, open_link
 from tests.support.export_targets import Delta
-from tests.support.http_relay import CUT, SILENCE, STALL, Page
+from tests.support.http_relay import CUT, SILENCE, STALL, Page, http_relay
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.peer
@@ -360,3 +364,28 @@ def test_signal_ends_a_command_while_the_bucket_is_silent(link, broker, name, si
     link.heal()
     job.run()
     job.check()
+
+
+def test_short_download_from_google_is_accepted_only_for_an_object_that_google_decompresses(broker, monkeypatch):
+    content = b"a,b\n1,2\n"
+    unpacked = (("x-guploader-response-body-transformations", "gunzipped"),)  # The emulator omits this header.
+    with skip_without_peer(), running_fake_gcs() as google, http_relay(google.port) as relay:
+        bucket = google.create_bucket()
+        uploads = f"http://127.0.0.1:{google.port}/upload/storage/v1/b/{bucket}/o?uploadType=media"
+        for query, body in {"packed.csv&contentEncoding=gzip": gzip.compress(content), "cut.csv": content * 2}.items():
+            urlopen(Request(f"{uploads}&name={query}", body), timeout=60).close()
+        FakeGcs(relay.server_port).export(monkeypatch)
+        relay.edit = lambda page: page._replace(headers=page.headers + unpacked) if page.body == content else page
+        relay.page = lambda _, target: Page(200, content) if re.search(r"cut\.csv.*alt=media", target) else None
+
+        # Arrow holds Python's lock while it requests metadata, so the relay could not respond in the same process.
+        load = [sys.executable, "-c", PROGRAM, "-b", broker.bootstrap_servers, "pipeline", "load"]
+        packed, cut = (
+            subprocess.run(
+                [*load, f"gs://{bucket}/{name}.csv", name], capture_output=True, text=True, timeout=120, check=False
+            )
+            for name in ("packed", "cut")
+        )
+
+    assert '"records":1,' in packed.stdout, packed.stderr
+    assert "only 8 of its 16 bytes" in cut.stderr

@@ -166,8 +166,17 @@ def _download(location: Location, copy: BinaryIO) -> None:
     if (after.size, after.mtime_ns) != (before.size, before.mtime_ns):
         hint = location.hint_after_retry("Load a file only when it is complete.")
         raise InputError(f"{location} was replaced while it was being read", hint=hint)
-    if copy.tell() < before.size:
+    if copy.tell() < before.size and not _is_decompressed_by_store(location):
         raise OSError(f"the download has only {copy.tell()} of its {before.size} bytes")
+
+
+def _is_decompressed_by_store(location: Location) -> bool:
+    """Google decompresses an object with `Content-Encoding: gzip`, and a small file is shorter than its gzip form."""
+    filesystem = location.filesystem()
+    if filesystem.type_name != "gcs":
+        return False
+    with location.waiting(), filesystem.open_input_file(location.path) as file:
+        return bool(file.metadata().get("Content-Encoding") == b"gzip")
 
 
 def _unpack(packed: BinaryIO, copy: BinaryIO, location: Location) -> None:
