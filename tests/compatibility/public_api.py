@@ -22,6 +22,7 @@ MODULES = """
     exactlog.log exactlog.pipeline exactlog.testing exactlog.testing.check exactlog.testing.faults
     exactlog.testing.history exactlog.testing.journal_store_contract exactlog.testing.pytest_plugin
     exactlog.testing.workload exactlog.testing.workload_wire exactlog.wal exactlog.backup exactlog.errors
+    exactlog.monitoring
 """
 NAMED_IN_GUIDES = ("exactlog.journal.stores.store_url:journal_store",)
 """Public names in modules that are otherwise internal."""

@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 
 from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION
-from tests.compatibility.public_api import STORED_SETTINGS, command_entries, setting_entries, signature_of
+from tests.compatibility.public_api import MODULES, STORED_SETTINGS, command_entries, setting_entries, signature_of
 from tests.compatibility.public_identifiers import identifier_entries, metric_sources
+from tools.api_pages import PAGES
 
 RELEASED = Path(__file__).with_name("released_api.txt").read_text().splitlines()
 RELEASED_CLUSTER_FORMAT = 4
@@ -41,6 +42,10 @@ def test_released_commands_settings_codes_routes_metrics_and_spark_options_exist
     current = {*command_entries(), *setting_entries(), *identifier_entries()}
 
     assert [line for line in RELEASED if not line.startswith("python ") and line not in current] == []
+
+
+def test_release_records_every_module_of_the_api_reference():
+    assert set(PAGES) - set(MODULES.split()) == set()
 
 
 def test_metric_names_are_written_out_so_that_a_release_records_them():
