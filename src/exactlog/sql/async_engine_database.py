@@ -133,6 +133,15 @@ class _Asyncpg(_AsyncDatabase, PostgresEngine):
         self.execute("SELECT 1")  # asyncpg does not show that a statement has failed the transaction
         return bool(self._driver.is_in_transaction())
 
+    def is_in_statement(self) -> bool:
+        """Return whether asyncpg waits for the response to a statement that it has cancelled.
+
+        If the receiver of a COPY fails on the last rows, that response has already arrived. Each later statement would
+        then wait until the server closes the connection, which would pass for an outage.
+        """
+        is_cancelling = getattr(getattr(self._driver, "_protocol", None), "_is_cancelling", None)
+        return is_cancelling is not None and bool(is_cancelling())
+
     def is_outage(self, error: Exception) -> bool:
         is_lost = self._driver is not None and self._is_closed(self._driver) and not self._has_idled_too_long()
         return super().is_outage(error) or (is_lost and not isinstance(error, RejectedError))

@@ -190,7 +190,7 @@ class EngineDatabase(ABC):
             self.guard.failure = Retriable(f"{self.label}: {error}", hint="check that the database is available")
 
     def is_in_statement(self) -> bool:
-        """See `Database`. Only psycopg can be interrupted in a statement, because the other drivers wait in C code."""
+        """See `Database`. psycopg can be interrupted in a statement, but the other blocking drivers wait in C code."""
         is_psycopg = self._engine.driver == "psycopg" and self._driver is not None
         return is_psycopg and self._driver.info.transaction_status == _ACTIVE
 

@@ -204,12 +204,13 @@ def test_statement_after_a_break_from_an_async_stream_succeeds(service):
     assert service.seen() == [1]
 
 
+@pytest.mark.parametrize("query", ["SELECT 1", "SELECT generate_series(1, 5000000)"], ids=["complete", "running"])
 @on(ASYNCPG)
-def test_failure_in_the_receiver_of_a_copy_fails_only_its_input(service):
+def test_failure_in_the_receiver_of_a_copy_fails_only_its_input(service, query):
     async def receive(_chunk):
         raise ValueError("a bad row")
 
-    assert_only_even_inputs_fail(service, lambda db: await_only(driver_of(db).copy_from_query(ROWS, output=receive)))
+    assert_only_even_inputs_fail(service, lambda db: await_only(driver_of(db).copy_from_query(query, output=receive)))
 
 
 @pytest.mark.sample(2)
