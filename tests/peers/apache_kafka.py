@@ -112,6 +112,14 @@ class ApacheKafka(JavaServer):
         self.kill()
         self.restart()
 
+    def has_skipped_markers(self) -> bool:
+        """Return whether the broker has ended a transaction without its markers, which leaves it hanging for good.
+
+        After a kill, Kafka 4.4 resends the markers of a transaction that was ending. If the controller fences the old
+        registration at that moment, the partitions have no leader, and the coordinator takes them for deleted.
+        """
+        return "likely deleted already and hence can be skipped" in Path(f"{self._folder}/server.log").read_text()
+
     def restart(self) -> None:
         """Start a killed broker again, with the same folder and port."""
         self._run()

@@ -10,7 +10,7 @@ import random
 import re
 import time
 import uuid
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import chain
 
 import pytest
@@ -55,6 +55,10 @@ def exactlog_served(tmp_path):
         yield broker.address, kill
 
 
+class SkippedMarkersError(Exception):
+    """Apache Kafka has left a transaction hanging, which no client can repair."""
+
+
 @contextmanager
 def apache_kafka_served(tmp_path):
     with skip_without_peer():
@@ -63,6 +67,8 @@ def apache_kafka_served(tmp_path):
 
         def kill(pause_s):
             broker.kill_and_restart()
+            if broker.has_skipped_markers():
+                raise SkippedMarkersError
             time.sleep(pause_s)
 
         yield broker.bootstrap_servers, kill
@@ -200,20 +206,27 @@ def test_output_of_200_batches_equals_input_despite_kills(tmp_path, way):
         killing.check()
 
 
+def check_kills_in_apache_kafka(tmp_path, kills, **options):
+    """Start again with a new broker if its log proves that Kafka has broken the run."""
+    for attempt in ("first", "second", "third"):
+        folder = tmp_path / attempt
+        folder.mkdir()
+        with suppress(SkippedMarkersError), apache_kafka_served(folder) as (bootstrap, kill_broker):
+            killing = Killing(folder, bootstrap, kill_broker, way="foreachBatch", **options)
+            killing.run(kills)
+            killing.check()
+            return
+    pytest.fail("Apache Kafka skipped a transaction's markers in each of three runs")
+
+
 def test_output_in_apache_kafka_equals_input_despite_kills(tmp_path):
-    with apache_kafka_served(tmp_path) as (bootstrap, kill_broker):
-        killing = Killing(tmp_path, bootstrap, kill_broker, way="foreachBatch", files=12, seed=4)
-        killing.run(4)
-        killing.check()
+    check_kills_in_apache_kafka(tmp_path, 4, files=12, seed=4)
 
 
 @pytest.mark.same_on_either
 @pytest.mark.long
 def test_output_of_200_batches_in_apache_kafka_equals_input_despite_kills(tmp_path):
-    with apache_kafka_served(tmp_path) as (bootstrap, kill_broker):
-        killing = Killing(tmp_path, bootstrap, kill_broker, way="foreachBatch", files=200, seed=201)
-        killing.run(40)
-        killing.check()
+    check_kills_in_apache_kafka(tmp_path, 40, files=200, seed=201)
 
 
 @pytest.mark.parametrize("way", ["format", "foreachBatch"])
