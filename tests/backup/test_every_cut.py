@@ -7,6 +7,8 @@ it, and the requests that overlap the cut have unknown outcomes.
 import time
 from bisect import bisect_left, bisect_right
 from contextlib import closing
+from pathlib import Path
+from tempfile import mkdtemp
 
 import pytest
 from msgspec.structs import replace
@@ -29,6 +31,7 @@ from tests.backup.support import ONLY_ON_REQUEST, assert_no_damage, back_up_now,
 from tests.support.raw_admin import create_partitions, growth
 from tests.support.raw_client import RawClient, batch_of
 from tests.support.raw_transactions import TransactionalProducer
+from tests.support.waiting import wait_until
 
 KEYS = 5
 CALLS_PER_CHURN = 12
@@ -122,7 +125,8 @@ def run_and_check_cuts(tmp_path, workload, port, *, crash, transaction_version=2
         first = back_up_now(f"127.0.0.1:{port()}")
         workloads.run(workload, system, history)
     system.note_time()
-    last = back_up_now(f"127.0.0.1:{port()}")
+    # A short workload can end before compaction and retention have run.
+    last = wait_until(lambda: cleaned_cut(tmp_path, port), describe=lambda: "nothing was compacted, or nothing expired")
     cuts = [cut for cut in list_cuts(url) if first < cut.cut <= last]
     assert len(cuts) >= 3, "too few cuts overlap the workload"
     stride = 1 if cuts_max is None else -(-len(cuts) // cuts_max)
@@ -140,10 +144,16 @@ def run_and_check_cuts(tmp_path, workload, port, *, crash, transaction_version=2
         ]
         report = check.events(join(enumerate([*events, *audit(restored, workload)], start=1)))
         assert report.is_clean, f"cut {cut.cut}: {report}"
-    newest = tmp_path / f"restored-{last}"
-    assert list(newest.glob("topic=compacted-part=0/*.g*.log")), "nothing was compacted"
-    assert records(newest, "expiring")[0].offset > 0, "nothing expired"
     assert verify_backup(url).cuts_checked >= last
+
+
+def cleaned_cut(tmp_path, port):
+    """Take a cut. Return its number if it has a compacted segment and lacks expired records, and otherwise None."""
+    cut = back_up_now(f"127.0.0.1:{port()}")
+    restored = Path(mkdtemp(dir=tmp_path), "restored")  # an unchanged broker returns the same cut again
+    restore_backup(tmp_path / "backup", restored, cut=cut)
+    is_compacted = any(restored.glob("topic=compacted-part=0/*.g*.log"))
+    return cut if is_compacted and records(restored, "expiring")[0].offset > 0 else None
 
 
 def events_of(lines):
