@@ -89,8 +89,8 @@ def test_string_false_is_rejected_through_the_blocking_api():
                     call(**{flag: "false"})
 
 
-@pytest.mark.parametrize("wrong", ["0", "no", "Off", "False", "None", " "])
-def test_only_a_string_with_a_wrong_truth_value_is_rejected(wrong):
-    accepted = {f"flag_{index}": value for index, value in enumerate([True, False, 0, 1, None, "", "1", "True", "yes"])}
+@pytest.mark.parametrize("wrong", ["0", "no", "Off", "False", "None", " ", "", "true"])
+def test_only_a_string_is_rejected(wrong):
+    accepted = {f"flag_{index}": value for index, value in enumerate([True, False, 0, 1, None])}
     with pytest.raises(TypeError, match=r"^last must be True or False"):
         check_flags(**accepted, last=wrong)

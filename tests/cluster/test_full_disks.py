@@ -24,7 +24,7 @@ USED_UP = 1_000
 @pytest.fixture
 def cluster():
     with Cluster(
-        config={"cluster.disk.reserve.bytes": 1_000_000, "controlled.shutdown.enable": False}, log_file_bytes=2_000
+        config={"disk.reserve.bytes": 1_000_000, "controlled.shutdown.enable": False}, log_file_bytes=2_000
     ) as running:
         assert write(running) is None
         yield running

@@ -21,7 +21,7 @@ def test_new_leader_expires_only_plain_offsets(monkeypatch):
                 each.group_id for each in with_client(cluster.bootstrap_servers, lambda client: client.list_groups())
             ]
 
-        with_client(cluster.bootstrap_servers, lambda client: client.create_topic("orders", partition_count=1))
+        with_client(cluster.bootstrap_servers, lambda client: client.create_topic("orders", partitions=1))
         commit_offset_in_transaction(cluster, "billing", "orders", 0)
         commit_offset(cluster, "plain", "orders", 0)
         cluster.kill(cluster.leader)

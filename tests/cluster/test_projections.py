@@ -40,8 +40,8 @@ async def test_projection_into_a_topic_continues_once_through_a_killed_leader(mo
             await journals["orders", key_id].append([f"{key_id}{number}"], event_ids=[str(number)])
 
     async with Journals.open(f"kafka://{cluster.bootstrap_servers}") as journals:
-        await journals.parts.client.create_topic("orders", partition_count=2, configs={"retention.ms": "-1"})
-        await journals.parts.client.create_topic("emails", partition_count=1)
+        await journals.parts.client.create_topic("orders", partitions=2, config={"retention.ms": "-1"})
+        await journals.parts.client.create_topic("emails", partitions=1)
         view = TopicView(journals, "emails")
         projection = view.projection(journals, "orders")
         await append(1)

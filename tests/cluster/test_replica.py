@@ -18,7 +18,6 @@ from exactlog.core.cluster.manifest import Manifest
 from exactlog.core.cluster.replication_log_format import (
     HEADER_BYTES,
     RECORD_OVERHEAD_BYTES,
-    Create,
     Entry,
     Put,
     Remove,
@@ -181,20 +180,6 @@ def test_first_manifest_of_a_crashed_member_of_format_1_converges(seed):
     follow(replica, entries, chance, [])
     assert contents(content, ROOT) == expected
     assert_manifest_describes_disk(replica)
-
-
-def test_whole_copy_from_an_older_leader_may_already_include_the_next_entry():
-    follower = open_replica(empty_member())
-    follower.begin_whole_copy()
-    assert open_replica(FailingFilesystem(follower.filesystem)).tail.sequence == 0
-    follower.applier.apply_copy([Create("b"), Write("b", 0, b"xy")])
-    follower.end_whole_copy(sequence=2, epoch=1)
-    follower.append(
-        [Entry(3, 1, encode_changes([Write("a", 0, b"y"), Remove("a"), Write("b", 1, b"y")]))], leader_committed=3
-    )
-    follower.apply_through(3)
-    assert contents(follower.filesystem, ROOT) == {"b": b"xy"}
-    assert_manifest_describes_disk(follower)
 
 
 def test_changes_are_compatible_with_releases_that_know_no_crcs():

@@ -45,8 +45,6 @@ MESSAGES = [
     link.Entries(ENTRIES, 7, (6, 2**62)),
     link.Synced(8, True, True),
     link.Drop(),
-    link.CopyBegin(),
-    link.CopyPart(log.encode_changes([log.Create("f")])),
     link.CopyEnd(7, 3, 8),
     link.Forward("h", "127.0.0.1", "User:alice", "PLAINTEXT", "account"),
     link.KafkaFrame(b"request"),
@@ -58,7 +56,5 @@ MESSAGES = [
     link.StatusRequest("h"),
     link.StatusResponse(b"{}"),
 ]
-KNOWN_TO_VERSION_1 = 10
-"""The number of leading messages whose types version 1 has."""
 MESSAGES_3 = [link.Hello("h", 3, "b", None, 3), link.Heartbeat(1000, link.Health("ok"), 1.5, False, 1_800_000_000_000)]
 """The values in `cluster_link_3.bin`: the messages that version 3 has changed."""

@@ -1,12 +1,14 @@
 """Lists the public interface of exactlog, one entry per line.
 
-`make release` saves the list as `released_api.txt`.
+`make release` saves the entries that the manual shows, and every stored setting, as `released_api.txt`.
 """
 
 import enum
 import importlib
 import inspect
 import pkgutil
+import re
+from pathlib import Path
 
 import click
 
@@ -81,5 +83,27 @@ def setting_entries():
     yield from (f"setting dynamic {name}" for name, key in INERT_BROKER_KEYS.items() if key.is_dynamic)
 
 
+def name_in(entry):
+    """Return an entry's own name, as a user would type it."""
+    kind, *words = entry.partition("(")[0].removesuffix(" of the registry").split()
+    return re.split(r"[:.]", words[-1])[-1] if kind in {"python", "field"} else words[-1]
+
+
+def words_in(text):
+    """Return the names in a text, both whole, such as `retention.ms`, and divided at their dots."""
+    return {*re.findall(r"[\w-]+(?:\.[\w-]+)*", text), *re.findall(r"[\w-]+", text)}
+
+
+def documented(entries, project):
+    pages = [
+        project / "README.md",
+        *(page for page in project.glob("docs/**/*.md") if "contributors" not in page.parts),
+    ]
+    shown = words_in("\n".join(page.read_text(encoding="utf-8") for page in pages))
+    always = ("route ", *(f"setting {kind} " for kind in STORED_SETTINGS))  # the API's own document shows the routes
+    return [entry for entry in entries if entry.startswith(always) or name_in(entry) in shown]
+
+
 if __name__ == "__main__":
-    print(*sorted({*python_entries(), *command_entries(), *setting_entries(), *identifier_entries()}), sep="\n")
+    found = {*python_entries(), *command_entries(), *setting_entries(), *identifier_entries()}
+    print(*documented(sorted(found), Path(__file__).parents[2]), sep="\n")

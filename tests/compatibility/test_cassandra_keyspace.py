@@ -62,6 +62,6 @@ async def test_released_keyspace_is_read_continued_and_bound_to_its_log(store_ur
             }
 
         async with Journals.open("memory:", store=store) as journals:
-            await journals.parts.client.create_topic("orders", partition_count=1)
+            await journals.parts.client.create_topic("orders", partitions=1)
             with pytest.raises(StoreMismatch, match=await store.setting("exactlog-topic-id:orders")):
                 await journals["orders", "order-7"].pointer()

@@ -23,7 +23,7 @@ async def stored(request, tmp_path):
         topic_id = str((await client.describe_topic("accounts")).topic_id)
         entries = {key: text.replace("TOPIC_ID", topic_id) for key, text in entries.items()}
         if request.param == "topic":
-            await client.create_topic("__projection-old", configs={"cleanup.policy": "compact"})
+            await client.create_topic("__projection-old", config={"cleanup.policy": "compact"})
             await client.produce(
                 "__projection-old", [NewRecord(entries[key].encode(), key.encode()) for key in entries]
             )

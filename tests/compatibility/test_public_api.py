@@ -1,4 +1,4 @@
-"""Programs keep working: everything in `released_api.txt` still exists and accepts the calls that it accepted."""
+"""The names that the last release's manual shows still work, unless the changelog gives the step for them."""
 
 import pkgutil
 import re
@@ -6,13 +6,24 @@ from pathlib import Path
 
 import pytest
 
+from exactlog import __version__
 from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION
-from tests.compatibility.public_api import MODULES, STORED_SETTINGS, command_entries, setting_entries, signature_of
+from tests.compatibility.public_api import (
+    MODULES,
+    STORED_SETTINGS,
+    command_entries,
+    name_in,
+    setting_entries,
+    signature_of,
+    words_in,
+)
 from tests.compatibility.public_identifiers import identifier_entries, metric_sources
 from tools.api_pages import PAGES
 
 RELEASED = Path(__file__).with_name("released_api.txt").read_text().splitlines()
 RELEASED_CLUSTER_FORMAT = 4
+UNRELEASED = (Path(__file__).parents[2] / "CHANGELOG.md").read_text("utf-8").partition(f"\n## {__version__} ")[0]
+ANNOUNCED = words_in(" ".join(re.findall(r"`([^`]+)`", UNRELEASED)))
 
 
 def parse_signature(parameters):
@@ -41,7 +52,9 @@ def rejects_an_old_call(old, new):
 def test_released_commands_settings_codes_routes_metrics_and_spark_options_exist():
     current = {*command_entries(), *setting_entries(), *identifier_entries()}
 
-    assert [line for line in RELEASED if not line.startswith("python ") and line not in current] == []
+    missing = [line for line in RELEASED if not line.startswith("python ") and line not in current]
+
+    assert [line for line in missing if name_in(line) not in ANNOUNCED] == []
 
 
 def test_release_records_every_module_of_the_api_reference():
@@ -61,16 +74,47 @@ def test_new_stored_setting_declares_a_cluster_format_that_keeps_the_last_releas
     assert [key.name for key in new if not RELEASED_CLUSTER_FORMAT < key.cluster_format <= FORMAT_VERSION] == []
 
 
-def test_released_python_names_exist_and_accept_the_released_calls():
-    broken = []
-    for line in RELEASED:
-        if line.startswith("python "):
-            path, has_signature, parameters = line.removeprefix("python ").partition("(")
-            current = signature_of(pkgutil.resolve_name(path))
-            if has_signature and current and rejects_an_old_call(parse_signature(parameters[:-1]), current):
-                broken.append(f"{line} is now {current}")
+def exists(path):
+    module, _, name = path.partition(":")
+    return hasattr(pkgutil.resolve_name(module), name)
 
-    assert broken == []
+
+def unannounced_break(entry, announced):
+    """Return how a Python name has changed, or None if it still works or the changelog names what was removed."""
+    path, has_signature, parameters = entry.removeprefix("python ").partition("(")
+    try:
+        current = signature_of(pkgutil.resolve_name(path))
+    except AttributeError:
+        if not exists(owner := re.sub(r"(:\w+).*", r"\1", path)):
+            path = owner
+        return None if name_in(f"python {path}") in announced else f"{path} is missing"
+    if not has_signature or not current:
+        return None
+    old = parse_signature(parameters[:-1])
+    removed = old.parameters.keys() - current.parameters.keys()
+    if (removed and removed <= set(announced)) or not rejects_an_old_call(old, current):
+        return None
+    return f"{entry} is now {current}"
+
+
+def test_released_python_names_exist_and_accept_the_released_calls():
+    found = [unannounced_break(line, ANNOUNCED) for line in RELEASED if line.startswith("python ")]
+
+    assert [each for each in found if each] == []
+
+
+@pytest.mark.parametrize(
+    ("entry", "name"),
+    [
+        ("python exactlog.testing:Removed", "Removed"),
+        ("python exactlog.testing:Removed.member", "Removed"),
+        ("python exactlog.testing:Broker.removed", "removed"),
+        ("python exactlog.testing:Broker.create_topic(self, name, *, removed=...)", "removed"),
+    ],
+)
+def test_removed_name_passes_only_if_the_changelog_has_it(entry, name):
+    assert unannounced_break(entry, {"Broker", "create_topic"})
+    assert unannounced_break(entry, {name}) is None
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,6 @@
 """Writes `cluster_member_2.tar.gz`, `cluster_state_2.json` and `cluster_link_2.bin`. Never regenerate them.
 
-`cluster_state_2_read_by_0_1.json` and `cluster_link_1.bin` hold what commit af7164c made of the last two: it decoded
-the state, each message that it knows and each entry's changes, and encoded them again.
+`cluster_state_2_read_by_0_1.json` holds the state after commit af7164c has decoded and encoded it.
 """
 
 import tarfile

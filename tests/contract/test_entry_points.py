@@ -144,13 +144,10 @@ def test_client_and_test_broker_create_a_topic_from_the_same_arguments(broker):
     call = partial(call_client, broker.bootstrap_servers)
     broker.create_topic("a", partitions=3, config={"retention.ms": 5})
     call("create_topic", "b", partitions=3, config={"retention.ms": 5})
-    call("create_topic", "c", partition_count=3, configs={"retention.ms": "5"})
 
-    first, *others = (call("describe_topic", topic) for topic in "abc")
+    first, other = (call("describe_topic", topic) for topic in "ab")
     assert first.configs != call("describe_topic", "orders").configs
-    assert [(len(each.partitions), each.configs) for each in others] == [(3, first.configs)] * 2
-    with pytest.raises(TypeError, match="partitions and partition_count"):
-        call("create_topic", "d", partitions=3, partition_count=2)
+    assert (len(other.partitions), other.configs) == (3, first.configs)
 
 
 @pytest.mark.parametrize("is_async", [False, True])

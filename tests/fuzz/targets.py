@@ -271,7 +271,7 @@ def _message_payloads(body):
     assert link.decode_message(again, crc32c(again)) == message
     if isinstance(message, link.Entries):
         return [entry.payload for entry in message.entries]
-    return [message.payload] if isinstance(message, link.CopyPart) else []
+    return []
 
 
 def _log_payloads(content):
@@ -300,7 +300,7 @@ def cluster_link_seeds():
     payloads = [replication.encode_changes(each) for each in (changes, [replication.Rename("a", "e")])]
     entries = [replication.Entry(5 + index, 2, payload) for index, payload in enumerate(payloads)]
     messages = [link.Hello("history", 2, "directory", Tail(4, 1, True)), link.Heartbeat(9), link.Entries(entries, 4)]
-    messages += [link.Synced(5), link.Drop(), link.CopyBegin(), link.CopyPart(payloads[0]), link.CopyEnd(5, 2)]
+    messages += [link.Synced(5), link.Drop(), link.CopyEnd(5, 2)]
     messages += [link.Forward("history", "127.0.0.1", "User:a", "SSL"), link.KafkaFrame(b"frame")]
     yield from map(msgspec.msgpack.encode, messages)
     records = [b"".join(replication.encode_entry(each, salt=SALT, write_start=each.sequence)) for each in entries]

@@ -32,4 +32,4 @@ step = models.TransactionInput(offsets=[models.OffsetInput("readers", "generated
 assert isinstance(run_transaction.sync(client=client, body=step), models.WriteResult)
 conflict = run_transaction.sync(client=client, body=step)
 assert (conflict.status, conflict.current_offset) == (409, 3)
-assert describe_group.sync("readers", client=client).lag == 0
+assert describe_group.sync("readers", client=client).unread == 0

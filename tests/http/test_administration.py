@@ -56,9 +56,8 @@ def test_lag_counts_neither_markers_nor_aborted_records(broker, http, topic, mon
     def lag_at(offset):
         commit_offset(broker, topic, topic, offset)
         (found,) = http.get(f"groups/{topic}").json["offsets"]
-        assert (found["unread"], found["unread_is_exact"]) == (found["lag"], found["lag_is_exact"])
         assert found["offset_lag"] == max(0, 7 - offset)
-        return found["lag"], found["lag_is_exact"]
+        return found["unread"], found["unread_is_exact"]
 
     assert [lag_at(offset) for offset in (0, 1, 2, 6, 7, 99)] == [(lag, True) for lag in (3, 2, 1, 0, 0, 0)]
     monkeypatch.setattr(groups, "LAG_BATCHES_MAX", 2)

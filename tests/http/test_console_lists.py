@@ -34,7 +34,7 @@ def test_group_lag_and_its_chart_count_a_partition_without_a_commit(broker, http
     broker.clock.advance_ms(INTERVAL_MS)
     wait_until(lambda: "Unread 31 Offset lag 31 offsets" in text_of(http, "/group?id=b"))
     assert "b:1 no commit" in text_of(http, "/group?id=b")
-    assert http.get("groups/b").json["lag"] == 1
+    assert http.get("groups/b").json["unread"] == 1
 
 
 def test_series_keeps_only_its_newest_values():

@@ -52,7 +52,7 @@ def test_if_match_takes_the_etag_of_a_read_and_fails_with_412(http, topic):
 
 
 def test_append_with_a_lost_response_is_unknown_and_its_retry_adds_nothing(broker, http, topic):
-    broker.faults.drop_answer("Produce", times=1)
+    broker.faults.drop_response("Produce", times=1)
 
     lost = http.append(topic, "a", txn_id="k")
     retried = http.append(topic, "a", headers={"Idempotency-Key": "k"})
@@ -64,7 +64,7 @@ def test_append_with_a_lost_response_is_unknown_and_its_retry_adds_nothing(broke
 
 
 def test_unknown_outcome_without_a_key_is_not_retryable(broker, http, topic):
-    broker.faults.drop_answer("Produce", times=1)
+    broker.faults.drop_response("Produce", times=1)
 
     lost = http.append(topic, "a")
 

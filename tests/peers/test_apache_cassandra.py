@@ -23,7 +23,7 @@ from exactlog.client.ports import LATEST  # noqa: E402
 from exactlog.core.journal.batch_optimizer import optimize_actions  # noqa: E402
 from exactlog.core.journal.errors import Retriable  # noqa: E402
 from exactlog.core.journal.expiry import ExpireAfter, Expiry  # noqa: E402
-from exactlog.core.journal.keys import JournalKey, Place, SeqRange  # noqa: E402
+from exactlog.core.journal.keys import JournalKey, LogPosition, SeqRange  # noqa: E402
 from exactlog.core.journal.payload import BinaryPayload, JsonPayload, TextPayload  # noqa: E402
 from exactlog.core.journal.rows import DeleteRows, PutHead, SnapshotRow  # noqa: E402
 from exactlog.core.model.ids import TopicPartition  # noqa: E402
@@ -433,7 +433,9 @@ async def test_large_events_are_written_in_separate_batches(open_store):
 
 async def test_writer_with_earlier_clock_overwrites_appends_purges_and_snapshots(open_store, monkeypatch):
     script, real_ns = ActionScript(JournalKey("skewed", "a")), time.time_ns
-    snapshot = SnapshotRow(seq_nr=1, record_id=None, place=Place(0, 0), timestamp_ms=1, payload=TextPayload("state"))
+    snapshot = SnapshotRow(
+        seq_nr=1, record_id=None, place=LogPosition(0, 0), timestamp_ms=1, payload=TextPayload("state")
+    )
 
     @asynccontextmanager
     async def store_with_clock(ahead_s):

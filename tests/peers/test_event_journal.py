@@ -48,7 +48,7 @@ async def store(request, tmp_path):
 async def topic(log_url):
     name = f"event-journals-{next(_numbers)}"
     async with connect(log_url) as client:
-        await client.create_topic(name, partition_count=2)
+        await client.create_topic(name, partitions=2)
     return name
 
 
@@ -229,7 +229,7 @@ class RealTopics:
     async def _create(self, name, partitions, config):
         configs = {key: str(value) for key, value in config.items()}
         async with connect(self._log_url) as client:
-            await client.create_topic(name, partition_count=partitions, configs=configs)
+            await client.create_topic(name, partitions=partitions, config=configs)
 
 
 SAMPLE = random.Random(4).sample(WORLDS, 4)
@@ -339,7 +339,7 @@ async def test_erasure_on_apache_kafka_is_rejected_and_deletes_nothing(log_url, 
 async def test_projections_share_partitions_and_apply_each_event_once(log_url, topic, tmp_path):
     first, second = ([f"{letter}{number}" for letter in "abcdef"] for number in (1, 2))
     async with Journals.open(log_url) as journals:
-        await journals.parts.client.create_topic(f"{topic}-view", partition_count=1)
+        await journals.parts.client.create_topic(f"{topic}-view", partitions=1)
         for view in (SqliteView(tmp_path / "view.db"), TopicView(journals, f"{topic}-view")):
             async with (
                 running(view.projection(journals, topic)) as caught_up,

@@ -63,7 +63,7 @@ async def write_everything(client, topic):
     They get plain records in every codec. Partition 0 also gets committed and aborted transactions, and an open one at
     its end.
     """
-    await client.create_topic(topic, partition_count=2)
+    await client.create_topic(topic, partitions=2)
     for compression in Compression:
         for partition in range(2):
             await client.produce(topic, records(b"plain", b"too"), partition=partition, compression=compression)
@@ -174,7 +174,7 @@ def test_stream_reads_each_committed_row_once_across_runs(bootstrap, topic):
 
 def test_byte_limit_splits_the_stream_into_batches(bootstrap, topic):
     async def write(client):
-        await client.create_topic(topic, partition_count=2)
+        await client.create_topic(topic, partitions=2)
         for partition in range(2):
             for number in range(20):
                 await client.produce(topic, records(b"%d" % number, size=500), partition=partition)

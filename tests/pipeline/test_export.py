@@ -6,15 +6,15 @@ import threading
 import confluent_kafka
 import pytest
 from confluent_kafka.admin import AdminClient
+from exactlog.pipeline.export.driver import ExportConflictError, SchemaDiffersError
 
 from exactlog.core.model.errors import DamageError, DirectoryLockedError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline import export_parquet
-from exactlog.pipeline.export.columns import ValueSchemaError
-from exactlog.pipeline.export.driver import ExportConflictError, SchemaDiffersError
+from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.parquet.target import ParquetTarget
 from exactlog.pipeline.export.plan import LogReplacedError, RecordsLostError
-from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.pipeline.typed.value_schema import ValueSchemaError
 from exactlog.testing import Broker
 from tests.support.export_targets import TARGETS, Parquet, new_kind
 from tests.support.generated_logs import write_log
@@ -91,7 +91,7 @@ def test_exported_columns_match_the_naive_reader(spark, kind, log, target):
 
     assert exported(kind) == expected(naive_rows(log))
     assert report.rows == len(naive_rows(log)) == sum(part.rows for part in report.partitions)
-    assert (report.lag, report.is_stopped, report.batches) == (0, False, 1)
+    assert (report.offset_lag, report.is_stopped, report.batches) == (0, False, 1)
     assert {part.version for part in report.partitions} == {
         NaiveTable(log / f"topic=orders-part={number}").newest for number in (0, 1)
     }
@@ -179,7 +179,7 @@ def test_recreated_topic_is_exported_from_its_start_once_the_loss_is_accepted(sp
 
     with pytest.raises(LogReplacedError, match="recreated"):
         kind.run(spark, target=target, path=broker.data_dir)
-    kind.run(spark, target=target, path=broker.data_dir, fail_on_data_loss=False)
+    kind.run(spark, target=target, path=broker.data_dir, accept_loss=True)
 
     assert sorted(values(kind)) == [b"new", b"old", b"older"]
 
@@ -268,7 +268,7 @@ def test_stopped_run_keeps_its_commits_and_the_next_resumes(spark, kind, log, ta
     found = exported(kind)
     assert first.is_stopped
     assert first.batches == 2
-    assert first.lag > 0
+    assert first.offset_lag > 0
     assert 0 < len(found) == first.rows < len(naive_rows(log))
 
     second = kind.run(spark, target=target, path=log)
@@ -343,7 +343,7 @@ def test_deleted_unexported_records_are_reported(spark, kind, broker, writers, t
 
     with pytest.raises(RecordsLostError, match=r"topic orders, partition 0\b.* 2 to 2\b"):
         kind.run(spark, target=target, path=broker.data_dir)
-    kind.run(spark, target=target, path=broker.data_dir, fail_on_data_loss=False)
+    kind.run(spark, target=target, path=broker.data_dir, accept_loss=True)
     assert values(kind) == [b"a", b"b", b"d"]
 
 

@@ -158,9 +158,9 @@ def test_upsert_applies_an_event_without_a_key_or_fails(spark, broker, tmp_path,
     if kept:
         with pytest.raises(ChangeNotAppliedError):
             export_delta(spark, **arguments, flatten=True)
-    report = export_delta(spark, **arguments, flatten=True, fail_on_data_loss=not kept)
+    report = export_delta(spark, **arguments, flatten=True, accept_loss=bool(kept))
 
-    assert (numbers(Delta(tmp_path)), report.corrupt, report.lag) == (kept or [], 0, 0)
+    assert (numbers(Delta(tmp_path)), report.corrupt, report.offset_lag) == (kept or [], 0, 0)
 
 
 def test_target_that_the_workers_do_not_share_gets_no_commit(spark, broker, tmp_path, monkeypatch):

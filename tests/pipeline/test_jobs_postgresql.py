@@ -37,7 +37,7 @@ def test_jobs_replicate_export_purge_and_verify_without_showing_the_password(spa
         assert postgresql.execute("DELETE FROM exactlog.journal WHERE seq_nr = 2 RETURNING id", url=url) == [("kept",)]
         verified = verify_store(spark, **log)
 
-    assert (replicated.actions, replicated.lag, exported.rows, purged.purges) == (7, 0, 14, 6)
+    assert (replicated.actions, replicated.offset_lag, exported.rows, purged.purges) == (7, 0, 14, 6)
     findings = [(str(found.kind), found.id) for partition in verified.partitions for found in partition.findings]
     assert findings == [("event-missing", "kept")]
     executions = spark._jsparkSession.sharedState().statusStore().executionsList()

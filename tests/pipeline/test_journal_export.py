@@ -8,6 +8,7 @@ from contextlib import closing
 import pyarrow.dataset as ds
 import pytest
 from deltalake import DeltaTable
+from exactlog.pipeline.export.driver import ExportConflictError, TargetError
 
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.model.errors import DecodeError, DirectoryLockedError, NotFoundError
@@ -16,7 +17,6 @@ from exactlog.journal.stores.event_journal_store_format import payload_columns
 from exactlog.journal.stores.store_url import journal_store
 from exactlog.pipeline.event_journal import export as journal_export
 from exactlog.pipeline.event_journal.export import export_journals
-from exactlog.pipeline.export.driver import ExportConflictError, TargetError
 from exactlog.pipeline.export.plan import LogReplacedError
 from exactlog.testing import Broker
 from exactlog.testing.journal_store_contract.action_script import rows_of

@@ -65,7 +65,7 @@ def test_both_connectors_replicate_from_exactlog_and_apache_kafka(broker, tmp_pa
     (tmp_path / "embedded.db").unlink(missing_ok=True)
     replicate_embedded(broker, tmp_path / "embedded.db", TOPIC)
 
-    assert [told["report"]["lag"] for told in program.told() if told["event"] == "done"] == [0] * 4
+    assert [told["report"]["offset_lag"] for told in program.told() if told["event"] == "done"] == [0] * 4
     assert rows_in(tmp_path / "kafka.db") == rows_in(tmp_path / "embedded.db")
     assert rows_in(tmp_path / "exactlog.db") == rows_in(tmp_path / "embedded.db")
 
@@ -97,7 +97,7 @@ def test_cluster_replicates_into_cassandra_from_the_wheel(tmp_path):
         replicate_embedded(broker, tmp_path / "embedded.db", TOPIC, segment_size=SEGMENT_SIZE_DEFAULT)
         found = contents_at(store, TOPIC)
 
-    assert json.loads(done.stdout.splitlines()[-1])["lag"] == 0  # spark-submit merges stdout and stderr
+    assert json.loads(done.stdout.splitlines()[-1])["offset_lag"] == 0  # spark-submit merges stdout and stderr
     wanted = contents_at(f"sqlite:{tmp_path}/embedded.db", TOPIC)
     assert found["rows"] == wanted["rows"]
     assert {key_id: head.state for key_id, head in found["heads"].items()} == {

@@ -64,7 +64,13 @@ def test_command_prints_metrics_and_resumes(run, broker, writers, given):
     code, out, lines = run(*given, "--topic-prefix", "ord")
 
     metrics = json.loads(out)
-    assert (code, metrics["lag"], metrics["batches"], metrics["parked"], metrics["is_stopped"]) == (0, 0, 1, [], False)
+    assert (code, metrics["offset_lag"], metrics["batches"], metrics["parked"], metrics["is_stopped"]) == (
+        0,
+        0,
+        1,
+        [],
+        False,
+    )
     assert 0 < metrics["actions"] <= metrics["rows"]
     assert any(f"batch 0: {metrics['rows']} rows" in line for line in lines)
     assert json.loads(run(*given)[1])["rows"] == 0
@@ -124,7 +130,7 @@ def test_following_job_stops_cleanly_on_sigterm(broker, writers, given, tmp_path
 
     assert running.returncode == 0, said
     metrics = json.loads(out)
-    assert (metrics["is_stopped"], metrics["lag"], metrics["parked"]) == (True, 0, [])
+    assert (metrics["is_stopped"], metrics["offset_lag"], metrics["parked"]) == (True, 0, [])
     assert [line for line in said if "Exception" in line or line.startswith("\tat ")] == []
     replicate_embedded(broker, tmp_path / "embedded.db", TOPIC, segment_size=SEGMENT_SIZE_DEFAULT)
     assert rows_in(tmp_path / "j.db")["journal"] == rows_in(tmp_path / "embedded.db")["journal"]

@@ -258,7 +258,7 @@ def test_recreated_topic_is_rejected(purge, filled, broker):
 async def make_anew(broker, *, partitions):
     async with connect(f"kafka://{broker.bootstrap_servers}") as client:
         await client.delete_topic(TOPIC)
-        await client.create_topic(TOPIC, partition_count=partitions)
+        await client.create_topic(TOPIC, partitions=partitions)
 
 
 def test_topic_with_added_partitions_is_rejected(purge, filled, broker, path):

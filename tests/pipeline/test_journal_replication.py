@@ -91,7 +91,7 @@ def test_store_matches_the_in_process_replicator(broker, writers, replicate, che
     first = replicate(**where, notify=lambda place, offset: told.append((place, offset)))
 
     check()
-    assert (first.batches, first.lag, first.parked, first.is_stopped) == (1, 0, (), False)
+    assert (first.batches, first.offset_lag, first.parked, first.is_stopped) == (1, 0, (), False)
     assert 0 < first.refused + first.forks < first.actions <= first.rows
     assert {f"{place.topic}/{place.partition}": offset for place, offset in told} == first.pointers
 
@@ -109,7 +109,7 @@ def test_replication_on_older_spark_continues_after_a_replayed_batch(replicate, 
     shutil.rmtree(tmp_path / "checkpoint/commits")  # The driver has died before Spark's commit.
     write_actions(broker, writers, 10)
 
-    assert replicate().lag == 0
+    assert replicate().offset_lag == 0
     check()
 
 
@@ -130,7 +130,7 @@ def test_new_checkpoint_resumes_from_the_store_pointers(broker, writers, replica
 
     check()
     assert 0 < again.rows < 60
-    assert again.lag == 0
+    assert again.offset_lag == 0
 
 
 def test_new_store_with_an_old_checkpoint_is_filled_completely(broker, writers, replicate, check, tmp_path):
@@ -171,7 +171,7 @@ def test_following_job_replicates_a_new_topic(broker, writers, replicate):
     report = replicate(follow=True, notify=note, is_stopping=lambda: TopicPartition("orders-new", 0) in seen)
 
     assert report.is_stopped
-    assert report.lag == 0
+    assert report.offset_lag == 0
 
 
 def test_job_stopped_between_batches_exits_cleanly_and_resumes(broker, writers, replicate, check, capfd):
@@ -183,11 +183,11 @@ def test_job_stopped_between_batches_exits_cleanly_and_resumes(broker, writers, 
     )
 
     assert first.is_stopped
-    assert first.lag > 0
+    assert first.offset_lag > 0
     assert first.batches == 2
     said = capfd.readouterr()
     assert "Exception" not in said.err + said.out
-    assert replicate(path=broker.data_dir).lag == 0
+    assert replicate(path=broker.data_dir).offset_lag == 0
     check()
 
 
@@ -233,7 +233,7 @@ def test_task_that_outlives_its_failed_source_loses_no_event(broker, writers, re
         with pytest.raises(ExactlogError, match="the source failed"):
             replicate()
 
-    assert replicate(progress=finish_late_task).lag == 0
+    assert replicate(progress=finish_late_task).offset_lag == 0
 
     check()
 
@@ -496,7 +496,7 @@ def test_unavailable_store_fails_the_run_and_the_next_resumes(broker, writers, r
         with pytest.raises(Retriable) as raised:
             replicate(path=broker.data_dir, bytes_per_batch=4_000, progress=take_the_store)
     assert "database is locked" in one_sentence(raised)
-    assert replicate(path=broker.data_dir).lag == 0
+    assert replicate(path=broker.data_dir).offset_lag == 0
     check()
 
 

@@ -115,7 +115,7 @@ def test_cassandra_store_matches_sqlite_store(broker, writers, replicate, check,
         report = replicate(cassandra, bytes_per_batch=8_000)
 
     check(cassandra)
-    assert report.lag == 0
+    assert report.offset_lag == 0
 
 
 # --- store failures ---------------------------------------------------------------------------------------------------
@@ -149,7 +149,7 @@ def test_killed_cassandra_node_fails_the_job_and_the_next_resumes(
     assert ended_in_one_sentence(raised.value) == ExitCode.UNAVAILABLE
 
     apache_cassandra.start_again()
-    assert replicate(cassandra).lag == 0
+    assert replicate(cassandra).offset_lag == 0
     check(cassandra)
 
 
@@ -168,7 +168,7 @@ def test_full_disk_fails_the_job_and_the_next_resumes(written, replicate, check,
     assert sum(pointer.offset for pointer in found["pointers"].values()) > 0
     check_whole(found, actions_in(written, TOPIC))
 
-    assert replicate(store).lag == 0
+    assert replicate(store).offset_lag == 0
     check(store)
 
 
@@ -192,7 +192,7 @@ def _write_byte(path, value):
 def test_read_only_file_fails_the_job_and_the_next_resumes(written, replicate, check, store, path):
     told = []
     first = replicate(store, bytes_per_batch=SMALL, progress=told.append, is_stopping=lambda: len(told) > 2)
-    assert (first.is_stopped, first.lag > 0) == (True, True)
+    assert (first.is_stopped, first.offset_lag > 0) == (True, True)
     before = contents_at(store, TOPIC)
 
     with read_only(path):
@@ -201,5 +201,5 @@ def test_read_only_file_fails_the_job_and_the_next_resumes(written, replicate, c
         assert ended_in_one_sentence(raised.value) == ExitCode.UNAVAILABLE
     assert contents_at(store, TOPIC) == before
 
-    assert replicate(store).lag == 0
+    assert replicate(store).offset_lag == 0
     check(store)

@@ -80,7 +80,7 @@ copied = copy_topics(spark, bootstrap=bootstrap, topics=["orders"], connector="k
                      target_topic="copied", txn_app_id="copy", checkpoint=place / "copy")
 results["exported by kafka"] = told(spark.read.format("delta").load(str(place / "by_kafka")))
 results["exported again"] = again.rows
-results["copied"] = [copied.rows, copied.batches, copied.lag]
+results["copied"] = [copied.rows, copied.batches, copied.offset_lag]
 results["copy"] = told(spark.read.format("exactlog").options(bootstrap=bootstrap, topics="copied").load())
 table = spark.read.format("delta").load(str(place / "table"))
 results["delta"] = told(table)

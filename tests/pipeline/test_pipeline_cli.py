@@ -61,7 +61,13 @@ def test_export_prints_metrics_and_progress(run, broker, writer, tmp_path):
     code, out, lines = run("export", "--path", broker.data_dir, "--target", tmp_path / "t", "--topic", "orders")
 
     metrics = json.loads(out)
-    assert (code, metrics["rows"], metrics["batches"], metrics["lag"], metrics["target_version"]) == (0, 2, 1, 0, 1)
+    assert (code, metrics["rows"], metrics["batches"], metrics["offset_lag"], metrics["target_version"]) == (
+        0,
+        2,
+        1,
+        0,
+        1,
+    )
     (part,) = metrics["partitions"]
     assert part["version"] == 1
     assert part | {"rows": 2, "to_offset": 2} == part
@@ -140,7 +146,7 @@ def test_lost_records_fail_the_export_unless_allowed(run, broker, writer, tmp_pa
     code, _, lines = run("export", *given)
     assert (code, fault_of(lines)["code"]) == (3, "records-lost")
     assert run("export", *given, "--accept-loss", "log-replaced")[0] == 3
-    code, out, _ = run("export", *given, "--allow-loss")
+    code, out, _ = run("export", *given, "--accept-loss")
     assert (code, json.loads(out)["rows"]) == (0, 1)
 
 
@@ -189,7 +195,7 @@ def test_copy_prints_metrics_and_resumes(run, broker, writer, other, tmp_path):
 
     code, out, lines = run("copy", *given)
     metrics = json.loads(out)
-    assert (code, metrics["rows"], metrics["batches"], metrics["lag"]) == (0, 50, 1, 0)
+    assert (code, metrics["rows"], metrics["batches"], metrics["offset_lag"]) == (0, 50, 1, 0)
     assert metrics["versions"]["orders/0"] == 3
     assert any("batch 0: 50 rows" in line for line in lines)
 

@@ -23,7 +23,7 @@ from exactlog.client.wire.partitioner import partition_of_key
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableError
 from exactlog.pipeline import exactly_once, exactly_once_sink, explain, register, write_exactly_once
-from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.spark.memory import ARROW_BYTES
 from exactlog.pipeline.typed.encode import UnencodableTypeError
 from exactlog.pipeline.write import checkpoint_files

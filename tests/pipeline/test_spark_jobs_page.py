@@ -24,4 +24,4 @@ def test_documented_examples_run(tmp_path):
     assert missing_outputs(page, done.stdout) == []
     assert "\tat " not in done.stdout + done.stderr
     assert "batch 1: 1 rows" in done.stderr
-    assert '"lag":0' in done.stdout
+    assert '"offset_lag":0' in done.stdout

@@ -136,7 +136,7 @@ async def test_broker_failure_loses_and_duplicates_nothing(spark, nodes, how):
     writers = Writers(spark, ",".join(node.bootstrap_servers for node in nodes.values()))
     async with connect(writers.url, PATIENT) as client:
         for topic in ("events", "rows"):
-            await client.create_topic(f"{writers.name}-{topic}", partition_count=3, configs={"retention.ms": "-1"})
+            await client.create_topic(f"{writers.name}-{topic}", partitions=3, config={"retention.ms": "-1"})
         async with Wal.open(writers.url, namespace=writers.name, settings=PATIENT, replication_factor=3) as wal:
             await wal.open_region(1, create=True)
         async with (

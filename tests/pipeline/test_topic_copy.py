@@ -8,8 +8,8 @@ from confluent_kafka import Producer
 from exactlog.cli.exit_codes import ExitCode, exit_code_of
 from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline import copy_topics
+from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.jobs.topic_copy import CopyLoopError
-from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.testing import Broker, ErrorCode
 from tests.support.transactions import BrokerWriter
 from tests.support.written_topics import committed_in
@@ -85,14 +85,14 @@ def test_copy_stopped_between_batches_exits_cleanly_and_resumes(copy, source, ta
 
     assert first.is_stopped
     assert 0 < first.rows < 80
-    assert first.lag > 0
+    assert first.offset_lag > 0
     copied = numbers(target)
     assert [found == list(range(len(found))) for found in copied] == [True, True]
 
     write(source, 10, first=40)
     second = copy()
     assert not second.is_stopped
-    assert second.lag == 0
+    assert second.offset_lag == 0
     assert numbers(target) == [list(range(50))] * 2
     said = capfd.readouterr()
     assert "Exception" not in said.err + said.out

@@ -152,7 +152,7 @@ def test_following_upsert_adds_fields_and_applies_tombstones(spark, broker, tmp_
     )
 
     assert commits == [[{"id": 1}, {"id": 1}], [{"id": 2, "color": "red"}]]
-    assert (report.rows, report.lag, report.is_stopped) == (4, 0, True)
+    assert (report.rows, report.offset_lag, report.is_stopped) == (4, 0, True)
 
 
 @pytest.mark.quick
@@ -182,10 +182,10 @@ def test_following_export_waits_for_a_value_to_infer_from(spark, broker, tmp_pat
         is_stopping=lambda: any(line.startswith("wave") for line in lines),
     )
 
-    assert (stopped.rows, stopped.lag, stopped.target_version) == (0, 2, None)
+    assert (stopped.rows, stopped.offset_lag, stopped.target_version) == (0, 2, None)
     assert scanned == [(0, 2), (2, 3), (3, 4)]
     assert caplog.text.count("waits for a value") == 1
-    assert (report.rows, report.lag, report.corrupt) == (4, 0, 1)
+    assert (report.rows, report.offset_lag, report.corrupt) == (4, 0, 1)
     assert exported(arguments["target"])[2:] == [{"id": None}, {"id": 1}]
     assert exported(arguments["target"], "_corrupt_record") == [b"text", None, None, None]
 
@@ -220,10 +220,10 @@ def test_export_reports_records_deleted_under_its_tasks_once(spark, broker, tmp_
     write = driver.Export._write
     monkeypatch.setattr(driver.Export, "_write", lambda *given: delete_before(broker, 2) or write(*given))
 
-    first = export_delta(spark, **arguments, fail_on_data_loss=False)
+    first = export_delta(spark, **arguments, accept_loss=True)
     produce(broker, b"d")
     delete_before(broker, 4)
-    second = export_delta(spark, **arguments, fail_on_data_loss=False)
+    second = export_delta(spark, **arguments, accept_loss=True)
 
     assert (first.lost, second.lost) == ((LostRange("orders", 0, 0, 2),), (LostRange("orders", 0, 3, 4),))
     assert export_delta(spark, **arguments).lost == ()

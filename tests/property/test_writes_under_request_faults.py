@@ -64,7 +64,7 @@ class Chaos:
             self._faults.clear()
 
     def _inject(self, api, *, times):
-        action = self.random.choice(("fail", "fail_after", "fail_after", "drop", "drop_answer"))
+        action = self.random.choice(("fail", "fail_after", "fail_after", "drop", "drop_response"))
         codes = AFTER_APPLYING[api] + (ONLY_BEFORE_APPLYING.get(api, ()) if action == "fail" else ())
         code = [self.random.choice(codes)] if action.startswith("fail") else []
         getattr(self._faults, action)(api, *code, times=times)

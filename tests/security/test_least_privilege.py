@@ -125,10 +125,10 @@ async def project_into_sql(session):
 
 async def project_into_topic(session):
     def handle(event, transaction):
-        transaction.produce(f"{session.name}-out", str(event.record.event))
+        transaction.send(f"{session.name}-out", str(event.record.event))
 
     async def has_caught_up():
-        return working.done() or not any(partition.lag for partition in await projection.status())
+        return working.done() or not any(partition.offset_lag for partition in await projection.status())
 
     async with session.journals() as journals:
         projection = journals.projection(session.name, session.name, handle, on_error="set_aside")
@@ -202,7 +202,7 @@ CASES = [
     ("journal delete @ a --to 1 --yes", (append_event,), [READ, WRITE]),
     ("journal purge @ a --yes", (append_event,), [READ, WRITE]),
     (f"journal snapshot @ a {STORE} --take", (append_event,), [READ]),
-    (f"journal accept-log @ {STORE} --yes", (append_event,), [READ]),
+    (f"journal accept-log @ {STORE} --accept-loss", (append_event,), [READ]),
     (f"journal lag {STORE} --topic-prefix @", (append_event,), []),
     (read_events, (append_event,), [READ]),
     (append_event, (append_event,), [READ, WRITE]),

@@ -8,7 +8,7 @@ from exactlog.core.journal.actions import ActionRecord, Append, Delete, Mark, Pu
 from exactlog.core.journal.event_payload_format import AppendPayload, encode_payload
 from exactlog.core.journal.events import Event
 from exactlog.core.journal.expectation import ANY, EXISTS, NO_STREAM, Expectation
-from exactlog.core.journal.keys import JournalKey, Place, SeqRange, record_id_of
+from exactlog.core.journal.keys import JournalKey, LogPosition, SeqRange, record_id_of
 from exactlog.core.journal.payload import TextPayload
 from exactlog.core.journal.rows import DeleteRows, DropHead, DropSnapshots, PutHead, WriteRows
 from exactlog.core.journal.segments import event_segment, event_segments
@@ -23,7 +23,7 @@ TIMESTAMP_MS = 1_700_000_000_000
 
 
 def record(offset, action, *, key=KEY, timestamp_ms=TIMESTAMP_MS, partition=0):
-    return ActionRecord(key, Place(partition, offset), timestamp_ms, action)
+    return ActionRecord(key, LogPosition(partition, offset), timestamp_ms, action)
 
 
 def append(offset, first, last=None, *, numbers=(), expire_after=None, event_ids=(), expect=ANY, origin=None, **where):

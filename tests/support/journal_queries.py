@@ -50,7 +50,7 @@ async def write_random_log(journals, chance):
 
 async def check_queries_at_every_lag(store, *, seed):
     async with Journals.open("memory:", store=store) as journals:
-        await journals.parts.client.create_topic(TOPIC, partition_count=PARTITIONS)
+        await journals.parts.client.create_topic(TOPIC, partitions=PARTITIONS)
         model = await write_random_log(journals, random.Random(seed))
         red = sorted((value, key_id) for key_id, events in model.items() for value, is_red in events if is_red)
         assert red

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from exactlog.client.adapters import connect
 from exactlog.core.journal.event_journal_format import encode_action
-from exactlog.core.journal.keys import JournalKey, Place
+from exactlog.core.journal.keys import JournalKey, LogPosition
 from exactlog.core.journal.payload import TextPayload
 from exactlog.core.journal.rows import SnapshotRow
 from exactlog.journal.stores.store_url import journal_store
@@ -130,7 +130,7 @@ class StoreScenarios:
                         made = encode_action(record.key, record.action, timestamp_ms=record.timestamp_ms)
                         (produced,) = await client.produce(TOPIC, [made])
                         if name != "mark":
-                            self._changed_at[key_id] = Place(produced.partition, produced.offset)
+                            self._changed_at[key_id] = LogPosition(produced.partition, produced.offset)
 
         asyncio.run(write())
 

@@ -163,7 +163,7 @@ def create_topic(broker, topic, partitions):
 
     async def run():
         async with connect(f"kafka://{broker.bootstrap_servers}") as client:
-            await client.create_topic(topic, partition_count=partitions, configs={"retention.ms": "-1"})
+            await client.create_topic(topic, partitions=partitions, config={"retention.ms": "-1"})
 
     asyncio.run(run())
 

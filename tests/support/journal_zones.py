@@ -61,7 +61,7 @@ class Zone:
             store=self.store,
             checkpoint=self._checkpoint,
         )
-        assert (report.lag, report.parked) == (0, ())
+        assert (report.offset_lag, report.parked) == (0, ())
 
     def purge(self, through=None):
         return purge_expired(

@@ -85,7 +85,7 @@ def test_two_members_copy_exactly_once_through_member_and_broker_kills(client_id
         for topic in ("from", "to"):
             asyncio.run(
                 administer(
-                    broker.address, lambda client, topic=topic: client.create_topic(topic, partition_count=PARTITIONS)
+                    broker.address, lambda client, topic=topic: client.create_topic(topic, partitions=PARTITIONS)
                 )
             )
         with skip_without_peer():

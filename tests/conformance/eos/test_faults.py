@@ -23,7 +23,7 @@ def broker_name(request):
 async def test_commit_with_a_lost_response_is_applied_once(shop, exactlog_faults):
     producer, consumer = await shop.producer(), await shop.consumer()
 
-    with exactlog_faults.drop_answer("EndTxn", transactional_id=shop.name, times=2) as fault:
+    with exactlog_faults.drop_response("EndTxn", transactional_id=shop.name, times=2) as fault:
         async with transaction(producer, consumer) as txn:
             await shop.work(txn, consumer)
 
@@ -42,7 +42,7 @@ async def test_commit_without_any_response_is_unknown_and_offsets_show_the_outco
         async with transaction(producer, consumer, timeout_ms=2_000) as txn:
             read.extend(await shop.work(txn, consumer))
 
-    order = exactlog_faults.drop_answer if is_committed else exactlog_faults.drop
+    order = exactlog_faults.drop_response if is_committed else exactlog_faults.drop
     with order("EndTxn", transactional_id=shop.name):
         with pytest.raises(OutcomeUnknownError):
             await commit()
@@ -61,7 +61,7 @@ async def test_commit_without_any_response_is_unknown_and_offsets_show_the_outco
 async def test_offset_commit_with_a_lost_response_is_applied_once(shop, exactlog_faults):
     producer, consumer = await shop.producer(), await shop.consumer()
 
-    with exactlog_faults.drop_answer("TxnOffsetCommit", group_id=shop.name, times=1) as fault:
+    with exactlog_faults.drop_response("TxnOffsetCommit", group_id=shop.name, times=1) as fault:
         async with transaction(producer, consumer) as txn:
             await shop.work(txn, consumer)
 

@@ -8,7 +8,7 @@ from uuid import uuid4
 import pytest
 from confluent_kafka import Producer
 
-from exactlog.eos import FatalError, Processor, RecordFailedError
+from exactlog.eos import FatalError, RecordFailedError
 from exactlog.testing import Broker
 from tests.conformance.eos import processors, test_refill
 from tests.conformance.eos.processors import (
@@ -240,22 +240,6 @@ def test_forked_child_counts_only_its_own_records(broker):
 
     assert in_a_fork(continue_in_the_child) == ""
     assert records(billing) == {"handled": 5}
-
-
-def test_subclass_keeps_its_own_attribute_named_metrics(broker):
-    class Billing(Processor):
-        def __init__(self):
-            self.metrics = {"billed": 0}
-            super().__init__(broker.client_config(), group="billing", topics=["orders"], handle=self.bill)
-
-        def bill(self, _order, _transaction):
-            self.metrics["billed"] += 1
-
-    billing = Billing()
-
-    billing.run(follow=False)
-
-    assert billing.metrics == {"billed": len(ORDERS)}
 
 
 def test_group_given_as_a_uuid_is_labelled_with_its_text(broker):

@@ -28,7 +28,7 @@ class Owner:
 
     async def start(self, client, authorizer):
         self.authorizer = authorizer
-        await client.create_topic("t", partition_count=1)
+        await client.create_topic("t", partitions=1)
         identity = await client.transactional_producer("owner").init()
         self.connection, self.topic = await client._cluster.any_connection(), await client._cluster.topic("t")
         self.conditions = DirectConditions(

@@ -77,7 +77,7 @@ def name():
 @contextlib.asynccontextmanager
 async def topic_on(bootstrap, name):
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
-        await client.create_topic(name, partition_count=PARTITIONS)
+        await client.create_topic(name, partitions=PARTITIONS)
         yield client
 
 

@@ -276,7 +276,7 @@ class JournalLag(Replication):
         self.printed = self.command(f"journal lag --store {self.database} -o jsonl")
 
     def data(self):
-        return [json.loads(line)["lag"] for line in self.printed.splitlines()]
+        return [json.loads(line)["offset_lag"] for line in self.printed.splitlines()]
 
 
 class SqlProjection(JournalRead):
@@ -319,7 +319,7 @@ class TopicProjection(SqlProjection):
     data = Reader.data
 
     def write(self, value, transaction):
-        transaction.produce(self.output, value)
+        transaction.send(self.output, value)
 
 
 class ProjectionOnExpiringTopic(TopicProjection):

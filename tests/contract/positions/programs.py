@@ -249,7 +249,7 @@ class TopicProjection(Service):
         self.projection = self.open().projection(self.name, self.name, self.handle)
 
     def handle(self, event, transaction):
-        transaction.produce(self.output, event.record.event)
+        transaction.send(self.output, event.record.event)
 
     def serve(self):
         self.projection.run()

@@ -116,7 +116,7 @@ class Export(Reader):
         self.export = partial(export, target=self.state, topics=[name], **source_options(log, source), **arguments)
 
     def resume(self, *, accepts_loss=False):
-        self.report = self.export(SparkInProcess(), fail_on_data_loss=not accepts_loss)
+        self.report = self.export(SparkInProcess(), accept_loss=accepts_loss)
         if (self.state / "_delta_log").exists():
             files = DeltaTable(self.state).file_uris()
         else:
@@ -278,7 +278,7 @@ class TopicProjection(JournalReader):
 
     def resume(self, *, accepts_loss=False):
         def handle(event, transaction):
-            transaction.produce(self.output, event.record.event)
+            transaction.send(self.output, event.record.event)
 
         with Journals.open_sync(self.log.url) as journals:
             journals.accept_log(self.topic)

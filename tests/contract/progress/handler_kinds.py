@@ -32,7 +32,7 @@ def _run_projection(address, name, handle, database=None):
         journals[name, "ann"].append(list(range(INPUTS)))
         projection = journals.projection(name, name, handle, database=database)
         projection.run(follow=False)
-        assert [each.lag for each in projection.status() if each.lag] == []
+        assert [each.offset_lag for each in projection.status() if each.offset_lag] == []
 
 
 async def _await_projection(address, name, handle, database=None):
@@ -40,7 +40,7 @@ async def _await_projection(address, name, handle, database=None):
         await asyncio.gather(*(journals[name, "ann"].append([number]) for number in range(INPUTS)))
         projection = journals.projection(name, name, handle, database=database)
         await projection.run(follow=False)
-        assert [each.lag for each in await projection.status() if each.lag] == []
+        assert [each.offset_lag for each in await projection.status() if each.offset_lag] == []
 
 
 _RUNS = {

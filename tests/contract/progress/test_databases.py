@@ -319,7 +319,7 @@ def test_status_of_a_projection_is_read_from_a_standby(broker, postgresql, kind)
                 raise AssertionError
 
             status = service.journals.projection(service.name, service.name, handle, database=database).status()
-    assert [partition.lag for partition in status] == [0, 0, 0]
+    assert [partition.offset_lag for partition in status] == [0, 0, 0]
 
 
 # --- the application's settings ---------------------------------------------------------------------------------------

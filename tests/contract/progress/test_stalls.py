@@ -178,7 +178,7 @@ def test_projection_blocked_outside_its_handler_shows_in_log_status_and_gauge(br
             [warning] = warnings()
             assert "in blocked_fill" in warning
             assert journals.metrics.snapshot()[GAUGE] >= 300
-            assert ["committed nothing" in each.problem for each in worker.status() if each.lag] == [True]
+            assert ["committed nothing" in each.problem for each in worker.status() if each.offset_lag] == [True]
 
             blocker.may_end.set()
             worker.wait_for(appended, timeout_s=60)

@@ -53,7 +53,7 @@ def redriven_headers(topic):
 
 def _write_journal_and_outbox(broker):
     def publish(event, transaction):
-        transaction.produce("outbox", json.dumps(event.record.event))
+        transaction.send("outbox", json.dumps(event.record.event))
 
     broker.create_topic("outbox")
     transact(broker, "failed", "outbox", '{"cents": 999}', end="abort")

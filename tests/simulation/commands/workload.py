@@ -94,7 +94,7 @@ class Scenario:
         world = self.world
         with undisturbed():
             configs = {"retention.ms": "-1", "max.message.bytes": str(BATCH_BYTES_MAX)}
-            await self._admin.create_topic(self.topic, partition_count=self._partition_count, configs=configs)
+            await self._admin.create_topic(self.topic, partitions=self._partition_count, config=configs)
         async with AsyncExitStack() as stack:
             enter = stack.enter_async_context
             processes = [await enter(self._open_journals()) for _ in range(world.pick(2, 3))]

@@ -37,7 +37,7 @@ class Topic:
 
     async def create(self, name, partition_count):
         with undisturbed():
-            await self._client.create_topic(name, partition_count=partition_count, configs={"retention.ms": "-1"})
+            await self._client.create_topic(name, partitions=partition_count, config={"retention.ms": "-1"})
 
     async def ends(self, partitions=None, isolation=IsolationLevel.READ_UNCOMMITTED):
         partitions = partitions or self.partitions

@@ -39,7 +39,7 @@ class TopicView:
         await self._topic.create(self._output.topic, 1)
 
     def add(self, transaction, text):
-        transaction.produce(self._output.topic, text)
+        transaction.send(self._output.topic, text)
 
     async def read(self):
         (end,) = await self._topic.ends([self._output])

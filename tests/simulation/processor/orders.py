@@ -35,7 +35,7 @@ class Orders:
         self._client = None
 
     def add_topic(self, name, partitions):
-        self._request(lambda client: client.create_topic(name, partition_count=partitions))
+        self._request(lambda client: client.create_topic(name, partitions=partitions))
         self.topics[name] = partitions
 
     def add_partition(self, topic):

@@ -7,7 +7,6 @@ import pytest
 
 from bench.harness.rows import p99
 from bench.harness.runner import select
-from tests.peers import PROJECT
 
 
 def test_p99_of_a_single_sample_is_that_sample():
@@ -26,16 +25,6 @@ def test_every_row_can_be_selected_alone_and_every_headline_is_published():
     assert [row.name for row in ROWS if select(ROWS, [row.name]) != [row]] == []
     assert {*HEADLINES, *TARGETS} <= {row.name for row in ROWS if row.is_default}
     assert set(BARS) <= {row.name for row in ROWS if row.is_default and row.is_rate}
-
-
-@pytest.mark.slow
-def test_every_make_alias_selects_rows():
-    from bench.catalog import ROWS
-
-    variables = dict(re.findall(r"^([\w-]+) := (.*)$", (PROJECT / "Makefile").read_text(), re.MULTILINE))
-
-    for alias in variables["BENCH_ALIASES"].split():
-        assert select(ROWS, variables.get(f"ROWS_{alias}", alias).split())
 
 
 @pytest.mark.slow

@@ -83,7 +83,12 @@ def test_groups_are_listed(run, left_group):
 def test_describe_shows_the_lag(run, left_group, topic):
     described = run("group", "describe", left_group).value
 
-    assert (described["state"], described["protocol"], described["members"], described["lag"]) == ("Empty", None, [], 1)
+    assert (described["state"], described["protocol"], described["members"], described["offset_lag"]) == (
+        "Empty",
+        None,
+        [],
+        1,
+    )
     assert described["offsets"] == [
         {
             "topic": topic,
@@ -91,7 +96,6 @@ def test_describe_shows_the_lag(run, left_group, topic):
             "committed_offset": 2,
             "last_stable_offset": 3,
             "end_offset": 3,
-            "lag": 1,
             "offset_lag": 1,
             "unread": 1,
             "unread_is_exact": True,
@@ -119,23 +123,23 @@ def test_describe_shows_other_metadata_as_its_program_wrote_it(run, exactlog_bro
 
 def lags(run, group):
     described = run("group", "describe", group).value
-    return [described[name] for name in ("lag", "offset_lag", "unread", "unread_is_exact")]
+    return [described[name] for name in ("offset_lag", "unread", "unread_is_exact")]
 
 
 def test_unread_excludes_markers_and_aborted_and_deleted_records(run, left_group, topic):
     run("produce", topic, "--txn", topic, "--batch", 2, "--abort-after", 3, stdin=b"d\ne\naborted\n")
-    wait_until(lambda: lags(run, left_group) == [6, 6, 3, True])
+    wait_until(lambda: lags(run, left_group) == [6, 3, True])
 
     run("topic", "trim", topic, "--to", 4, "--yes")
 
-    assert lags(run, left_group) == [6, 6, 1, True]
+    assert lags(run, left_group) == [6, 1, True]
 
 
 @pytest.mark.slow
 def test_unread_of_a_large_backlog_is_an_upper_bound(run, left_group, topic):
     run("produce", topic, "--txn", topic, stdin=(b"x" * 500_000 + b"\n") * 80)
 
-    wait_until(lambda: lags(run, left_group) == [82, 82, 82, False])
+    wait_until(lambda: lags(run, left_group) == [82, 82, False])
 
 
 def test_describe_shows_the_members(run, member, exactlog_group, topic):
@@ -146,8 +150,8 @@ def test_describe_shows_the_members(run, member, exactlog_group, topic):
     assert living["assigned"] == [{"topic": topic, "partition": 0}]
     assert (living["client_id"], living["host"], living["instance_id"]) == ("exactlog", "/127.0.0.1", None)
     (row,) = described["offsets"]
-    assert (row["committed_offset"], row["lag"], row["member_id"]) == (None, None, living["member_id"])
-    assert described["lag"] is None
+    assert (row["committed_offset"], row["offset_lag"], row["member_id"]) == (None, None, living["member_id"])
+    assert described["offset_lag"] is None
 
 
 def test_group_of_the_consumer_protocol_is_listed_described_and_deleted(run, exactlog_broker, left_group, topic):
@@ -157,7 +161,7 @@ def test_group_of_the_consumer_protocol_is_listed_described_and_deleted(run, exa
         described = run("group", "describe", left_group).value
         beat(raw, left_group, -1)
 
-    assert (described["state"], described["protocol"], described["lag"]) == ("Stable", "uniform", 1)
+    assert (described["state"], described["protocol"], described["offset_lag"]) == ("Stable", "uniform", 1)
     assert described["members"][0]["assigned"] == [{"topic": topic, "partition": 0}]
     run("group", "delete", left_group, "--yes")
     assert left_group not in {row["group"] for row in run("group", "list").value}
@@ -179,7 +183,7 @@ def test_offsets_of_a_deleted_topic_have_no_lag(run, left_group, topic, exactlog
     described = run("group", "describe", left_group)
 
     assert described.code == 0
-    lags = {row["topic"]: row["lag"] for row in described.value["offsets"]}
+    lags = {row["topic"]: row["offset_lag"] for row in described.value["offsets"]}
     assert lags.get(f"{topic}-other") is None
     assert lags[topic] == 1
 
@@ -309,7 +313,7 @@ def test_new_group_starts_at_the_from_position(run, exactlog_group, topic):
 def test_consume_with_a_group_stops_before_the_to_position(run, exactlog_group, topic):
     assert values(run("consume", topic, "-g", exactlog_group, "--to", "2")) == ["a", "b"]
     assert values(run("consume", topic, "-g", exactlog_group, "-o", "jsonl", "-f", "-n", 1)) == ["c"]
-    assert run("group", "describe", exactlog_group).value["lag"] == 0
+    assert run("group", "describe", exactlog_group).value["offset_lag"] == 0
 
 
 def test_consume_after_a_reset_reads_records_again(run, left_group, topic):

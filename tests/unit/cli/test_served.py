@@ -179,7 +179,7 @@ def test_group_member_commits_printed_records_and_leaves_on_a_signal(start, numb
         out, err = member.communicate(timeout=PATIENCE_S)
     assert (member.returncode, out, err.strip()) == (130, "", FIRST_COMMIT_NOTICE)
     described = json.loads(run(*broker, "group", "describe", "readers").stdout)
-    assert (described["state"], described["lag"]) == ("Empty", 0)
+    assert (described["state"], described["offset_lag"]) == ("Empty", 0)
 
 
 @pytest.mark.slow

@@ -265,7 +265,7 @@ async def test_create_topic_makes_it_usable():
         ]
     )
     async with running(cluster) as client:
-        listing = await client.create_topic("orders", partition_count=3, configs={"retention.ms": "1000"})
+        listing = await client.create_topic("orders", partitions=3, config={"retention.ms": "1000"})
     assert listing == TopicListing("orders", UUID(int=1), 3, is_internal=False)
     (request,) = cluster.requests_of(CreateTopicsRequest)
     assert request.topics[0].replication_factor == -1
@@ -287,7 +287,7 @@ async def test_topic_defaults_need_broker_support():
     async with running(cluster) as client:
         with pytest.raises(UnsupportedError, match=r"CreateTopics .*0 to 3.*4 to 7"):
             await client.create_topic("orders")
-        assert (await client.create_topic("orders", partition_count=2, replication_factor=1)).partition_count == 2
+        assert (await client.create_topic("orders", partitions=2, replication_factor=1)).partition_count == 2
 
 
 async def test_controller_change_is_followed():

@@ -29,7 +29,7 @@ async def client(exactlog_broker):
 @pytest.fixture
 async def partition(client):
     """A partition with the records a and b in one batch each, so that a fetch returns one of them."""
-    topic = (await client.create_topic(new_namespace(), partition_count=1)).name
+    topic = (await client.create_topic(new_namespace(), partitions=1)).name
     for value in (b"a", b"b"):
         await client.produce(topic, [NewRecord(value)])
     return TopicPartition(topic, 0)
@@ -123,7 +123,7 @@ async def test_consume_fails_when_the_topic_is_recreated(client, partition):
     records = client.consume({partition: 0})
     await anext(records)
     await client.delete_topic(partition.topic)
-    await client.create_topic(partition.topic, partition_count=1)
+    await client.create_topic(partition.topic, partitions=1)
     await client.produce(partition.topic, [NewRecord(b"new")] * 3, acks=1)
 
     with pytest.raises(NotFoundError):

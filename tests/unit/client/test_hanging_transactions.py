@@ -37,7 +37,7 @@ def cluster_with(*active: tuple[TopicPartition, ActiveProducer]) -> TransactionC
 
 async def starts_of_hanging(cluster):
     async with running(cluster) as client:
-        return [(found.place, found.start_offset) for found in await find_hanging(client, [A, B])]
+        return [(found.topic_partition, found.start_offset) for found in await find_hanging(client, [A, B])]
 
 
 async def test_transaction_unknown_to_all_coordinators_is_hanging():
@@ -106,7 +106,7 @@ async def test_transaction_is_reported_as_undecided_while_coordinators_are_unava
     async with running(cluster, ClientSettings(deadline_ms=200, backoff_ms=1)) as client:
         (found,) = await find_hanging(client, [A, B])
 
-    assert (found.place, found.start_offset, found.is_undecided, found.hangs) == (A, 2, True, False)
+    assert (found.topic_partition, found.start_offset, found.is_undecided, found.hangs) == (A, 2, True, False)
 
 
 async def test_permanent_coordinator_error_is_raised():

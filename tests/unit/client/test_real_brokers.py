@@ -71,7 +71,7 @@ async def test_topic_can_be_created_described_and_deleted(bootstrap, topic):
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
         cluster = await client.describe_cluster()
         assert f"{cluster.brokers[0].host}:{cluster.brokers[0].port}" == bootstrap
-        created = await client.create_topic(topic, partition_count=3, configs={"retention.ms": "123456"})
+        created = await client.create_topic(topic, partitions=3, config={"retention.ms": "123456"})
         assert created in await client.list_topics()
         described = await client.describe_topic(topic)
         assert [partition.partition for partition in described.partitions] == [0, 1, 2]
@@ -89,7 +89,7 @@ async def test_topic_can_be_created_described_and_deleted(bootstrap, topic):
 async def test_produced_records_are_consumed_with_every_compression(bootstrap, topic, compression):
     records = [NewRecord(b"%d" % index, key=b"%d" % (index % 5), headers=(("h", b"x"),)) for index in range(40)]
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
-        await client.create_topic(topic, partition_count=2)
+        await client.create_topic(topic, partitions=2)
         first = await client.produce(topic, records[:20], compression=compression)
         second = await client.produce(topic, records[20:], compression=compression)
         placed = {
@@ -110,7 +110,7 @@ async def test_cancelled_write_never_follows_the_next_one(bootstrap, topic, earl
         await asyncio.Event().wait()
 
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
-        await client.create_topic(topic, partition_count=1)
+        await client.create_topic(topic, partitions=1)
         await read_all(client, topic, 1)  # waits for the leader, because the held request is not retried
         await client.produce(topic, [NewRecord(value) for value in earlier])
         with monkeypatch.context() as patch:
@@ -148,7 +148,7 @@ async def test_cancelled_write_without_sequence_keeps_its_place(
 
     monkeypatch.setattr("exactlog.broker.apis.produce.open_partitions", open_slowly)
     async with connect(f"kafka://{our_broker}", SETTINGS) as client:
-        await client.create_topic(topic, partition_count=1)
+        await client.create_topic(topic, partitions=1)
         cancelled = asyncio.create_task(write(client, topic, b"cancelled"))
         assert await asyncio.to_thread(has_arrived.wait, 60)
         cancelled.cancel()
@@ -163,7 +163,7 @@ async def test_cancelled_write_without_sequence_keeps_its_place(
 async def test_list_offsets_finds_earliest_latest_and_timestamps(bootstrap, topic):
     place = TopicPartition(topic, 0)
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
-        await client.create_topic(topic, partition_count=1)
+        await client.create_topic(topic, partitions=1)
         await client.produce(topic, [NewRecord(b"a", timestamp_ms=1_000_000_000_000 + step) for step in (10, 20, 30)])
         for timestamp, offset in [(EARLIEST, 0), (LATEST, 3), (1_000_000_000_015, 1), (1_000_000_000_031, None)]:
             assert (await client.list_offsets({place: timestamp}))[place].offset == offset
@@ -175,7 +175,7 @@ async def test_list_offsets_finds_earliest_latest_and_timestamps(bootstrap, topi
 async def test_delete_records_moves_the_log_start(bootstrap, topic):
     places = [TopicPartition(topic, partition) for partition in (0, 1)]
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
-        await client.create_topic(topic, partition_count=2)
+        await client.create_topic(topic, partitions=2)
         for place in places:
             await client.produce(topic, [NewRecord(b"%d" % index) for index in range(3)], partition=place.partition)
         assert await client.delete_records({places[0]: 2, places[1]: HIGH_WATERMARK}) == {places[0]: 2, places[1]: 3}
@@ -188,7 +188,7 @@ async def test_delete_records_moves_the_log_start(bootstrap, topic):
 
 async def test_conditional_append_works_on_exactlog_and_is_unsupported_on_kafka(bootstrap, topic, our_broker):
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
-        await client.create_topic(topic, partition_count=1)
+        await client.create_topic(topic, partitions=1)
         appending = client.append(topic, 0, [NewRecord(b"a"), NewRecord(b"b")], expected_version=0, txn_id="t")
         if bootstrap != our_broker:
             with pytest.raises(UnsupportedError, match=r"exactlog\.append"):
@@ -224,7 +224,7 @@ def lose_response(monkeypatch):
 
 async def test_append_with_txn_id_returns_its_first_result_after_a_lost_response(our_broker, topic, lose_response):
     async with connect(f"kafka://{our_broker}", SETTINGS) as client:
-        await client.create_topic(topic, partition_count=1)
+        await client.create_topic(topic, partitions=1)
         lose_response()
         assert await client.append(topic, 0, [NewRecord(b"a")], expected_version=0, txn_id="t") == Committed(1, 0, 0)
         assert await read_all(client, topic, 1) == [(0, 0, b"a")]
@@ -232,7 +232,7 @@ async def test_append_with_txn_id_returns_its_first_result_after_a_lost_response
 
 async def test_append_without_txn_id_is_unknown_after_a_lost_response(our_broker, topic, lose_response):
     async with connect(f"kafka://{our_broker}", SETTINGS) as client:
-        await client.create_topic(topic, partition_count=1)
+        await client.create_topic(topic, partitions=1)
         lose_response()
         with pytest.raises(OutcomeUnknownError) as error:
             await client.append(topic, 0, [NewRecord(b"a")], expected_version=0)
@@ -251,7 +251,7 @@ async def markers_written(client, place, *, end):
 @pytest.mark.peer
 async def test_read_committed_hides_transactions_aborted_by_librdkafka(apache_kafka, topic):
     async with connect(f"kafka://{apache_kafka.bootstrap_servers}", SETTINGS) as client:
-        await client.create_topic(topic, partition_count=1)
+        await client.create_topic(topic, partitions=1)
         producer = ConfluentProducer({"bootstrap.servers": apache_kafka.bootstrap_servers, "transactional.id": topic})
         producer.init_transactions()
         for index, is_commit in enumerate([True, False, False, True]):

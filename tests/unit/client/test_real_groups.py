@@ -57,7 +57,7 @@ async def test_next_member_resumes_at_the_committed_offsets(bootstrap, topic):
             return sorted([found.record.value async for found in member.records()])
 
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
-        await client.create_topic(topic, partition_count=len(PARTITIONS))
+        await client.create_topic(topic, partitions=len(PARTITIONS))
         await fill(client, topic, b"a")
         assert await read_as_member() == [b"a-0", b"a-1", b"a-2", b"a-3"]
         await fill(client, topic, b"b")
@@ -105,7 +105,7 @@ async def test_member_shares_a_topic_with_librdkafka_and_takes_over_when_it_leav
                 return sorted(len(member.assigned or ()) for member in described.members)
 
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client, connect(f"kafka://{bootstrap}", SETTINGS) as other:
-        await client.create_topic(topic, partition_count=len(PARTITIONS))
+        await client.create_topic(topic, partitions=len(PARTITIONS))
         await fill(client, topic, b"a")
         reading = asyncio.create_task(read_ours(other))
         assert sorted([await ours.get() for _ in PARTITIONS]) == [b"a-0", b"a-1", b"a-2", b"a-3"]
@@ -130,7 +130,7 @@ async def test_member_shares_a_topic_with_librdkafka_and_takes_over_when_it_leav
 async def test_offsets_and_group_can_be_changed_only_without_members(bootstrap, topic):
     place = TopicPartition(topic, 0)
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client, connect(f"kafka://{bootstrap}", SETTINGS) as other:
-        await client.create_topic(topic, partition_count=1)
+        await client.create_topic(topic, partitions=1)
         await client.produce(topic, [NewRecord(b"a"), NewRecord(b"b")])
         await client.commit_offsets(topic, {place: 1})
         assert (await client.list_committed_offsets(topic))[place].offset == 1
@@ -162,7 +162,7 @@ async def settled(client, topic, wanted):
 
 async def test_topic_can_get_more_partitions_and_new_settings(bootstrap, topic):
     async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
-        await client.create_topic(topic, partition_count=1)
+        await client.create_topic(topic, partitions=1)
         assert (await client.create_partitions(topic, 3)).partition_count == 3
         await client.produce(topic, [NewRecord(b"a")], partition=2)
         await client.alter_topic_configs(topic, {"retention.ms": "123456"})

@@ -141,7 +141,7 @@ async def test_append_to_topic_recreated_while_open_is_not_acknowledged(journals
     for number in range(3):
         await journal.append([number])
     await client.delete_topic(topic)
-    await client.create_topic(topic, partition_count=1)
+    await client.create_topic(topic, partitions=1)
 
     for _ in range(2):  # the broker may first reject the producer's sequence number
         with pytest.raises((KafkaError, OutcomeUnknownError, NotFoundError, StoreMismatch)):
@@ -153,7 +153,7 @@ async def test_append_to_topic_recreated_while_open_is_not_acknowledged(journals
 async def test_periodic_check_notices_recreated_topic(journal, topic, client, monkeypatch):
     await journal.append([1])
     await client.delete_topic(topic)
-    await client.create_topic(topic, partition_count=1)
+    await client.create_topic(topic, partitions=1)
     monkeypatch.setattr(topic_guard, "_RECHECK_S", 0)
 
     with pytest.raises(StoreMismatch):
@@ -449,7 +449,7 @@ async def test_append_creates_topic_that_never_expires(journals, client, new_nam
 
 
 async def test_expiring_topic_gets_one_warning(journals, client, new_name, caplog):
-    await client.create_topic(new_name, configs={"retention.ms": "86400000"})
+    await client.create_topic(new_name, config={"retention.ms": "86400000"})
     for number in range(2):
         await journals[new_name, "a"].append([number])
 
@@ -478,7 +478,7 @@ async def test_reads_do_not_create_a_topic(journals, client, new_name):
 
 @pytest.mark.parametrize(("policy", "count"), [("compact", 1), ("delete", 1), ("delete", 0)])
 async def test_read_does_not_write_to_an_ordinary_topic(journals, client, new_name, policy, count):
-    await client.create_topic(new_name, partition_count=1, configs={"cleanup.policy": policy})
+    await client.create_topic(new_name, partitions=1, config={"cleanup.policy": policy})
     for _ in range(count):
         await client.produce(new_name, [NewRecord(b"value", key=b"a")])
 
@@ -487,7 +487,7 @@ async def test_read_does_not_write_to_an_ordinary_topic(journals, client, new_na
 
 
 async def test_writes_to_a_compacted_topic_are_rejected(journals, client, new_name):
-    await client.create_topic(new_name, partition_count=1, configs={"cleanup.policy": "compact"})
+    await client.create_topic(new_name, partitions=1, config={"cleanup.policy": "compact"})
     journal = journals[new_name, "a"]
 
     for call in (journal.append([1]), journal.purge(), journal.mark("m")):

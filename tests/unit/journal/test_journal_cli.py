@@ -60,7 +60,7 @@ def test_queries_list_ids_read_backwards_and_read_by_tag(run, topic):
 def test_appended_events_are_read(run, topic):
     told = value(run("append", topic, "order-7", "--tag", "x", "--metadata", "[1]", stdin=b'{"placed":3}\n"text"\n'))
     assert told["seq_nr"] == 2
-    value(run("append", topic, "order-7", "--text", "--expect", 2, "-H", "k=v", stdin=b"plain\n"))
+    value(run("append", topic, "order-7", "--format", "lines", "--expect", 2, "-H", "k=v", stdin=b"plain\n"))
 
     found = rows(run("read", topic, "order-7"))
     assert [(row["seq_nr"], row["event"]) for row in found] == [(1, {"placed": 3}), (2, "text"), (3, "plain")]
@@ -71,8 +71,8 @@ def test_appended_events_are_read(run, topic):
 
 
 def test_conflict_exits_with_code_4(run, topic):
-    value(run("append", topic, "a", "--text", stdin=b"x\n"))
-    code, _, err = run("append", topic, "a", "--text", "--expect", "none", stdin=b"y\n")
+    value(run("append", topic, "a", "--format", "lines", stdin=b"x\n"))
+    code, _, err = run("append", topic, "a", "--format", "lines", "--expect", "none", stdin=b"y\n")
     assert code == 4
     assert json.loads(err)["error"]["code"] == "version-conflict"
 
@@ -103,7 +103,7 @@ def test_invalid_json_line_rejects_whole_append(run, topic):
 
 
 def test_snapshot_delete_and_purge_commands_take_effect(run, topic):
-    value(run("append", topic, "a", "--text", stdin=b"1\n2\n3\n"))
+    value(run("append", topic, "a", "--format", "lines", stdin=b"1\n2\n3\n"))
     assert value(run("snapshot", topic, "a", "--take", "--seq-nr", 2, stdin=b'{"sum":3}'))["seq_nr"] == 2
     assert value(run("snapshot", topic, "a")) == {"seq_nr": 2, "state": {"sum": 3}}
     assert value(run("delete", topic, "a", "--to", 2, "--yes"))["offset"] > 0
@@ -116,7 +116,7 @@ def test_snapshot_delete_and_purge_commands_take_effect(run, topic):
 
 @pytest.mark.slow
 def test_erase_command_needs_yes_and_reports_the_rewritten_appends(run, topic, tmp_path):
-    value(run("append", topic, "a", "--text", stdin=b"1\n2\n"))
+    value(run("append", topic, "a", "--format", "lines", stdin=b"1\n2\n"))
     assert run("erase", topic, "a")[0] == 2
     assert run("erase", topic, "a", "--yes", "--store", f"sqlite:///{tmp_path / 'typo.db'}")[0] == 2
     assert not (tmp_path / "typo.db").exists()
@@ -128,12 +128,14 @@ def test_erase_command_needs_yes_and_reports_the_rewritten_appends(run, topic, t
 
 @pytest.mark.slow
 def test_replicate_runs_until_interrupted(run, topic, tmp_path):
-    value(run("append", topic, "a", "--text", "--expire-after", "1 ms", stdin=b"1\n2\n"))
-    assert [row["lag"] for row in value(run("lag", "--topic-prefix", topic))] == [1]
+    value(run("append", topic, "a", "--format", "lines", "--expire-after", "1 ms", stdin=b"1\n2\n"))
+    assert [row["offset_lag"] for row in value(run("lag", "--topic-prefix", topic))] == [1]
     command = [sys.executable, "-m", "exactlog.cli.main", "journal", "replicate", "--topic-prefix", topic]
     replicator = subprocess.Popen([*command, "--skip", f"{topic}:0:999"], env=dict(os.environ))
     try:
-        wait_until(lambda: replicator.poll() is not None or not value(run("lag", "--topic-prefix", topic))[0]["lag"])
+        wait_until(
+            lambda: replicator.poll() is not None or not value(run("lag", "--topic-prefix", topic))[0]["offset_lag"]
+        )
         assert replicator.poll() is None
     finally:
         replicator.send_signal(signal.SIGTERM)
@@ -175,7 +177,7 @@ def test_accept_log_clears_head_lost_only_with_yes(run, topic, log_url):
     assert run("accept-log", topic)[0] == 2
     assert run("read", topic, "b")[0] == 7
     assert value(run("accept-log", topic, "--accept-loss")) == [{"partition": 0, "first": 0, "last": lost}]
-    assert run("accept-log", topic, "--yes", "--allow-gaps")[0] == 0
+    assert run("accept-log", topic, "--accept-loss", "gaps")[0] == 0
     assert [row["event"] for row in rows(run("read", topic, "b"))] == [2]
 
 

@@ -28,7 +28,7 @@ class Embedded:
         await self.node.start()
         self.direct = DirectLog(self.node).direct_writer("owner")
         self.client = connect(f"kafka://{self.node.bootstrap_servers}")
-        await self.client.create_topic("t", partition_count=1)
+        await self.client.create_topic("t", partitions=1)
         await self.client.produce("t", [NewRecord(b"first")], partition=0)
         self.producer = await self.producer_of("owner")
         self.token = 0
@@ -109,7 +109,7 @@ async def test_large_batch_needs_a_transaction_and_an_open_one_blocks_the_append
 
 async def test_recreated_topic_with_the_expected_end_rejects_the_append(log):
     await log.client.delete_topic("t")
-    await log.client.create_topic("t", partition_count=1)
+    await log.client.create_topic("t", partitions=1)
     await log.client.produce("t", [NewRecord(b"of the new topic")], partition=0, acks=1)
     outdated = await log.append(b"a", at=1)
     assert (outdated.end_offset, outdated.log_token == log.token) == (1, False)

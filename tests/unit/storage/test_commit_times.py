@@ -103,7 +103,7 @@ async def test_commit_span_is_the_millisecond_of_the_group_commit(tmp_path, rout
 async def test_new_leader_keeps_the_times_of_records_without_a_version(monkeypatch):
     with Cluster() as cluster:
         async with connect(f"kafka://{cluster.bootstrap_servers}") as client:
-            await client.create_topic("orders", partition_count=1)
+            await client.create_topic("orders", partitions=1)
         cluster.wait_in_sync()
         times = []
         with monkeypatch.context() as patch:

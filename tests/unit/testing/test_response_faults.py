@@ -91,11 +91,11 @@ def test_rejected_request_is_not_executed(broker, raw, topic):
     assert produce_one(broker, topic) is None
 
 
-@pytest.mark.parametrize("order", ["fail_after", "drop_answer"])
+@pytest.mark.parametrize("order", ["fail_after", "drop_response"])
 def test_batch_retried_after_a_lost_response_is_deduplicated(broker, raw, topic, order):
     with {
         "fail_after": lambda: broker.faults.fail_after("Produce", ErrorCode.REQUEST_TIMED_OUT, times=1),
-        "drop_answer": lambda: broker.faults.drop_response("Produce", times=1),
+        "drop_response": lambda: broker.faults.drop_response("Produce", times=1),
     }[order]() as fault:
         assert produce_one(broker, topic) is None
 
@@ -308,9 +308,9 @@ def test_dropped_request_is_not_executed(broker, raw, topic):
     assert end_of(raw, topic) == 0
 
 
-@pytest.mark.parametrize(("order", "end"), [("fail", 0), ("fail_after", 1), ("drop_answer", 1)])
+@pytest.mark.parametrize(("order", "end"), [("fail", 0), ("fail_after", 1), ("drop_response", 1)])
 def test_fault_on_a_request_without_a_response_closes_the_connection(broker, raw, topic, order, end):
-    error = [] if order == "drop_answer" else [ErrorCode.INVALID_RECORD]
+    error = [] if order == "drop_response" else [ErrorCode.INVALID_RECORD]
     with getattr(broker.faults, order)("Produce", *error), RawClient(broker.port) as unlucky:
         unlucky.send(produce_request(topic, batch_of(b"v"), acks=0), 9, expects_response=False)
         assert unlucky.is_closed()

@@ -55,21 +55,21 @@ async def is_stable(wal, namespace):
 
 
 async def test_lost_produce_response_stores_entries_once(faults, region):
-    faults.drop_answer("Produce", times=1)
+    faults.drop_response("Produce", times=1)
 
     assert await region.write(3, [b"second"]) == 2
     assert await payloads(region) == [(1, b"first"), (2, b"second")]
 
 
 async def test_lost_commit_response_stores_entries_once(faults, region):
-    faults.drop_answer("EndTxn", times=1)
+    faults.drop_response("EndTxn", times=1)
 
     assert await region.write(3, [b"second"]) == 2
     assert await payloads(region) == [(1, b"first"), (2, b"second")]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("way", ["drop", "drop_answer"])
+@pytest.mark.parametrize("way", ["drop", "drop_response"])
 async def test_unconfirmed_commit_is_resolved_later(faults, region, way):
     getattr(faults, way)("EndTxn")
     with impatient(SETTINGS, deadline_ms=2_000), pytest.raises(WriteOutcomeUnknownError):
@@ -97,7 +97,7 @@ async def test_dropped_write_takes_no_sequence_and_blocks_no_reader(faults, wal,
 
 @pytest.mark.slow
 async def test_write_without_any_produce_response_is_aborted(faults, wal, namespace, region):
-    faults.drop_answer("Produce")
+    faults.drop_response("Produce")
     with impatient(SETTINGS, deadline_ms=2_000), pytest.raises(UnavailableError):
         await region.write(3, [b"lost"])
     faults.clear()

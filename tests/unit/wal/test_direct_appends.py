@@ -162,7 +162,7 @@ async def test_write_to_a_stopped_broker_is_reported_as_not_written(broker, url,
 async def test_write_to_a_recreated_topic_of_the_same_length_is_rejected(url, region):
     async with connect(url) as client:
         await client.delete_topic("wal_data_1")
-        await client.create_topic("wal_data_1", partition_count=1)
+        await client.create_topic("wal_data_1", partitions=1)
         await client.produce("wal_data_1", [NewRecord(b"other")], partition=0)
         with pytest.raises(RegionTopicsError):
             await region.write(3, [b"late"])

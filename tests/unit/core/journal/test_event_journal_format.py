@@ -24,7 +24,7 @@ from exactlog.core.journal.event_rows import payload_of, rows_of
 from exactlog.core.journal.events import RecordMetadata
 from exactlog.core.journal.expectation import ANY, EXISTS, NO_STREAM, Expectation
 from exactlog.core.journal.expiry import ExpireAfter
-from exactlog.core.journal.keys import JournalKey, Place, SeqRange
+from exactlog.core.journal.keys import JournalKey, LogPosition, SeqRange
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import NO_TIMESTAMP, TopicPartition
 from exactlog.core.record.record_format import Record
@@ -151,7 +151,7 @@ def test_record_key_is_the_id_and_action_header_is_first():
     assert (written.key, written.value, written.timestamp_ms) == (b"order-7", b"events", 7)
     assert [name for name, _ in written.headers] == [ACTION_HEADER, "trace", "b"]
     read = decode_action(ORDERS, Record(12, 7, written.key, written.value, written.headers))
-    assert read == ActionRecord(KEY, Place(3, 12), 7, action)
+    assert read == ActionRecord(KEY, LogPosition(3, 12), 7, action)
 
 
 @pytest.mark.parametrize("action", [Mark(id="m"), Delete(to=3), Purge()])
@@ -211,7 +211,7 @@ def test_rows_carry_the_attributes_of_their_append():
         (5, "e5", "5@12"),
     ]
     assert {(row.place, row.origin, row.metadata.expire_after) for row in rows} == {
-        (Place(0, 12), "host", ExpireAfter.of_ms(1))
+        (LogPosition(0, 12), "host", ExpireAfter.of_ms(1))
     }
 
 
@@ -238,7 +238,7 @@ def test_events_that_contradict_header_are_rejected():
     lying = Append(range=SeqRange(1, 4), payload_type=honest.action.payload_type, payload=honest.action.payload)
 
     with pytest.raises(DecodeError, match=r"1 to 4.* 1 to 3"):
-        rows_of(ActionRecord(KEY, Place(0, 12), 7, lying))
+        rows_of(ActionRecord(KEY, LogPosition(0, 12), 7, lying))
 
 
 # --- the metadata column ----------------------------------------------------------------------------------------------
@@ -306,7 +306,7 @@ def test_action_round_trips(action, key_id):
 
     read = decode_action(ORDERS, Record(12, 7, written.key, written.value, tuple(written.headers)))
 
-    assert read == ActionRecord(key, Place(3, 12), 7, action)
+    assert read == ActionRecord(key, LogPosition(3, 12), 7, action)
     assert (b'"expect"' in dict(written.headers)[ACTION_HEADER]) >= (getattr(action, "expect", ANY) != ANY)
 
 

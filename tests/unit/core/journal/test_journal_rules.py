@@ -12,7 +12,7 @@ from exactlog.core.journal.expiry import ExpireAfter
 from exactlog.core.journal.head_summary import join, summarize
 from exactlog.core.journal.key_journal import plan_batches
 from exactlog.core.journal.key_plan import Fork, PlanContext
-from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, Place, SeqRange
+from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, LogPosition, SeqRange
 from exactlog.core.journal.new_actions import NewEvent, new_append, new_purge_of_due
 from exactlog.core.journal.partition_cache import Ahead, Found, PartitionCache, Unknown
 from exactlog.core.journal.payload import JsonPayload, TextPayload
@@ -126,8 +126,8 @@ def test_purge_removes_events_and_head_row():
 
 
 def test_append_and_delete_update_partition_and_offset():
-    assert a_store(append(3, 1)).head.place == Place(0, 3)
-    assert a_store(append(3, 1), delete(8, 1)).head.place == Place(0, 8)
+    assert a_store(append(3, 1)).head.place == LogPosition(0, 3)
+    assert a_store(append(3, 1), delete(8, 1)).head.place == LogPosition(0, 8)
 
 
 # --- sequences of actions ---------------------------------------------------------------------------------------------
@@ -316,7 +316,13 @@ def test_head_has_last_event_after_delete_in_any_polls():
     """Covers kafka-journal #676, where an append before a delete is dropped from the poll."""
     records = [append(1_797_039, 574), append(1_801_629, 575), mark(1_801_632), delete(1_801_642, 575)]
     before = HeadRow(
-        place=Place(0, 1), segment_size=3, seq_nr=573, delete_to=384, created_ms=1, updated_ms=1, record_id=life_at(0)
+        place=LogPosition(0, 1),
+        segment_size=3,
+        seq_nr=573,
+        delete_to=384,
+        created_ms=1,
+        updated_ms=1,
+        record_id=life_at(0),
     )
     for polls in all_cuts(records):
         store = StepStore()

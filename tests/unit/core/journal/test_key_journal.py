@@ -11,7 +11,7 @@ from exactlog.core.journal.expectation import EXISTS, NO_STREAM, Expectation
 from exactlog.core.journal.expiry import ExpireAfter, Expiry
 from exactlog.core.journal.key_journal import ROWS_PER_STEP_MAX, plan_batches
 from exactlog.core.journal.key_plan import Fork, PlanContext
-from exactlog.core.journal.keys import Place, SeqRange
+from exactlog.core.journal.keys import LogPosition, SeqRange
 from exactlog.core.journal.rows import DeleteRows, DropHead, DropSnapshots, HeadRow, PutHead, WriteRows
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
@@ -20,7 +20,7 @@ from tests.support.event_journals import StepStore, append, delete, life_at, mar
 NOON_MS = 1_576_145_410_000  # 2019-12-12T10:10:10Z
 MINUTE, DAY = ExpireAfter.of_ms(60_000), ExpireAfter.of_ms(86_400_000)
 HEAD = HeadRow(
-    place=Place(0, 10), segment_size=3, seq_nr=5, delete_to=2, created_ms=1, updated_ms=1, record_id=life_at(4)
+    place=LogPosition(0, 10), segment_size=3, seq_nr=5, delete_to=2, created_ms=1, updated_ms=1, record_id=life_at(4)
 )
 
 
@@ -44,12 +44,18 @@ def test_first_append_writes_rows_before_head_row():
     rows, head = planned.steps
     assert isinstance(rows, WriteRows)
     assert [(row.seq_nr, row.place, row.record_id) for row in rows.rows] == [
-        (1, Place(0, 3), life_at(3)),
-        (2, Place(0, 3), life_at(3)),
+        (1, LogPosition(0, 3), life_at(3)),
+        (2, LogPosition(0, 3), life_at(3)),
     ]
     assert head == PutHead(planned.head)
     assert planned.head == HeadRow(
-        place=Place(0, 3), segment_size=3, seq_nr=2, created_ms=7, updated_ms=7, record_id=life_at(3), origin="host"
+        place=LogPosition(0, 3),
+        segment_size=3,
+        seq_nr=2,
+        created_ms=7,
+        updated_ms=7,
+        record_id=life_at(3),
+        origin="host",
     )
 
 
@@ -141,7 +147,7 @@ def test_delete_to_never_decreases_or_passes_last_event(to, delete_to):
 def test_repeated_delete_only_advances_the_offset():
     planned = plan(HEAD, delete(11, 2))
 
-    assert planned.steps == (PutHead(replace(HEAD, place=Place(0, 11), updated_ms=7)),)
+    assert planned.steps == (PutHead(replace(HEAD, place=LogPosition(0, 11), updated_ms=7)),)
 
 
 def test_appends_before_a_delete_are_written_before_it():
@@ -170,7 +176,7 @@ def test_head_deleted_past_last_event_accepts_next_events():
 def test_purge_removes_rows_then_snapshots_then_head_row():
     planned = plan(HEAD, purge(11))
 
-    assert planned.steps == (DeleteRows(SeqRange(3, 5), 3), DropSnapshots(Place(0, 11)), DropHead())
+    assert planned.steps == (DeleteRows(SeqRange(3, 5), 3), DropSnapshots(LogPosition(0, 11)), DropHead())
     assert planned.head is None
 
 
@@ -179,7 +185,10 @@ def test_purge_of_missing_journal_does_nothing():
 
 
 def test_purge_deletes_rows_left_by_crash():
-    assert plan(None, append(1, 1, 7), purge(3)).steps == (DeleteRows(SeqRange(1, 7), 3), DropSnapshots(Place(0, 3)))
+    assert plan(None, append(1, 1, 7), purge(3)).steps == (
+        DeleteRows(SeqRange(1, 7), 3),
+        DropSnapshots(LogPosition(0, 3)),
+    )
     assert plan(HEAD, append(11, 6, 9), purge(12)).steps[0] == DeleteRows(SeqRange(1, 9), 3)
 
 

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from exactlog.core.journal.errors import HeadLost, Repartitioned
 from exactlog.core.journal.expectation import NO_STREAM, Expectation
 from exactlog.core.journal.head_summary import summarize
-from exactlog.core.journal.keys import SEQ_NR_MAX, Place, SeqRange
+from exactlog.core.journal.keys import SEQ_NR_MAX, LogPosition, SeqRange
 from exactlog.core.journal.read_plan import (
     LogPart,
     LogReader,
@@ -32,7 +32,7 @@ from tests.support.event_journals import (
 
 EVERYTHING = SeqRange(1, SEQ_NR_MAX)
 HEAD = HeadRow(
-    place=Place(0, 10), segment_size=3, seq_nr=5, delete_to=2, created_ms=1, updated_ms=1, record_id=life_at(4)
+    place=LogPosition(0, 10), segment_size=3, seq_nr=5, delete_to=2, created_ms=1, updated_ms=1, record_id=life_at(4)
 )
 
 
@@ -85,7 +85,7 @@ def test_stored_offset_is_the_greater_of_pointer_and_head_row_offset(pointer, he
 
 def test_head_row_of_other_partition_is_rejected():
     with pytest.raises(Repartitioned, match=r"partition 3 .*orders-0"):
-        stored_offset(TOPIC_PARTITION, pointer=7, head=replace(HEAD, place=Place(3, 10)))
+        stored_offset(TOPIC_PARTITION, pointer=7, head=replace(HEAD, place=LogPosition(3, 10)))
 
 
 # --- store or log -----------------------------------------------------------------------------------------------------
@@ -244,7 +244,7 @@ def test_unreplicated_incarnation_is_purged():
 def test_record_id_from_kafka_journal_is_honored():
     """The replicator of kafka-journal uses random record ids. Here it is mid-poll and has not moved the pointer."""
     records = [purge(11), append(12, 1), append(14, 2)]
-    by_another = replace(HEAD, place=Place(0, 12), seq_nr=1, delete_to=None, record_id=life_at(777))
+    by_another = replace(HEAD, place=LogPosition(0, 12), seq_nr=1, delete_to=None, record_id=life_at(777))
     summary = summarize(TOPIC_PARTITION, records, start=11, end=20).since(12)
 
     planned = plan_read(EVERYTHING, head=by_another, summary=summary)

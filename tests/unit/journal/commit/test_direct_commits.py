@@ -120,7 +120,7 @@ async def test_results_of_direct_commits_match_the_log(seed, tmp_path, monkeypat
     monkeypatch.setattr(node, "Node", partial(node.Node, filesystem=disk))
     async with Journals.open(f"embedded:{tmp_path}", settings=SETTINGS) as journals:
         parts, writers = journals.parts, Writers(journals, disk, Random(seed))
-        await parts.client.create_topic(PARTITION.topic, partition_count=1, configs={"retention.ms": "-1"})
+        await parts.client.create_topic(PARTITION.topic, partitions=1, config={"retention.ms": "-1"})
         replicator = Replicator(parts.brokers, parts.store, parts.clock, settings=ReplicatorSettings(linger_ms=20))
         replicating = asyncio.create_task(replicator.run())
         await asyncio.gather(*map(writers.run, ["one", "two", "three"]))

@@ -14,7 +14,7 @@ class Blocked:
     async def start(self, client, transactional_id=None):
         self.partition = TopicPartition(f"blocked-{uuid4()}", 0)
         self.watcher = OpenTransactions(client, abandoned_after_ms=3_000)
-        await client.create_topic(self.partition.topic, partition_count=1)
+        await client.create_topic(self.partition.topic, partitions=1)
         self.producer = client.transactional_producer(transactional_id or self.watcher.own_id)
         await self.producer.begin()
         await self.write()

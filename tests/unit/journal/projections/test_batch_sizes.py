@@ -44,7 +44,7 @@ async def test_only_a_few_partitions_keep_a_response_or_many_steps(journals, top
     feeds, reading, large, handled, decode = set(), [], [], {}, PartitionFeed.fill
     monkeypatch.setattr(PartitionFeed, "fill", recording)
     topic = f"{topic}-wide"
-    await journals.parts.client.create_topic(topic, partition_count=partitions, configs={"retention.ms": "-1"})
+    await journals.parts.client.create_topic(topic, partitions=partitions, config={"retention.ms": "-1"})
     names = {partition_of_key(str(each).encode(), partition_count=partitions): str(each) for each in range(1_000)}
     for name in names.values():
         await produce_appends(journals, topic, [(name, seq_nr) for seq_nr in seq_nrs], 1)

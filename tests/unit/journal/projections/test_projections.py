@@ -66,7 +66,7 @@ async def test_runs_continue_from_the_stored_positions_of_all_partitions(journal
     await fill(journals, wide_topic, *first)
     await view.projection(journals, wide_topic).run(follow=False)
     await fill(journals, wide_topic, *second)
-    assert sum(partition.lag for partition in await view.projection(journals, wide_topic).status()) == 2
+    assert sum(partition.offset_lag for partition in await view.projection(journals, wide_topic).status()) == 2
 
     for _ in range(2):
         await view.projection(journals, wide_topic).run(follow=False)
@@ -84,7 +84,7 @@ async def test_position_passes_filtered_events_and_failed_expectations(journals,
     await projection.run(follow=False)
 
     assert await sqlite_view.events() == ["wanted"]
-    assert [(each.offset, each.lag) for each in await projection.status()] == [(3, 0)]
+    assert [(each.offset, each.offset_lag) for each in await projection.status()] == [(3, 0)]
 
 
 async def test_failing_event_stops_the_projection_inside_its_append_until_it_is_fixed(journals, topic, view):
@@ -533,7 +533,7 @@ async def test_running_worker_repeats_nothing_after_its_position_topic_is_delete
         await fill(journals, topic, "a2")
         await asyncio.wait([working], timeout=1)
     elif then == "recreate":
-        await client.create_topic(f"__projection-{topic_view.name}", configs={"cleanup.policy": "compact"})
+        await client.create_topic(f"__projection-{topic_view.name}", config={"cleanup.policy": "compact"})
     await client.fence_producers(f"projection-{topic_view.name}-0", timeout_ms=10_000)  # as a rebalance does
 
     with pytest.raises(CursorMismatch, match="has run before"):
@@ -636,7 +636,7 @@ async def test_command_prints_the_lag_and_the_events_that_were_set_aside(broker,
     await fill(journals, topic, "b2")
 
     source = {"projection": view.name, "topic": topic, "partition": 0}
-    position = {"offset": 2, "end": 3, "lag": 1, "offset_lag": 1}
+    position = {"offset": 2, "end": 3, "offset_lag": 1}
     assert await run() == (0, [source | position | {"set_aside": 1, "missed": 0, "problem": None}])
     failed = {"offset": 0, "key_id": "a", "seq_nr": 1, "error": "KeyError"}
     assert await run(view.name, "--set-aside") == (0, [source | failed])

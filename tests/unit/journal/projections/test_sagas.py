@@ -82,7 +82,7 @@ async def test_handler_that_keeps_losing_is_reported_until_it_takes_the_way_out(
 
     assert [problem and "expect=ANY" in problem for problem in problems] == [None, True, True]
     assert [each.levelname for each in caplog.records if "expect=ANY" in each.message] == ["WARNING"]
-    assert [(status.lag, status.problem) for status in observer.status()] == [(0, None)]
+    assert [(status.offset_lag, status.problem) for status in observer.status()] == [(0, None)]
     assert sum([record.event async for record in stock.read()]) == 1
 
 

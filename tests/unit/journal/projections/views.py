@@ -70,7 +70,7 @@ class TopicView:
         transaction.send(self.name, json.dumps([event.record.seq_nr, str(event.record.event)]), key=event.key_id)
 
     def forget(self, event, transaction):
-        transaction.produce(self.name, None, key=event.key_id)
+        transaction.send(self.name, None, key=event.key_id)
 
     async def events(self):
         output, rows = TopicPartition(self.name, 0), []
@@ -90,7 +90,7 @@ async def running(projection):
 
     async def has_caught_up():
         assert not task.done(), task.exception()
-        return not any(partition.lag for partition in await projection.status())
+        return not any(partition.offset_lag for partition in await projection.status())
 
     try:
         yield lambda: async_wait_until(has_caught_up)

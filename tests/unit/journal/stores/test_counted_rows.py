@@ -3,11 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
-from exactlog.core.journal.keys import Place, SeqRange
+from exactlog.core.journal.keys import LogPosition, SeqRange
 from exactlog.core.journal.rows import HeadRow
 from exactlog.journal.stores.counted_rows import range_within
 
-HEAD = HeadRow(place=Place(0, 0), segment_size=2, seq_nr=7, delete_to=2, created_ms=0, updated_ms=0)
+HEAD = HeadRow(place=LogPosition(0, 0), segment_size=2, seq_nr=7, delete_to=2, created_ms=0, updated_ms=0)
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from exactlog.core.journal.events import Event, EventRow
-from exactlog.core.journal.keys import Place, SeqRange
+from exactlog.core.journal.keys import LogPosition, SeqRange
 from exactlog.core.journal.payload import TextPayload
 from exactlog.journal.stores import sorted_rows
 from exactlog.journal.stores.memory_store import MemoryJournalStore
@@ -16,7 +16,7 @@ from tests.support.event_journals import KEY
 
 def row(seq_nr, timestamp_ms=1, text="x"):
     event = Event(seq_nr, TextPayload(text))
-    return EventRow(event=event, timestamp_ms=timestamp_ms, place=Place(0, seq_nr))
+    return EventRow(event=event, timestamp_ms=timestamp_ms, place=LogPosition(0, seq_nr))
 
 
 NUMBERS = st.integers(1, 12)

@@ -106,7 +106,7 @@ def test_export_waits_for_a_missing_volume_and_reports_its_lag(broker, follow, t
     report = follow(table.run, steps(), target=table.address, metrics_address=port)
 
     assert numbers(table) == [1, 2, 3, 4]
-    assert (report.rows, report.lag, report.partitions[0].from_offset) == (4, 0, 0)
+    assert (report.rows, report.offset_lag, report.partitions[0].from_offset) == (4, 0, 0)
     assert [(each["failing"], each["offset_lag"], each["rows_total"]) for each in seen] == [(1, 3, 1), (0, 0, 4)]
     assert seen[0]["last_success_timestamp_seconds"] < seen[1]["last_success_timestamp_seconds"] <= time.time()
     assert caplog.text.count("has resumed") == 1
@@ -271,7 +271,7 @@ def test_commit_without_a_response_is_not_repeated(broker, follow, tmp_path, mon
         yield
         yield
 
-    assert follow(export_delta, steps(), target=tmp_path).lag == 0
+    assert follow(export_delta, steps(), target=tmp_path).offset_lag == 0
     assert numbers(Delta(tmp_path)) == [1, 2]
 
 

@@ -151,7 +151,7 @@ def test_busy_export_settles_at_a_commit_a_minute_and_is_quick_after_a_rest(tmp_
         report = export_parquet(SparkInProcess(), follow=True, progress=progress, **where, **options)
 
     *gaps, rest = (later - earlier for earlier, later in pairwise(sorted(committed_at)))
-    assert (gaps[:36], gaps[-2:], rest, report.lag) == ([5] * 36, [settled_s] * 2, 85, 0)
+    assert (gaps[:36], gaps[-2:], rest, report.offset_lag) == ([5] * 36, [settled_s] * 2, 85, 0)
 
 
 @delta

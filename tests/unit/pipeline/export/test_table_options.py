@@ -103,4 +103,4 @@ def test_following_upsert_waits_after_a_rewrite_unless_it_has_an_interval(
 
     report = export_delta(SparkInProcess(), bootstrap=broker.bootstrap_servers, target=tmp_path, **options)
 
-    assert (report.batches, report.lag) == (commits, lag)
+    assert (report.batches, report.offset_lag) == (commits, lag)

@@ -21,17 +21,23 @@ from pyspark.sql.types import BinaryType, DateType, IntegerType, LongType, Strin
 
 from exactlog.core.model.errors import DamageError, DirectoryLockedError, OutcomeUnknownError
 from exactlog.errors import DeltaError
+from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.columns.export_columns import ExportColumns
 from exactlog.pipeline.export.delta.progress import DeltaProgress
-from exactlog.pipeline.export.driver import ExportConflictError, SchemaDiffersError, TargetError
 from exactlog.pipeline.export.formats import FORMATS
 from exactlog.pipeline.export.options import TableOptions
 from exactlog.pipeline.export.parquet import target as parquet_export
 from exactlog.pipeline.export.plan import ExportedUpTo
 from exactlog.pipeline.export.table.files import write_files
-from exactlog.pipeline.export.table.target import TargetRestoredError, new_target, target_location
+from exactlog.pipeline.export.table.target import (
+    ExportConflictError,
+    SchemaDiffersError,
+    TargetError,
+    TargetRestoredError,
+    new_target,
+    target_location,
+)
 from exactlog.pipeline.locations import parse_location
-from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.storage.fs.sync import sync_descriptor
 from tests.support import export_targets
 from tests.support.archives import unpack

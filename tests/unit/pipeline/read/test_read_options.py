@@ -45,7 +45,6 @@ def test_batch_options_are_parsed():
             "isolation": "Read_Uncommitted",
             "includeControl": "TRUE",
             "maxBytesPerPartition": "16m",
-            "pushDown": "true",
         }
     ) == ReadOptions(
         path="/data",
@@ -55,7 +54,6 @@ def test_batch_options_are_parsed():
         isolation=IsolationLevel.READ_UNCOMMITTED,
         include_control=True,
         bytes_per_partition_max=16 * 1024 * 1024,
-        push_down=True,
     )
 
 
@@ -162,10 +160,6 @@ def test_end_version_options_are_rejected_for_a_stream(name):
 @pytest.mark.parametrize("name", ["maxRowsPerTrigger", "maxBytesPerTrigger"])
 def test_stream_options_are_rejected_for_a_batch(name):
     assert_rejected(PATH | {name: "1"}, name, "spark.readStream")
-
-
-def test_push_down_is_rejected_for_a_stream():
-    assert_rejected(PATH | {"pushDown": "true"}, "pushDown", "spark.readStream", is_stream=True)
 
 
 def test_inverted_version_range_is_rejected():

@@ -50,7 +50,7 @@ class Write:
         name = new_name()
         self.options = WriteOptions(bootstrap=broker.bootstrap_servers, topic=name, **options)
         with driver_client(self.options) as thread:
-            thread.run(lambda client: client.create_topic(name, partition_count=2, configs=configs))
+            thread.run(lambda client: client.create_topic(name, partitions=2, config=configs))
         self.transaction = begin(self.options, name)
         self.ends = []
 

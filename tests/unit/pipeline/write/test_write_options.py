@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from exactlog.client.adapters import ClientUrlError
 from exactlog.core.codec.compression import Compression
-from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.write.write_options import (
     COLUMN_TYPES,
     InvalidColumnsError,

@@ -10,7 +10,7 @@ from pyspark.sql.types import BinaryType, IntegerType, StringType, StructField, 
 from exactlog.core.model.errors import ConfigError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline import write_exactly_once
-from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.spark.spark_requirements import SparkMissingError
 from exactlog.pipeline.write.batch_record import InputChangedError, TargetChangedError, TwoQueriesError
 from exactlog.pipeline.write.batch_writer import BatchWriter
