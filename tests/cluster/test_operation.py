@@ -20,13 +20,12 @@ from exactlog.cluster.errors import MemberStoppedError
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.member import Member
 from exactlog.cluster.protocol.state_store import MemoryStateStore
-from exactlog.cluster.serving.forwarding import ForwardedRequests
 from exactlog.cluster.serving.leader_node import LeaderNode
 from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, decode_state
+from exactlog.core.cluster.link_format import Hello
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, DecodeError, NotFoundError, UnavailableError
 from exactlog.core.protocol.consumer_protocol_format import encode_subscription
-from exactlog.core.protocol.messages.metadata import MetadataRequest
 from exactlog.testing import Cluster
 from tests.cluster.support import FAST, new_producer, numbered, produce, values_of
 from tests.support import raw_consumers, raw_groups
@@ -160,11 +159,22 @@ def test_member_restores_the_fields_that_an_older_release_dropped_from_the_clust
         wait_until(lambda: read_state(store).cluster.members[0].format_max == FORMAT_VERSION)
 
 
-def test_follower_forwards_to_the_client_listener_of_a_leader_of_format_1(monkeypatch):
-    monkeypatch.setattr("exactlog.cluster.node.FORMAT_VERSION", 1)
-    monkeypatch.setattr(ForwardedRequests, "serve", lambda *_: None)  # that release closes such a link
-    with Cluster(size=2, config=NO_FAILOVER) as cluster, RawClient(int(cluster.address(2).split(":")[1])) as client:
-        assert client.ask(MetadataRequest(topics=()), 9).controller_id == 1
+def test_leader_rejects_a_follower_of_link_version_1_and_logs_that_once(monkeypatch, caplog):
+    with Cluster() as cluster:
+        follower = next(node_id for node_id in (1, 2, 3) if node_id != cluster.leader)
+        cluster.stop(follower)
+        hellos = []
+
+        def old_hello(*fields):
+            hellos.append(Hello(*fields[:4]))
+            return hellos[-1]
+
+        monkeypatch.setattr("exactlog.cluster.protocol.follower.Hello", old_hello)
+        cluster.restart(follower)
+        wait_until(lambda: len(hellos) > 4)
+
+        assert caplog.text.count(f"node {follower} runs release 0.1.0") == 1
+        assert len(read_state(cluster._store).cluster.in_sync) == 2
 
 
 @pytest.mark.slow

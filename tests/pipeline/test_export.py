@@ -6,7 +6,6 @@ import threading
 import confluent_kafka
 import pytest
 from confluent_kafka.admin import AdminClient
-from exactlog.pipeline.export.driver import ExportConflictError, SchemaDiffersError
 
 from exactlog.core.model.errors import DamageError, DirectoryLockedError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
@@ -14,6 +13,7 @@ from exactlog.pipeline import export_parquet
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.parquet.target import ParquetTarget
 from exactlog.pipeline.export.plan import LogReplacedError, RecordsLostError
+from exactlog.pipeline.export.table.target import ExportConflictError, SchemaDiffersError
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
 from exactlog.testing import Broker
 from tests.support.export_targets import TARGETS, Parquet, new_kind

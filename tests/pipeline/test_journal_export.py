@@ -8,7 +8,6 @@ from contextlib import closing
 import pyarrow.dataset as ds
 import pytest
 from deltalake import DeltaTable
-from exactlog.pipeline.export.driver import ExportConflictError, TargetError
 
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.model.errors import DecodeError, DirectoryLockedError, NotFoundError
@@ -18,6 +17,7 @@ from exactlog.journal.stores.store_url import journal_store
 from exactlog.pipeline.event_journal import export as journal_export
 from exactlog.pipeline.event_journal.export import export_journals
 from exactlog.pipeline.export.plan import LogReplacedError
+from exactlog.pipeline.export.table.target import ExportConflictError, TargetError
 from exactlog.testing import Broker
 from exactlog.testing.journal_store_contract.action_script import rows_of
 from tests.support.replicated_store import replicate, rows_in, write_journals
