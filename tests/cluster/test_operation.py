@@ -174,7 +174,7 @@ def test_leader_rejects_a_follower_of_link_version_1_and_logs_that_once(monkeypa
         wait_until(lambda: len(hellos) > 4)
 
         assert caplog.text.count(f"node {follower} runs release 0.1.0") == 1
-        assert len(read_state(cluster._store).cluster.in_sync) == 2
+        wait_until(lambda: len(read_state(cluster._store).cluster.in_sync) == 2)
 
 
 @pytest.mark.slow
