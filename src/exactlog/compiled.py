@@ -35,6 +35,7 @@ REQUEST_PATH: Final = (
     "exactlog.broker.apis.txn_offset_commit",
     "exactlog.broker.coordinator.end_txn_strategy",
     "exactlog.broker.coordinator.groups",
+    "exactlog.broker.coordinator.late_requests",
     "exactlog.broker.coordinator.pending_records",
     "exactlog.broker.coordinator.shard_runner",
     "exactlog.broker.coordinator.shards",

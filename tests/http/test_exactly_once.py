@@ -106,6 +106,15 @@ def test_retry_after_an_unknown_outcome_fences_the_open_attempt(broker, http, to
     assert (http.values(topic), http.values(topic, "isolation=read_uncommitted")) == (["a"], ["a", "a"])
 
 
+def test_transactions_follow_each_other_under_transaction_version_1():
+    with Broker(http=True, config={"transaction.version": 1}) as broker:
+        http = Http(broker.http_url)
+        broker.create_topic("t")
+
+        assert [http.run(writing("t", value)).status for value in "abc"] == [201] * 3
+        assert http.values("t") == ["a", "b", "c"]
+
+
 def test_restart_aborts_an_interrupted_transaction_without_a_retry():
     with Broker(http=True) as broker:
         http = Http(broker.http_url)

@@ -9,6 +9,7 @@ from typing import Protocol
 
 from msgspec import Struct
 
+from exactlog.broker.coordinator.late_requests import ProducerHistory
 from exactlog.broker.services import Address, BrokerServices, ClusterView
 from exactlog.concurrency.held_tasks import start_task
 from exactlog.core.codec.message_schema import Message
@@ -202,6 +203,16 @@ class RequestContext(Struct, eq=False):
     def close(self, reason: str) -> None:
         """Close the connection, in the cases where Kafka does. `reason` is a constant in kebab case."""
         self._connection.close(reason)
+
+    def admit_unless_late(self, transactional_id: str, producer_id: int, producer_epoch: int) -> ProducerHistory | None:
+        """Return the history of a producer of transaction version 1, or close the connection if the request is late."""
+        connection = self._connection
+        history = self.broker.transactions.histories.of(transactional_id, producer_id, producer_epoch)
+        is_local = connection.id <= 0  # The HTTP server's requests cross no network.
+        if is_local or not history.is_overtaken(api_key=self._header.api_key, connection_id=connection.id):
+            return history
+        connection.close("late-request")
+        return None
 
     def finish(self, work: Callable[[], None]) -> None:
         """Run the rest of a request that has waited, unless its connection is closing.

@@ -66,6 +66,7 @@ METADATA_LEVEL = "the metadata version is always that of Kafka 4.0"
 DELTA_LOG_SIZE = "a partition's size includes its delta log"
 NO_QUOTAS = "every quota filter is accepted, and matches nothing"
 FIRST_SEQUENCE = "a producer's first batch must have sequence 0"
+ENDED_SEQUENCE = "a transactional batch can be a duplicate only of a batch of the open transaction"
 LOG_START = "INVALID_RECORD always comes with the log start offset"
 MARKER_TIMES = "ListOffsets by time ignores markers"
 LOGGERS = "loggers and client metrics have no settings"
@@ -129,6 +130,9 @@ PRODUCE = (
     _known("Produce", OWN_COMPRESSOR, "the codec of the topic", "*.Fetch/*/batch_length"),
     _known("Produce", FIRST_SEQUENCE, "a first sequence above 0", "*.Produce/*/error_code", theirs="0", ours="45"),
     _known("Produce", FIRST_SEQUENCE, "a first sequence above 0", "*.Produce/*/base_offset", theirs="0", ours="-1"),
+    _known("Produce", ENDED_SEQUENCE, "*, its producer", "*.Produce/*/error_code", theirs="0", ours="59"),
+    _known("Produce", ENDED_SEQUENCE, "*, its producer", "*.Produce/*/base_offset", ours="-1"),
+    _known("Produce", ENDED_SEQUENCE, "*, its producer", "*.Produce/*/log_append_time_ms", ours="-1"),
 )
 
 FETCH = (

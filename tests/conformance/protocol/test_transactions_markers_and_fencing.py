@@ -122,21 +122,6 @@ def test_delayed_end_txn_does_not_affect_the_next_transaction(faulty, raw, topic
     assert values(read_on(raw, topic)) == [*first, b"second", b"third"]
 
 
-def test_delayed_end_txn_ends_the_next_transaction_in_the_old_protocol(raw, topic, producer):
-    """franz-go PR #1359: the old protocol uses one epoch for all transactions, so it cannot prevent this."""
-    producer.add((topic, 0))
-    producer.produce((topic, 0, b"first"), version=11)
-    late = producer.end_request(COMMIT)
-    end(raw, producer, COMMIT, version=4)
-    producer.add((topic, 0))
-    producer.produce((topic, 0, b"torn"), version=11)
-
-    assert raw.ask(late, 4).error_code == NONE
-    until(raw, "CompleteCommit")
-
-    assert values(read_on(raw, topic)) == [b"first", b"torn"]
-
-
 def test_writes_after_a_lost_end_txn_response_do_not_join_the_old_transaction(raw, topic, producer):
     """franz-go PR #1359: after a lost EndTxn response, the client's next writes joined the old transaction."""
     producer.produce((topic, 0, b"first"))

@@ -33,6 +33,8 @@ def handle(request: AddOffsetsToTxnRequest, context: RequestContext) -> AddOffse
         return AddOffsetsToTxnResponse(error_code=ErrorCode.GROUP_AUTHORIZATION_FAILED)
     if not request.transactional_id:
         return AddOffsetsToTxnResponse(error_code=ErrorCode.INVALID_REQUEST)
+    if context.admit_unless_late(request.transactional_id, request.producer_id, request.producer_epoch) is None:
+        return None
     runner = context.broker.groups.find(request.group_id)
     if runner is None:
         return _submit_when_open(request, context)

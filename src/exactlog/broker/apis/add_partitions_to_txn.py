@@ -58,10 +58,16 @@ def handle(request: AddPartitionsToTxnRequest, context: RequestContext) -> AddPa
     is_from_client = context.api_version < SEVERAL_SINCE
     if not is_from_client and not context.allows(Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME):
         return AddPartitionsToTxnResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
-    if is_from_client and _submit_if_ready(request, context):
+    if is_from_client and (_is_late(request, context) or _submit_if_ready(request, context)):
         return None
     transactions = (_transaction_of_client(request),) if is_from_client else request.transactions
     return _handle_slowly(transactions, [_precheck(transaction, context) for transaction in transactions], context)
+
+
+def _is_late(request: AddPartitionsToTxnRequest, context: RequestContext) -> bool:
+    name, producer_id = request.v3_and_below_transactional_id, request.v3_and_below_producer_id
+    is_allowed = context.would_allow(_WRITE, _TRANSACTIONAL_ID, name)
+    return is_allowed and context.admit_unless_late(name, producer_id, request.v3_and_below_producer_epoch) is None
 
 
 def _submit_if_ready(request: AddPartitionsToTxnRequest, context: RequestContext) -> bool:

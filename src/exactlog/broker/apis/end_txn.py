@@ -5,7 +5,7 @@ transaction's data. The markers are written with the outcome or after it (see `e
 Errors: TRANSACTIONAL_ID_AUTHORIZATION_FAILED, INVALID_REQUEST (empty transactional id), INVALID_PRODUCER_ID_MAPPING,
 PRODUCER_FENCED, INVALID_TXN_STATE (no transaction is open, or the opposite outcome was decided),
 CONCURRENT_TRANSACTIONS (markers are still being written), COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS,
-NOT_COORDINATOR.
+NOT_COORDINATOR. Before version 5, a late request closes its connection (see `late_requests`).
 Versions: 2 returns PRODUCER_FENCED instead of INVALID_PRODUCER_EPOCH; 5 returns the epoch of the next transaction, and
 allows an abort when no transaction is open (KIP-890).
 """
@@ -16,6 +16,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from exactlog.broker.coordinator.transactions import TransactionRunner
 from exactlog.broker.handling.error_versions import error_for_version
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import Operation, ResourceType
@@ -50,9 +51,18 @@ def handle(request: EndTxnRequest, context: RequestContext) -> EndTxnResponse | 
     broker = context.broker
     runner = broker.transactions.find(request.transactional_id)
     if runner is None or broker.producer_ids.is_empty:
-        return _end_when_ready(ending, _Waiter(context), context)
-    broker.transactions.ends.submit(runner, ending, _Waiter(context))
+        return _end_when_ready(ending, context)
+    _submit(runner, ending, context)
     return None
+
+
+def _submit(runner: TransactionRunner, ending: EndRequest, context: RequestContext) -> None:
+    if ending.transaction_version == 1:
+        history = context.admit_unless_late(ending.transactional_id, ending.producer_id, ending.producer_epoch)
+        if history is None:
+            return
+        history.note_end(is_commit=ending.is_commit)
+    context.broker.transactions.ends.submit(runner, ending, _Waiter(context))
 
 
 class _Waiter(Struct, eq=False):
@@ -73,16 +83,16 @@ class _Waiter(Struct, eq=False):
         self._context.respond_after_wait(EndTxnResponse(error_code=error_code))
 
 
-async def _end_when_ready(ending: EndRequest, waiter: _Waiter, context: RequestContext) -> None:
+async def _end_when_ready(ending: EndRequest, context: RequestContext) -> None:
     """End the transaction once its shard is loaded and a spare producer id exists, in case the epoch is exhausted."""
     try:
         await context.broker.producer_ids.fill()
     except OSError as error:
         _logger.error("cannot reserve a block of producer ids: %s", error)
-        waiter.fail(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+        _Waiter(context).fail(ErrorCode.COORDINATOR_NOT_AVAILABLE)
         return
     found = await context.broker.transactions.load(ending.transactional_id)
     if isinstance(found, ErrorCode):
-        waiter.fail(found)
+        _Waiter(context).fail(found)
     else:
-        context.broker.transactions.ends.submit(found, ending, waiter)
+        _submit(found, ending, context)

@@ -10,7 +10,8 @@ not the transactional id's; or, for the whole request, transactional batches of 
 CONCURRENT_TRANSACTIONS, TRANSACTION_ABORTABLE, INVALID_TXN_STATE (no transaction is open), INVALID_TOPIC_EXCEPTION
 (internal topic), INVALID_REQUIRED_ACKS, CORRUPT_MESSAGE, MESSAGE_TOO_LARGE, INVALID_RECORD, INVALID_TIMESTAMP,
 UNSUPPORTED_FOR_MESSAGE_FORMAT, OUT_OF_ORDER_SEQUENCE_NUMBER, INVALID_PRODUCER_EPOCH, NOT_ENOUGH_REPLICAS,
-KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE. With acks=0 an error closes the connection, as in Kafka. A conditional append
+UNKNOWN_PRODUCER_ID (a batch of an ended transaction has the sequence), KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE. With
+acks=0 an error closes the connection, as in Kafka. So does a late request (see `late_requests`). A conditional append
 can also get INVALID_UPDATE_VERSION (with the actual delta version), INVALID_REQUEST (invalid conditions; or a txn_id
 reused with another payload, with the original version) and REQUEST_TIMED_OUT (committed, but not yet published).
 Versions: 0 to 2 are advertised but rejected (KAFKA-18659); 8 error messages; 9 flexible; 11 TRANSACTION_ABORTABLE; 12 a

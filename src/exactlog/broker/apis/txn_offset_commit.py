@@ -108,6 +108,10 @@ def _write(
         producer_epoch=commit.producer.producer_epoch,
         may_add=context.api_version >= ADDS_GROUP_SINCE,
     )
+    if not writer.may_add and (
+        context.admit_unless_late(writer.transactional_id, writer.producer_id, writer.producer_epoch) is None
+    ):
+        return
     context.broker.transactions.writes.write(writer, (_OffsetsInTransaction(runner, writer, commit, context, respond),))
 
 

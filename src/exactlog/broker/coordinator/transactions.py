@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from exactlog.broker.coordinator.end_txn_strategy import STRATEGIES
 from exactlog.broker.coordinator.groups import GroupCoordinator
+from exactlog.broker.coordinator.late_requests import ProducerHistories
 from exactlog.broker.coordinator.pending_records import KeepLatestBuffer
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.coordinator.shards import Shards
@@ -67,6 +68,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
         markers: writes transaction markers.
         writes: admits transactional data to partitions.
         ends: takes the EndTxn requests.
+        histories: recognize late requests under transaction version 1.
     """
 
     def __init__(
@@ -121,6 +123,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
             topics.before_use(self._orphans.end_in)
         self._groups = groups
         self.ends = STRATEGIES[scheduler.guarantee](self, scheduler)
+        self.histories = ProducerHistories()
         self._tasks: set[asyncio.Task[None]] = set()
 
     def _count(self, metrics: Registry) -> None:

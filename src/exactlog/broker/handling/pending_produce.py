@@ -33,6 +33,7 @@ ERRORS_WITH_LOG_START: Final = frozenset(
         ErrorCode.INVALID_TIMESTAMP,
         ErrorCode.INVALID_TXN_STATE,
         ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER,
+        ErrorCode.UNKNOWN_PRODUCER_ID,  # Without the offset, Java's producer retries the batch until its timeout.
     }
 )
 """The errors whose response includes the log start offset, as in Kafka."""

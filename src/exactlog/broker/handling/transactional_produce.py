@@ -12,6 +12,7 @@ This matches Apache Kafka's ``ReplicaManager``, which uses NOT_ENOUGH_REPLICAS b
 import logging
 from typing import Final
 
+from exactlog.broker.coordinator.late_requests import ProducerHistory
 from exactlog.broker.coordinator.transaction_writes import Writer
 from exactlog.broker.handling.pending_produce import ProducedBatch, Result, log_rejection
 from exactlog.broker.request_context import RequestContext
@@ -86,6 +87,11 @@ def append_in_transaction(batches: "list[TransactionalBatch]") -> None:
         context.api_version >= ADDS_PARTITIONS_SINCE
         and context.broker.running.current.transaction_version >= EPOCHS_PER_TRANSACTION
     )
+    history = None
+    if not may_add:
+        history = context.admit_unless_late(transactional_id, header.producer_id, header.producer_epoch)
+        if history is None:
+            return
     writer = Writer(
         transactional_id=transactional_id,
         producer_id=header.producer_id,
@@ -94,6 +100,7 @@ def append_in_transaction(batches: "list[TransactionalBatch]") -> None:
     )
     for batch in batches:
         batch.may_add = may_add
+        batch.history = history
     context.broker.transactions.writes.write(writer, batches)
     for batch in batches:
         if batch.is_queued:
@@ -109,11 +116,13 @@ class TransactionalBatch(ProducedBatch, eq=False):
 
     Attributes:
         may_add: see `Writer`.
+        history: its producer's, under transaction version 1.
         is_queued: whether it is neither appended nor rejected yet.
         is_deferred: whether it was still queued when the handler returned, so that its connection counts its bytes.
     """
 
     may_add: bool = False
+    history: ProducerHistory | None = None
     is_queued: bool = True
     is_deferred: bool = False
     _outcome: Appended | AppendRejected | None = None
@@ -125,7 +134,7 @@ class TransactionalBatch(ProducedBatch, eq=False):
         broker = self.produce.context.broker
         self.is_queued = False
         try:
-            self._outcome = self.partition.append(
+            self._outcome = self._check_retry() or self.partition.append(
                 self.header,
                 self.records,
                 now_ms=broker.clock.now_ms(),
@@ -138,6 +147,17 @@ class TransactionalBatch(ProducedBatch, eq=False):
         except Exception:  # The request would never get a response, so close its connection.
             _logger.exception("cannot append a transactional batch to %s", self.partition.topic_partition)
             self.produce.context.close("handler-error")
+
+    def _check_retry(self) -> AppendRejected | None:
+        """Reject the batch if a late one of an aborted transaction has taken its sequence."""
+        history, header, software = self.history, self.header, self.produce.context.client_software
+        if history is None or not history.is_false_retry(self.partition.topic_partition, header, software):
+            return None
+        return AppendRejected(
+            ErrorCode.UNKNOWN_PRODUCER_ID,
+            f"producer {header.producer_id}, epoch {header.producer_epoch}: a late batch of an aborted transaction has "
+            f"taken sequence {header.base_sequence}; abort this transaction, and repeat it",
+        )
 
     def _on_committed(self, error: ErrorCode) -> None:
         outcome = self._outcome

@@ -4,7 +4,8 @@ An idempotent producer numbers its records per partition, starting at 0. It keep
 resends those that were not acknowledged. The partition stores each producer's epoch and last five batches. It
 classifies a batch with these rules, in order:
 
-1. It matches a stored batch in epoch, first and last sequence: `Duplicate`. The original result is returned.
+1. It matches a stored batch in epoch, first and last sequence: `Duplicate`. The original result is returned. But a
+   transactional batch that starts like one of an ended transaction gets UNKNOWN_PRODUCER_ID, whatever its length.
 2. It is transactional, the producer has no open transaction here in this epoch, and the coordinator has not verified
    one: INVALID_TXN_STATE (KIP-890).
 3. Its producer is unknown: `Fresh` at any sequence, because the state may have expired or been deleted (KIP-360). But
@@ -25,9 +26,9 @@ A transaction is open in a partition from its first batch until its marker. Thes
 4. Otherwise it is `Fresh`. This includes a retried marker that finds no open transaction.
 
 The rules follow Apache Kafka (``UnifiedLog.analyzeAndValidateProducerState``, ``ProducerAppendInfo``; trunk of August
-2026). `decide` and `check_marker` only read the state. Only `replay` and `replay_marker` apply batches to it, both at
-runtime and in recovery. Entries are immutable, so the pending state, the committed state and a checkpoint that is being
-written can share them.
+2026), except for the rejection in rule 1. `decide` and `check_marker` only read the state. Only `replay` and
+`replay_marker` apply batches to it, both at runtime and in recovery. Entries are immutable, so the pending state, the
+committed state and a checkpoint that is being written can share them.
 """
 
 from collections import OrderedDict
@@ -254,11 +255,13 @@ class ProducerStates(KnownProducers):
         first_sequence_max: int | None,
     ) -> Decision:
         """Apply the rules in the module docstring, in order."""
+        is_transactional = header.attributes & TRANSACTIONAL_BIT != 0
         if entry is not None and is_client:
             for batch in entry.batches:
+                if is_transactional and _reuses_ended_sequence(header, entry, batch):
+                    return _reject_reused_sequence(header, batch)
                 if _is_resend(header, entry, batch):
                     return Duplicate(batch)
-        is_transactional = header.attributes & TRANSACTIONAL_BIT != 0
         if is_transactional and not self.has_open_transaction(header.producer_id, header.producer_epoch):
             rejection = self._check_transaction_start(header, is_verified=is_verified)
             if rejection is not None:
@@ -412,6 +415,25 @@ def _is_resend(header: BatchHeader, entry: ProducerEntry, batch: RememberedBatch
         header.base_sequence == batch.first_sequence
         and header.last_sequence == batch.last_sequence
         and header.producer_epoch == entry.producer_epoch
+    )
+
+
+def _reuses_ended_sequence(header: BatchHeader, entry: ProducerEntry, batch: RememberedBatch) -> bool:
+    has_ended = entry.txn_start_offset is None or batch.offset_start < entry.txn_start_offset
+    return has_ended and header.base_sequence == batch.first_sequence and header.producer_epoch == entry.producer_epoch
+
+
+def _reject_reused_sequence(header: BatchHeader, batch: RememberedBatch) -> Rejected:
+    """Reject a batch that looks like a retry from an ended transaction, because it can hold new records.
+
+    librdkafka's abort discards unacknowledged records, and gives their sequences to the next transaction. A duplicate's
+    response would drop that transaction's records. This error makes the client abort, take a new epoch and continue,
+    whereas OUT_OF_ORDER_SEQUENCE_NUMBER can be fatal. No client still waits for a real retry that is so late.
+    """
+    return Rejected(
+        ErrorCode.UNKNOWN_PRODUCER_ID,
+        f"producer {header.producer_id}, epoch {header.producer_epoch}: sequence {header.base_sequence} belongs to the "
+        f"batch at offset {batch.offset_start}, whose transaction has ended; abort this transaction, and repeat it",
     )
 
 

@@ -1,8 +1,9 @@
 """The rules of EndTxn in both versions of the transaction protocol (KIP-98 and KIP-890).
 
 In version 1 the epoch does not change, so a request of one transaction cannot be distinguished from one of the next
-(KAFKA-17754). In version 2 the epoch is bumped when the outcome is decided. A request with the previous epoch is then a
-retry, and one with the current epoch belongs to the next transaction.
+(KAFKA-17754), except by its connection (`broker/coordinator/late_requests.py`). In version 2 the epoch is bumped when
+the outcome is decided. A request with the previous epoch is then a retry, and one with the current epoch belongs to the
+next transaction.
 """
 
 from exactlog.core.model.error_code import ErrorCode

@@ -1,6 +1,7 @@
 """Transactions in a partition's producer state: verification, markers and aborted ranges."""
 
 import pytest
+from msgspec.structs import replace
 
 from exactlog.core.log import producer_state
 from exactlog.core.log.aborted_index_format import AbortedTransaction
@@ -53,11 +54,22 @@ def test_open_transaction_of_another_epoch_does_not_skip_verification():
         assert_rejected(decide(states, transactional(0, epoch=epoch)), ErrorCode.INVALID_TXN_STATE)
 
 
-def test_duplicate_is_detected_after_its_transaction_has_ended():
+@pytest.mark.parametrize("count", [1, 3, 4])
+def test_batch_that_reuses_a_sequence_of_an_ended_transaction_is_rejected(count):
     states = states_after(transactional(0, 3))
     states.replay_marker(*marker(0, offset=3))
 
-    assert isinstance(decide(states, transactional(0, 3)), Duplicate)
+    assert_rejected(decide(states, transactional(0, count), is_verified=True), ErrorCode.UNKNOWN_PRODUCER_ID)
+
+
+def test_retry_is_a_duplicate_only_within_the_open_transaction():
+    states = states_after(transactional(0, 3))
+    states.replay_marker(*marker(0, offset=3))
+    states.replay(replace(transactional(3), base_offset=4))
+
+    for each in (states, ProducerStates(states.snapshot())):
+        assert_rejected(decide(each, transactional(0, 3)), ErrorCode.UNKNOWN_PRODUCER_ID)
+        assert isinstance(decide(each, transactional(3)), Duplicate)
 
 
 def test_checks_run_in_the_order_verification_epoch_sequence():
