@@ -188,6 +188,16 @@ def test_first_user_makes_the_catalog_unreadable_for_other_local_users(tmp_path)
         assert (tmp_path / "catalog.db").stat().st_mode & 0o777 == 0o660
 
 
+@pytest.mark.parametrize(("has_logins", "mode"), [(True, 0o770), (False, 0o775)])
+def test_existing_directory_is_closed_to_other_local_users_only_with_logins(tmp_path, has_logins, mode):
+    with Broker(tmp_path) as broker:
+        broker.produce("payroll", "5000")
+    tmp_path.chmod(0o775)
+
+    with Broker(tmp_path, security=has_logins or None):
+        assert tmp_path.stat().st_mode & 0o777 == mode
+
+
 def test_corrupt_users_stop_the_start(tmp_path):
     with closing(Catalog(str(tmp_path / "catalog.db"))) as catalog:
         catalog.put("security", '{"users": 1}')

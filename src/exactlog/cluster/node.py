@@ -37,7 +37,6 @@ from exactlog.cluster.settings import (
     check_cluster_config,
     cluster_tls,
     etcd_login,
-    is_secured,
     listen_address,
     print_address,
 )
@@ -165,9 +164,9 @@ class ClusterNode:
         check_membership(stored.cluster, identity, self._root)
         self.node_id, self.cluster_id = identity.node_id, stored.cluster.cluster_id
         listener = self._resources.enter_context(_listen(*listen_address(self.config)))
-        if is_secured(self.config):
+        if self.config.is_secured:
             deny_others(self._root)  # the replication log contains the catalog too
-        if is_secured(self.config) and self._tls is None:
+        if self.config.is_secured and self._tls is None:
             _logger.warning(
                 "NO AUTHENTICATION on cluster.listen: any process that can reach it bypasses users and ACLs; "
                 "set cluster.tls.ca, cluster.tls.cert and cluster.tls.key"

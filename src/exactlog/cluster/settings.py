@@ -95,14 +95,6 @@ def etcd_login(config: BrokerConfig) -> EtcdLogin | None:
     return EtcdLogin(user, password) if user else None
 
 
-def is_secured(config: BrokerConfig) -> bool:
-    """Return whether some clients must authenticate, or are subject to ACLs."""
-    protocols = (config.http_protocol, *(listener.protocol for listener in config.client_listeners))
-    return config.acl_enabled or any(
-        protocol.has_sasl or (protocol.has_tls and config.ssl_client_auth != "none") for protocol in protocols
-    )
-
-
 def advertised_http_url(config: BrokerConfig, listening_url: str | None) -> str:
     """Return the URL under which a member registers its HTTP server, or empty text if it has none."""
     return "" if listening_url is None else config.http_advertised.rstrip("/") or listening_url

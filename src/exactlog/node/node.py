@@ -69,6 +69,7 @@ from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.disk_reserve import DiskReserve
 from exactlog.storage.fs.filesystem import Filesystem, MemoryFilesystem, OsFilesystem
 from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.fs.permissions import deny_others
 from exactlog.storage.fs.sync_failure import check_no_sync_failure, record_sync_failure
 from exactlog.storage.fs.write_failures import WriteFailures
 from exactlog.storage.group_commit.scheduler import CommitScheduler
@@ -330,13 +331,18 @@ class Node:
         return self.membership is not None and self.membership.is_follower
 
     def lock_directory(self) -> DirectoryLock | None:
-        """Lock the data directory, if there is one."""
+        """Lock the data directory, if there is one. With logins on, also close it to other local users."""
         if self.config.cluster_etcd:
             raise ConfigError(
                 "cluster.etcd is set, but an embedded broker cannot join a cluster",
                 hint="Use `exactlog serve`, or exactlog.testing.Cluster in tests.",
             )
-        return None if self.config.data_dir is None else DirectoryLock(str(self.config.data_dir))
+        if self.config.data_dir is None:
+            return None
+        lock = DirectoryLock(str(self.config.data_dir))
+        if self.config.is_secured:
+            deny_others(str(self.config.data_dir))
+        return lock
 
     def open_catalog(self) -> Catalog:
         """Open the catalog. Its `node_id` is the id under which delta versions are written."""

@@ -78,6 +78,14 @@ class BrokerConfig(BrokerSettings, frozen=True, kw_only=True):
         return SecurityProtocol(prefix + ("SSL" if any(protocol.has_tls for protocol in protocols) else "PLAINTEXT"))
 
     @property
+    def is_secured(self) -> bool:
+        """Whether some clients must authenticate, or are subject to ACLs."""
+        protocols = (self.http_protocol, *(listener.protocol for listener in self.client_listeners))
+        return self.acl_enabled or any(
+            protocol.has_sasl or (protocol.has_tls and self.ssl_client_auth != "none") for protocol in protocols
+        )
+
+    @property
     def http_root(self) -> str:
         """The path prefix of HTTP, without a final slash."""
         return self.http_path_prefix.removesuffix("/")

@@ -1,4 +1,4 @@
-"""Keeps other local users away from the files that hold credentials."""
+"""Keeps other local users away from credentials, and from records whose readers must log in."""
 
 import logging
 import stat
@@ -15,4 +15,4 @@ def deny_others(path: str) -> None:
         if mode & stat.S_IRWXO:
             target.chmod(mode & ~stat.S_IRWXO)
     except OSError as error:
-        _logger.warning("other local users may be able to read the credentials in %s: %s", path, error.strerror)
+        _logger.warning("other local users may be able to read %s; run `chmod o-rwx` on it: %s", path, error.strerror)
