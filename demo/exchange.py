@@ -26,7 +26,7 @@ SILENT: Final[dict[str, Any]] = {"log_level": 0, "error_cb": lambda _error: None
 def create_topic(broker: ServedBroker, name: str = TOPIC, *, partitions: int = PARTITIONS) -> None:
     """Create a topic with unlimited retention."""
     admin = AdminClient({"bootstrap.servers": broker.address} | SILENT)
-    # The flights are from 2013, which is older than the default retention of one week.
+    # The flights are from 2013, which is older than any retention that the broker may have.
     topic = NewTopic(name, num_partitions=partitions, replication_factor=1, config={"retention.ms": "-1"})
     created = admin.create_topics([topic])
     created[name].result(CLIENT_SECONDS_MAX)

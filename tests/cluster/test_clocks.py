@@ -8,6 +8,7 @@ from exactlog.cluster.status import ask_members, report_of_leader
 from exactlog.testing import Cluster
 from tests.cluster.support import values_of
 from tests.cluster.test_operation import NO_FAILOVER
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.wrong_clock import DAY_MS, MINUTE_MS, Machine, World, write
 
 
@@ -54,7 +55,7 @@ def test_member_that_is_days_ahead_is_reported_and_keeps_the_records_as_the_lead
         "exactlog.testing.cluster._use_real_time",
         lambda node: isinstance(node, LeaderNode) and leaders.append(wrong.host(node)),
     )
-    with Cluster(size=2, config=NO_FAILOVER) as cluster:
+    with Cluster(size=2, config=NO_FAILOVER | KAFKA_EXPIRY) as cluster:
         write(cluster, "orders", b"kept")
         membership = leaders[0].membership
         assert membership.status().clock_differences_s == {2: pytest.approx(8 * DAY_MS / 1000, abs=60)}

@@ -14,6 +14,7 @@ from exactlog.cli.main import main
 from exactlog.eos import Processor
 from exactlog.journal import Journals
 from exactlog.testing import Broker
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.waiting import TIMEOUT_S
 
 DAY_MS = 86_400_000
@@ -22,7 +23,7 @@ NUMBERS = count()
 
 @pytest.fixture(scope="module")
 def broker():
-    with Broker(config={"retention.check.interval.ms": DAY_MS}) as running:
+    with Broker(config=KAFKA_EXPIRY | {"retention.check.interval.ms": DAY_MS}) as running:
         with Journals.open_sync(running.bootstrap_servers) as journals:
             for number in range(2):
                 journals["events", number].append([number])

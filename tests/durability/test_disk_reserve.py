@@ -21,6 +21,7 @@ from exactlog.storage.fs.disk_reserve import scaled_reserve
 from exactlog.testing import Broker
 from tests.architecture.snippets import blocks
 from tests.peers import PROJECT
+from tests.support.raw_client import RawClient, batch_of
 from tests.support.waiting import wait_until
 
 MIB = 1024**2
@@ -54,6 +55,15 @@ def test_broker_below_its_reserve_starts_and_rejects_only_producers(tmp_path):
 
         assert write(broker.bootstrap_servers, ["orders"]) == {"KAFKA_STORAGE_ERROR"}
         assert main(["topic", "delete", "orders", "--yes", "-b", broker.bootstrap_servers]) == 0
+
+
+def test_error_of_a_full_disk_names_retention(tmp_path, capsys):
+    with Broker(tmp_path, config={"disk.reserve.bytes": 2**60}) as broker, RawClient(broker.port) as raw:
+        topic = raw.create_topic()
+
+        assert "retention.ms" in raw.produce(topic, batch_of(b"a")).error_message
+        assert main(["produce", topic.name, "a", "--timeout", "300ms", "-b", broker.bootstrap_servers]) != 0
+        assert "retention" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

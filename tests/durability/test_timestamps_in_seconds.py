@@ -4,6 +4,7 @@ import pytest
 
 from exactlog.client import NewRecord, TopicPartition
 from exactlog.testing import Broker
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.waiting import wait_until
 from tests.support.wrong_clock import DAY_MS, HOUR_MS, MINUTE_MS, YEAR_MS, Machine, World, with_client
 
@@ -49,7 +50,7 @@ def test_record_is_kept_for_the_retention_time_across_a_restart(machine, tmp_pat
 
 
 def test_old_records_expire_while_the_producer_keeps_writing():
-    with Broker() as broker:
+    with Broker(config=KAFKA_EXPIRY) as broker:
         broker.create_topic("orders", config={"retention.ms": 3 * DAY_MS - HOUR_MS, "segment.ms": DAY_MS})
         for day in range(6):
             write(broker, b"%d" % day, SECONDS + day * 86_400)
@@ -59,7 +60,7 @@ def test_old_records_expire_while_the_producer_keeps_writing():
 
 
 def test_new_record_does_not_expire_with_an_earlier_one_in_milliseconds():
-    with Broker() as broker:
+    with Broker(config=KAFKA_EXPIRY) as broker:
         broker.produce("orders", b"first")
         broker.clock.advance_ms(7 * DAY_MS - HOUR_MS)
         write(broker, b"new")
@@ -86,7 +87,7 @@ def test_record_is_kept_and_not_dated_while_the_clock_is_in_doubt(machine, tmp_p
 
 def test_only_seconds_are_kept_and_each_of_their_topics_gets_one_warning(caplog):
     timestamps = {"below": 1_099_999_999, "first": 1_100_000_000, "last": 4_099_999_999, "above": 4_100_000_000}
-    with Broker() as broker:
+    with Broker(config=KAFKA_EXPIRY) as broker:
         for topic, timestamp in timestamps.items():
             broker.create_topic(topic, partitions=2)
             for partition in range(2):
@@ -98,7 +99,7 @@ def test_only_seconds_are_kept_and_each_of_their_topics_gets_one_warning(caplog)
 
 
 def test_size_limit_still_deletes_the_record():
-    with Broker() as broker:
+    with Broker(config=KAFKA_EXPIRY) as broker:
         broker.create_topic("orders", config={"retention.bytes": 0})
         write(broker, b"tea")
         broker.clock.advance_ms(HOUR_MS)
@@ -108,7 +109,7 @@ def test_size_limit_still_deletes_the_record():
 @pytest.mark.parametrize("policy", ["compact", "compact,delete"])
 def test_compaction_uses_the_stored_timestamp(policy):
     lags = {"min.compaction.lag.ms": DAY_MS, "max.compaction.lag.ms": DAY_MS}
-    with Broker() as broker:
+    with Broker(config=KAFKA_EXPIRY) as broker:
         broker.create_topic("orders", config={"cleanup.policy": policy, **lags})
         write(broker, b"old")
         write(broker, b"new")

@@ -13,6 +13,7 @@ from exactlog.errors import AmbiguousTimeError, ExactlogError
 from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.testing import Broker, Security
 from tests.backup.support import back_up_now
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.time_travel import values_at
 from tests.support.waiting import wait_until
 from tests.support.wrong_clock import DAY_MS, HOUR_MS, MINUTE_MS, YEAR_MS, Machine, World, commit, with_client, write
@@ -338,7 +339,7 @@ def test_backup_keeps_its_cuts_after_a_start_in_the_past(machine, tmp_path):
 
 
 def test_clock_of_a_test_broker_is_never_doubted(tmp_path):
-    with Broker(data_dir=tmp_path) as broker:
+    with Broker(data_dir=tmp_path, config=KAFKA_EXPIRY) as broker:
         broker.produce("orders", b"today")
         today_ms = broker.clock.now_ms()
         broker.clock.advance_ms(DAY_MS)

@@ -99,10 +99,10 @@ def test_new_topic_gets_only_the_options_that_were_chosen(broker, http):
 def test_form_offers_retention_unless_the_topic_is_only_compacted(http, page, expect):
     page.goto("/topics")
     page.get_by_label("Name").fill("prices")
-    expect(page.get_by_label("Keep at least")).to_contain_text("Default (7 days)")
+    expect(page.get_by_label("Keep at least")).to_contain_text("Default (no limit)")
     page.get_by_label("Cleanup").select_option("compact")
     expect(page.get_by_label("Keep at least")).to_be_hidden()
-    page.get_by_label("Cleanup").select_option(label="Compact, and delete old records")
+    page.get_by_label("Cleanup").select_option(label="Compact, and delete by retention")
     page.get_by_label("Keep at least").select_option(label="1 day")
     page.get_by_role("button", name="Create").click()
 

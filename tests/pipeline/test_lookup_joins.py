@@ -30,7 +30,7 @@ def test_lookups_follow_or_stay_fixed_in_each_micro_batch(spark, tmp_path, caplo
         (tmp_path / f"{number}.txt").write_text("customer 0\ncustomer 1\n")
     orders = spark.readStream.option("maxFilesPerTrigger", 1).text(str(tmp_path)).selectExpr("binary(value) AS value")
     with Broker() as broker:
-        broker.create_topic("customers")
+        broker.create_topic("customers", config={"retention.ms": 86_400_000})
         outside = lookup("subscribe")
         snapshot = lookup("topics")
         assert outside.count() == 0
@@ -41,7 +41,7 @@ def test_lookups_follow_or_stay_fixed_in_each_micro_batch(spark, tmp_path, caplo
                 orders.join(outside, "value").join(spark.table("lookups").hint("broadcast"), "value").select("value")
             )
             stream.writeStream.foreachBatch(handle).trigger(availableNow=True).start().awaitTermination()
-            wait_until(lambda: "customers as a lookup" in caplog.text)  # The topic has the default retention.
+            wait_until(lambda: "customers as a lookup" in caplog.text)
         finally:
             spark.sql("DROP TABLE lookups")
 

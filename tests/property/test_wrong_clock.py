@@ -8,6 +8,7 @@ import pytest
 from exactlog.cluster.serving.leader_node import LeaderNode
 from exactlog.errors import AmbiguousTimeError
 from exactlog.testing import Cluster
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.time_travel import values_at
 from tests.support.wrong_clock import DAY_MS, HOUR_MS, MINUTE_MS, YEAR_MS, Machine, World, commit, write
 
@@ -143,7 +144,7 @@ def test_cluster_reads_by_time_are_right_or_fail_across_failovers(monkeypatch, s
     monkeypatch.setattr(
         "exactlog.testing.cluster._use_real_time", lambda node: isinstance(node, LeaderNode) and machine.host(node)
     )
-    with Cluster(config=CONFIG) as cluster:
+    with Cluster(config=CONFIG | KAFKA_EXPIRY) as cluster:
         history = History(machine.world, cluster, seed)
         first = cluster.leader
 

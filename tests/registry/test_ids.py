@@ -15,6 +15,7 @@ from exactlog.core.record.batch_builder import NewRecord
 from exactlog.testing import Broker, Cluster
 from tests.cluster.support import FAST
 from tests.registry.support import Api, produce, record
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.xdist_group("registry")
@@ -109,7 +110,7 @@ def test_id_of_a_deleted_schema_is_not_reused_after_compaction_and_a_crash():
 
 @pytest.mark.slow
 def test_topic_of_another_registry_is_adopted_and_its_deleted_schemas_stay_deleted(tmp_path):
-    with Broker(tmp_path) as broker:
+    with Broker(tmp_path, config=KAFKA_EXPIRY) as broker:
         broker.create_topic("_schemas", config={"retention.ms": 60_000})
         records = [NewRecord(OLD_VALUE, OLD_KEY), NewRecord(b"junk", b"junk"), NewRecord(None, b'{"keytype":"NOOP"}')]
         assert produce(broker, "_schemas", *records).error_code == 0
@@ -130,7 +131,7 @@ def test_topic_of_another_registry_is_adopted_and_its_deleted_schemas_stay_delet
 @pytest.mark.slow
 @pytest.mark.parametrize(("rules", "later", "status"), [(RULES, [], 500), (RULES, [None], 404), (b"{}", [], 200)])
 def test_adopted_schema_is_not_served_without_its_rules(tmp_path, rules, later, status):
-    with Broker(tmp_path) as broker:
+    with Broker(tmp_path, config=KAFKA_EXPIRY) as broker:
         broker.create_topic("_schemas")
         values = [OLD_VALUE[:-1] + b',"ruleSet":' + rules + b"}", *later]
         assert produce(broker, "_schemas", *(NewRecord(value, OLD_KEY) for value in values)).error_code == 0

@@ -7,6 +7,7 @@ from exactlog.client import NewRecord, connect
 from exactlog.node.node import Node
 from exactlog.storage.guarded_clock import GuardedClock
 from exactlog.testing import Broker
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 
 MINUTE_MS = 60_000
 HOUR_MS = 60 * MINUTE_MS
@@ -64,7 +65,7 @@ class Machine:
         def make_node(settings, _):
             return self.host(Node(settings, clock=self.new_clock()))
 
-        return Broker(data_dir=root, config=config, make_node=make_node, **options)
+        return Broker(data_dir=root, config=KAFKA_EXPIRY | (config or {}), make_node=make_node, **options)
 
     def tick(self):
         """Do the periodic work that is due, and wait for its versions."""

@@ -20,8 +20,8 @@ class GroupListing(msgspec.Struct, frozen=True):
             `consumer` also `Assigning` or `Reconciling`; None if the broker does not report it.
         protocol_type: the kind of members, such as `consumer` or `connect`; empty if the group never had members.
         group_type: `classic`, `consumer` (KIP-848) or `share` (KIP-932); None if the broker does not report it.
-        kept_idle_ms: the time without a member or a commit, if exactlog keeps the group's transactional offsets beyond
-            `offsets.retention.minutes`; otherwise 0.
+        kept_idle_ms: the time for which the group has had offsets, but no member or commit. It is 0 on Apache Kafka,
+            for the group of a sink or a redrive, and below both a week and `offsets.retention.minutes`.
     """
 
     group_id: str

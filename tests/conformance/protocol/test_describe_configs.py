@@ -67,8 +67,8 @@ def test_broker_key_is_returned_under_the_requested_alias(raw):
     (result,) = describe(raw, (BROKER, "1", ("log.retention.ms", "retention.ms", "node.id", "no.such.key")))
 
     assert {name: entry.value for name, entry in settings_of(result).items()} == {
-        "log.retention.ms": "604800000",
-        "retention.ms": "604800000",
+        "log.retention.ms": "-1",
+        "retention.ms": "-1",
         "node.id": "1",
     }
 
@@ -93,7 +93,7 @@ def test_synonyms_and_documentation_are_returned_on_request(raw):
     synonyms = settings_of(full)["retention.ms"].synonyms
     assert [(synonym.value, synonym.source) for synonym in synonyms] == [
         ("1234", TOPIC_CONFIG),
-        ("604800000", DEFAULT_CONFIG),
+        ("-1", DEFAULT_CONFIG),
     ]
     assert settings_of(full)["retention.ms"].documentation
 

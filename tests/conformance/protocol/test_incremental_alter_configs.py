@@ -148,7 +148,7 @@ def test_validate_only_changes_nothing(raw, topic):
 
     assert alter_incrementally(raw, (TOPIC, topic.name, change), validate_only=True) == [DONE]
 
-    assert value_of(raw, topic.name, "retention.ms") == "604800000"
+    assert value_of(raw, topic.name, "retention.ms") == "-1"
 
 
 @pytest.mark.parametrize("key", TOPIC_CONFIG_KEYS, ids=lambda key: key.name)
@@ -267,7 +267,7 @@ def test_described_value_has_its_source_and_the_values_that_it_overrides(raw, to
     of_broker = described(raw, BROKER, "1", "log.retention.ms", include_synonyms=True)["log.retention.ms"]
     of_topic = described(raw, TOPIC, topic.name, include_synonyms=True)["retention.ms"]
 
-    hidden = [("5", DYNAMIC_BROKER), ("6", DYNAMIC_DEFAULT_BROKER), ("604800000", DEFAULT)]
+    hidden = [("5", DYNAMIC_BROKER), ("6", DYNAMIC_DEFAULT_BROKER), ("-1", DEFAULT)]
     for entry in (of_broker, of_topic):
         assert (entry.value, entry.config_source, entry.read_only) == ("5", DYNAMIC_BROKER, False)
         assert [(synonym.value, synonym.source) for synonym in entry.synonyms] == hidden

@@ -62,6 +62,17 @@ def test_size_retention_deletes_the_oldest_segments_and_moves_the_log_start(brok
     assert fetched.log_start_offset == 3
 
 
+def test_topic_keeps_old_records_until_the_broker_sets_a_retention(tmp_path):
+    with Broker(tmp_path) as broker, RawClient(broker.port) as client:
+        topic = client.create_topic()
+        fill(client, topic, timestamp_ms=broker.clock.now_ms() - 24 * 30 * HOUR_MS)
+        broker.clock.advance_ms(24 * 400 * HOUR_MS)
+        assert len(broker.records(topic.name, 6)) == 6
+
+    with Broker(tmp_path, config=CONFIG | {"retention.ms": HOUR_MS}) as broker, RawClient(broker.port) as client:
+        wait_until(lambda: start_of(client, topic) == 6)
+
+
 def test_time_retention_deletes_even_the_active_segment(broker, client):
     topic = client.create_topic(**{"retention.ms": str(HOUR_MS)})
     fill(client, topic, timestamp_ms=broker.clock.now_ms())

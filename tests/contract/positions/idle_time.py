@@ -1,4 +1,4 @@
-"""The ways in which days pass for a program, on a broker with the default settings.
+"""The ways in which days pass for a program, by default on a broker that deletes records and offsets after a week.
 
 The result is each value once, or an error that names the cause. All programs share one broker in each case.
 """
@@ -12,6 +12,7 @@ from exactlog.errors import DataLossError
 from exactlog.testing import Broker
 from tests.contract.positions.programs import PARTITIONS
 from tests.http.support import with_client
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 
 DAY_MS = 86_400_000
 
@@ -58,7 +59,7 @@ class Scene:
 
 
 @contextmanager
-def running_scene(programs, folder, config=None):
+def running_scene(programs, folder, config=KAFKA_EXPIRY):
     """Yield a scene in which every program has processed its first input."""
     with Broker(http=True, config=config) as broker, ExitStack() as stack:
         scene = Scene(broker, [create(broker, folder / name) for name, create in programs.items()])
@@ -88,6 +89,15 @@ def program_pauses_with_unread_input(scene, days):
     scene.feed("last")
     scene.expect(has_input_expired=True)
     scene.expect(has_input_expired=True)  # A restart does not accept the loss.
+
+
+def program_pauses_while_all_is_kept(scene, days):
+    scene.stop_programs()
+    scene.feed("unread")
+    scene.stop_programs()
+    scene.wait(days)
+    scene.feed("last")
+    scene.expect()
 
 
 def broker_is_off(scene, days):

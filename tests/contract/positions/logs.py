@@ -9,6 +9,7 @@ from exactlog.client import IsolationLevel, NewRecord, TopicPartition, connect
 from exactlog.client.ports import EARLIEST, HIGH_WATERMARK, LATEST
 from exactlog.log import compact_topics
 from exactlog.testing import Broker
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.waiting import async_wait_until
 
 
@@ -119,7 +120,7 @@ class ChangingLog:
     def start(self):
         config = {"flush.mode": "none", "offsets.topic.num.partitions": 1, "transaction.state.log.num.partitions": 1}
         config["group.initial.rebalance.delay.ms"] = 0
-        self.broker = Broker(data_dir=self.data_dir, port=self._port, config=config, http=True)
+        self.broker = Broker(data_dir=self.data_dir, port=self._port, config=config | KAFKA_EXPIRY, http=True)
         self.broker.start()
         self._port = self.broker.port
 

@@ -2,8 +2,15 @@
 
 import pytest
 
-from tests.contract.positions.idle_time import COLUMNS, program_pauses, program_pauses_with_unread_input, running_scene
+from tests.contract.positions.idle_time import (
+    COLUMNS,
+    program_pauses,
+    program_pauses_while_all_is_kept,
+    program_pauses_with_unread_input,
+    running_scene,
+)
 from tests.contract.positions.programs import PROGRAMS
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 
 pytestmark = [pytest.mark.slow, pytest.mark.quick]
 
@@ -14,10 +21,15 @@ def test_program_gives_each_value_once_or_reports_the_loss(tmp_path, column, day
         column(scene, days)
 
 
+def test_program_loses_no_unread_input_under_the_default_settings(tmp_path):
+    with running_scene(PROGRAMS, tmp_path, config={}) as scene:
+        program_pauses_while_all_is_kept(scene, 400)
+
+
 def test_contract_fails_if_transactional_offsets_expire(tmp_path):
     programs = {"http-worker": PROGRAMS["http-worker"]}
     with (
-        running_scene(programs, tmp_path, {"offsets.retention.keep.transactional": False}) as scene,
+        running_scene(programs, tmp_path, KAFKA_EXPIRY | {"offsets.retention.keep.transactional": False}) as scene,
         pytest.raises(AssertionError, match="'first-0', 'first-0'"),
     ):
         program_pauses(scene, 8)

@@ -11,6 +11,7 @@ from exactlog.core.model.topic_name import CONSUMER_OFFSETS
 from exactlog.testing import Broker
 from tests.contract.positions.logs import ChangingLog
 from tests.http.support import Http, commit_offset, commit_offset_in_transaction, transact, with_client
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.waiting import wait_until
 
 DAY_MS = 86_400_000
@@ -20,7 +21,7 @@ ORDERS = TopicPartition("orders", 0)
 @pytest.fixture
 def broker():
     """A broker whose topic has three records and a marker."""
-    with Broker(http=True) as running:
+    with Broker(http=True, config=KAFKA_EXPIRY) as running:
         running.create_topic("orders")
         transact(running, "shop", "orders", "a", "b", "c", end="commit")
         yield running
@@ -85,6 +86,21 @@ def test_transactional_offset_outlives_a_reset_a_rewrite_and_a_restore_but_not_i
         log.recreate(["orders"])
         log.broker.clock.advance_ms(DAY_MS)
         assert group_ids(log.broker) == []
+
+
+def test_plain_group_keeps_its_offset_by_default_and_doctor_lists_it(tmp_path, capsys):
+    with Broker() as broker:
+        broker.produce("orders", "a")
+        broker.produce("orders", "b")
+        commit_offset(broker, "monthly", "orders", 1)
+        broker.clock.advance_ms(400 * DAY_MS)
+        broker.restart()
+
+        main(["-b", broker.bootstrap_servers, "doctor", "--data-dir", str(tmp_path), "--json"])
+        assert "monthly (400 days)" in capsys.readouterr().out
+        broker.clock.advance_ms(DAY_MS)
+        assert main(["-b", broker.bootstrap_servers, "consume", "orders", "-g", "monthly", "-o", "raw"]) == 0
+        assert capsys.readouterr().out == "b\n"
 
 
 def test_expired_group_is_logged_once(broker, caplog):

@@ -11,6 +11,7 @@ from exactlog.core.model.errors import NotFoundError, UnavailableError
 from exactlog.testing import Broker, ErrorCode
 from exactlog.wal import Included, RegionFenced, Wal, WriteOutcomeUnknownError
 from exactlog.wal.client_backend import ClientBackend
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.patience import impatient
 from tests.support.waiting import async_wait_until
 
@@ -22,7 +23,7 @@ EIGHT_DAYS_MS = 8 * 24 * 3_600_000
 @pytest.fixture(params=[0, 2], ids=["transaction.version=0", "transaction.version=2"])
 def broker(request, monkeypatch, transactions_only):
     monkeypatch.setattr(transactional_producer, "transaction_version_of", lambda _: request.param)
-    with Broker() as running:
+    with Broker(config=KAFKA_EXPIRY) as running:
         yield running
 
 

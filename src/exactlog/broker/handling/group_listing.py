@@ -27,7 +27,7 @@ class GroupSlice(Struct, frozen=True):
 
 
 async def list_in_slices(runners: Iterable[Runner], *, idle_at_ms: int | None = None) -> AsyncIterator[GroupSlice]:
-    """Yield the groups of these shards. With `idle_at_ms`, add the idle times of those kept beyond their retention.
+    """Yield the groups of these shards. With `idle_at_ms`, add the idle times of those that have long been unused.
 
     Raises:
         KafkaError: a shard has stopped, or its state could not be committed.

@@ -223,4 +223,4 @@ def _disk(path: str, usable: int, total: int, *, is_full: bool) -> Finding:
     if usable >= _DISK_FREE_MIN * total:
         return ok("broker's disk", message)
     why = "a broker rejects writes when its disk is full"
-    return warn("broker's disk", message, why=why, hint="Free some space, or lower retention.ms and retention.bytes.")
+    return warn("broker's disk", message, why=why, hint=FULL_DISK_HINT)

@@ -17,11 +17,11 @@ _LISTED_MAX: Final = 100
 
 
 async def check_groups(client: Client) -> AsyncIterator[Finding]:
-    """List the kept groups that have long been idle, and the groups whose unread records were deleted."""
+    """List the groups that have long been idle, and the groups whose unread records were deleted."""
     try:
         groups = await client.list_groups()
         if idle := _long_idle(groups):
-            why = "offsets from a transaction or a lag report never expire, so they use memory and slow each startup"
+            why = "their offsets stay until you delete them, so they use memory and slow each startup"
             hint = "If a group's program will never run again, run `exactlog group delete GROUP`."
             yield warn("idle groups", f"no member and no commit in {_listed(idle)}", why=why, hint=hint)
         if behind := await _with_loss(client, groups):

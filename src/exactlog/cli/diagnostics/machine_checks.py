@@ -153,7 +153,7 @@ def check_space(existing: Path) -> Finding:
     free = shutil.disk_usage(existing).free
     message = f"{free / 1e9:.1f} GB are free in {existing}"
     why = "a broker rejects writes when its disk is full"
-    hint = "Free some space, or lower retention.ms and retention.bytes."
+    hint = "Free some space, or set a retention (retention.ms or retention.bytes). By default, there is none."
     if free < FREE_BYTES_MIN:
         return fail("free space", message, why=why, hint=hint)
     inodes = os.statvfs(existing)

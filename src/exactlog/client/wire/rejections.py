@@ -13,7 +13,9 @@ Result = TypeVar("Result")
 _CAUSES: Final = {
     ErrorCode.NOT_ENOUGH_REPLICAS: "fewer replicas are in sync than min.insync.replicas requires",
     ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND: "too few replicas were in sync after the leader had appended",
-    ErrorCode.KAFKA_STORAGE_ERROR: "the broker cannot use its files, as on a full disk; its log has the reason",
+    ErrorCode.KAFKA_STORAGE_ERROR: (
+        "the broker cannot use its files, as on a full disk, which a retention prevents; its log has the reason"
+    ),
     ErrorCode.CONCURRENT_TRANSACTIONS: "the coordinator is still completing a transaction of this id",
     ErrorCode.COORDINATOR_LOAD_IN_PROGRESS: "the coordinator is still loading its state",
     ErrorCode.UNSTABLE_OFFSET_COMMIT: "an open transaction has a pending offset commit for the group",

@@ -1,7 +1,8 @@
 """Topic configuration keys, with their validation and description.
 
-Names, types, defaults and ranges follow "Topic Configs" in the documentation of Apache Kafka 4.4. The exception is
-`segment.bytes`, which may be as low as 14, as in Kafka 3.9, so that tests can roll segments quickly.
+Names, types, defaults and ranges follow "Topic Configs" in the documentation of Apache Kafka 4.4, with two
+exceptions. `retention.ms` is unlimited, so that only a user's setting deletes records. `segment.bytes` may be as low as
+14, as in Kafka 3.9, so that tests can roll segments quickly.
 """
 
 from collections.abc import Iterable, Mapping
@@ -182,7 +183,7 @@ class TopicConfig(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
         broker_aliases=("log.retention.bytes",),
     )
     retention_ms: Long = setting(
-        7 * DAY_MS,
+        -1,
         "Delete segments older than this. -1 means no limit.",
         Between(-1),
         broker_key="retention.ms",

@@ -8,8 +8,10 @@ from exactlog.core.group.consumer_group import ConsumerGroup
 from exactlog.core.group.limits import is_sink_record
 from exactlog.core.model.ids import TopicPartition
 
+REPORTED_IDLE_MS: Final = 7 * 24 * 60 * 60 * 1_000
+"""A listing has a group's idle time from this on. Apache Kafka would have deleted the group by then."""
 LONG_IDLE_MS: Final = 30 * 24 * 60 * 60 * 1_000
-"""This is well above the 7 to 14 days after which a stopped consumer loses records with the default retention."""
+"""This is well above the 7 to 14 days after which a stopped consumer loses records with a week of retention."""
 
 
 def idle_ms(group: Group, offsets: Offsets, *, now_ms: int) -> int:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from exactlog.core.group.activity import idle_ms, losses_to_report
+from exactlog.core.group.activity import REPORTED_IDLE_MS, idle_ms, losses_to_report
 from exactlog.core.group.classic_group import ClassicGroup, GroupState
 from exactlog.core.group.classic_members import heartbeat_classic_member, join_classic_member, sync_classic_member
 from exactlog.core.group.committed_offsets import (
@@ -30,7 +30,6 @@ from exactlog.core.group.committed_offsets import (
     delete_offsets,
     expire_offsets,
     is_empty,
-    is_kept,
 )
 from exactlog.core.group.consumer_group import ConsumerGroup
 from exactlog.core.group.consumer_group_format import ConsumerGroupRecord
@@ -431,15 +430,19 @@ class GroupShard:
         return found
 
     def kept_idle_times_ms(self, group_ids: Iterable[str], *, now_ms: int) -> dict[str, int]:
-        """Return the idle time of each group that is kept beyond its retention. Sinks and redrives are left out."""
+        """Return the idle times of the groups that have kept their offsets unused for a week or their retention.
+
+        Sinks and redrives are left out, because deleting them would repeat writes.
+        """
         found = {}
         for group_id in group_ids:
             if is_write_record(group_id) or (group := self._find(group_id)) is None:
                 continue
             offsets = self._latest.offsets(group_id)
-            if is_empty(group) and is_kept(group_id, offsets, self._limits):
+            if is_empty(group) and offsets:
                 found[group_id] = idle_ms(group, offsets, now_ms=now_ms)
-        return {group_id: idle for group_id, idle in found.items() if idle >= self._limits.offsets_retention_ms}
+        least_ms = min(self._limits.offsets_retention_ms, REPORTED_IDLE_MS)
+        return {group_id: idle for group_id, idle in found.items() if idle >= least_ms}
 
     def losses(
         self, group_ids: Iterable[str], deleted: Mapping[TopicPartition, range], *, now_ms: int

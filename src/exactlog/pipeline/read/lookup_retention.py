@@ -1,7 +1,7 @@
 """Finds out whether a lookup topic will lose keys that a stream still needs.
 
-A customer's record is written once and joined for years, but a topic deletes records after seven days by default. The
-join then finds no row for that customer, which looks like an unknown customer and not like an error.
+A customer's record is written once and joined for years, but a retention deletes it. The join then finds no row for
+that customer, which looks like an unknown customer and not like an error.
 """
 
 import shlex
@@ -29,8 +29,6 @@ def retention_warning(options: ReadOptions, partition: TopicPartition) -> str | 
     if "delete" not in settings.get("cleanup.policy", "delete"):
         return None
     limits = _limits(settings)
-    if not limits and isinstance(source, PathSource) and "retention.ms" not in settings:
-        limits = "after seven days, unless the broker has other defaults"  # A directory does not store those.
     if not limits:
         return None
     address = "" if options.connection is None else f" -b {shlex.quote(options.connection.bootstrap)}"

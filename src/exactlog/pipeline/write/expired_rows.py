@@ -13,11 +13,14 @@ from msgspec import Struct
 
 from exactlog.client.ports import TopicDescription
 from exactlog.core.log.expired_writes import RECENT_MS, expiry_age_ms
+from exactlog.core.model.authorization import Operation
+from exactlog.core.security.needs import on_topic
 
 if TYPE_CHECKING:
     from exactlog.pipeline.write.encode import Int64s
 
-_DEFAULT_RETENTION_MS: Final = 7 * 24 * 3_600_000
+_KAFKA_RETENTION_MS: Final = 7 * 24 * 3_600_000
+"""Apache Kafka's default. If a topic's settings are hidden, rows of this age are reported as unchecked."""
 
 
 class ExpiredRows(Struct, frozen=True):
@@ -46,7 +49,7 @@ class ExpiredRowCounter:
                 {each.name: each.value for each in self._describe(topic).configs}
             )
         retention_ms = self._retentions_ms[topic]
-        limit_ms = _DEFAULT_RETENTION_MS if retention_ms is None else retention_ms
+        limit_ms = _KAFKA_RETENTION_MS if retention_ms is None else retention_ms
         if limit_ms >= 0:
             self._counts[topic] += int((ages_ms > limit_ms).sum())
 
@@ -60,9 +63,11 @@ def warn_of_expired_rows(expired: Iterable[ExpiredRows], warn: Callable[[str], N
     for each in expired:
         totals[each.topic, each.retention_ms] += each.count
     for (topic, retention_ms), count in totals.items():
-        limit = f"its retention (retention.ms={retention_ms})"
         if retention_ms is None:
-            limit = "the default retention of 7 days (this user may not read its settings without describe-configs)"
+            need = on_topic(Operation.DESCRIBE_CONFIGS, topic)
+            warn(f"cannot check that no retention deletes {count} row(s) older than 7 days: the user needs {need}")
+            continue
+        limit = f"its retention (retention.ms={retention_ms})"
         command = f"exactlog topic alter {topic} -c retention.ms=-1 -b {shlex.quote(bootstrap)}"
         warn(
             f"{count} row(s) written to topic {topic} have timestamps older than {limit}, so the broker may delete "

@@ -21,7 +21,10 @@ _MEASUREMENTS_PER_RESERVE: Final = 16
 COPIES: Final = 2  # a batch is written to its segment, and to the commit journal or the replication log
 _NEVER: Final = 2**60
 
-FULL_DISK_HINT: Final = "Delete topics or records, or enlarge the disk. See 'Full disk' in docs/operations.md."
+FULL_DISK_HINT: Final = (
+    "A topic keeps its records until you set a retention (retention.ms or retention.bytes). Set one, delete topics or "
+    "records, or enlarge the disk. See 'Full disk' in docs/operations.md."
+)
 BURST_REASON: Final = "The disk is nearly full, and the writes in progress need its free space. Retry the batch."
 
 

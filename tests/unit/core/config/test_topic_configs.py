@@ -98,7 +98,7 @@ def described(config, **kwargs):
 def test_default_value_is_described_with_the_default_source():
     entry = described(KAFKA_TOPIC_DEFAULTS)["retention.ms"]
 
-    assert (entry.value, entry.source, entry.type) == ("604800000", ConfigSource.DEFAULT_CONFIG, ConfigType.LONG)
+    assert (entry.value, entry.source, entry.type) == ("-1", ConfigSource.DEFAULT_CONFIG, ConfigType.LONG)
     assert not entry.is_read_only
     assert not entry.is_sensitive
     assert [synonym.source for synonym in entry.synonyms] == [ConfigSource.DEFAULT_CONFIG]
@@ -139,7 +139,7 @@ def test_dynamic_broker_setting_is_described_with_the_dynamic_source():
         ("7", ConfigSource.DYNAMIC_BROKER_CONFIG),
         ("6", ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG),
         ("5", ConfigSource.STATIC_BROKER_CONFIG),
-        ("604800000", ConfigSource.DEFAULT_CONFIG),
+        ("-1", ConfigSource.DEFAULT_CONFIG),
     ]
     assert (entry.value, entry.source) == ("7", ConfigSource.DYNAMIC_BROKER_CONFIG)
 

@@ -14,6 +14,7 @@ from exactlog.errors import UnavailableError
 from exactlog.journal import Conflict, Envelope, Fenced, ForkedJournalError, Journals
 from exactlog.journal.commit.transactor import Transaction, Transactor
 from exactlog.testing import Broker
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.unit.journal import rivals
 from tests.unit.journal.interleaving import after_next_call
 from tests.unit.journal.test_idempotency import events_of
@@ -100,7 +101,7 @@ async def test_commit_that_is_reported_as_failed_is_not_completed_in_the_backgro
 
 async def test_held_id_is_not_taken_back_after_it_has_expired():
     """Another worker may have used the id before it expired, which no request can show any more."""
-    with Broker(config={"in.memory": True}) as broker:
+    with Broker(config=KAFKA_EXPIRY | {"in.memory": True}) as broker:
         async with Journals.open(broker.bootstrap_servers) as journals:
             journal, transactor, transaction = journals["output", 1], Transactor(journals.parts), Transaction()
             transaction.add(journal.key, journal.draft([1]))

@@ -10,6 +10,7 @@ from exactlog.pipeline import Connection
 from exactlog.pipeline.jobs.copy_creation import TargetCreator
 from exactlog.pipeline.read.read_options import options_of_log, parse_read_options
 from exactlog.testing import Broker, ErrorCode
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.wrong_clock import with_client
 
 SETTINGS = {"cleanup.policy": "compact,delete", "retention.ms": "3600000", "max.message.bytes": "5000000"}
@@ -24,7 +25,7 @@ def source():
 
 @pytest.fixture
 def target():
-    with Broker(config={"in.memory": True}) as running:
+    with Broker(config=KAFKA_EXPIRY | {"in.memory": True}) as running:
         yield running
 
 

@@ -24,6 +24,7 @@ from exactlog.pipeline.typed.value_conventions import ValueFormat
 from exactlog.pipeline.write.batch_record import INPUTS_MAX
 from exactlog.testing import Broker
 from tests.peers.s3_server import running_s3_server
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.written_topics import committed_in, committed_values
 
 KILLED_BEFORE_COMMIT = """
@@ -186,7 +187,7 @@ def test_each_file_is_loaded_once_from_any_directory_level(broker, topic, load, 
 
 def test_repeated_load_skips_a_file_after_a_pause_beyond_the_retention_of_offsets(tmp_path):
     write_tree(tmp_path, {"in/a.jsonl": "1"})
-    with Broker(config={"in.memory": True, "retention.ms": -1}) as broker:
+    with Broker(config=KAFKA_EXPIRY | {"in.memory": True, "retention.ms": -1}) as broker:
         for _ in range(3):
             assert main(["-b", broker.bootstrap_servers, "pipeline", "load", str(tmp_path / "in"), "t"]) == 0
             broker.clock.advance_ms(30 * 24 * 3_600_000)

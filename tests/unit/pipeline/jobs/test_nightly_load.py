@@ -12,6 +12,7 @@ from exactlog.cli.main import main
 from exactlog.inputs.reader import InputReader
 from exactlog.pipeline import read_arrow
 from exactlog.testing import Broker, ErrorCode
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.written_topics import committed_in
 from tests.support.wrong_clock import with_client
 
@@ -49,7 +50,7 @@ class Landing:
 
 @pytest.fixture
 def landing(tmp_path, capsys):
-    with Broker(config={"in.memory": True}) as broker:
+    with Broker(config=KAFKA_EXPIRY | {"in.memory": True}) as broker:
         yield Landing(broker, tmp_path, capsys)
 
 

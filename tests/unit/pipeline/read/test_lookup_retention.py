@@ -14,11 +14,11 @@ from tests.support.denying_authorizer import DenyingAuthorizer, broker_with
 from tests.support.waiting import wait_until
 
 DELETING = {
-    "default": {},
+    "by-age": {"retention.ms": 86_400_000},
     "by-size": {"retention.ms": -1, "retention.bytes": 1 << 30},
-    "both-policies": {"cleanup.policy": "compact,delete"},
+    "both-policies": {"cleanup.policy": "compact,delete", "retention.ms": 86_400_000},
 }
-KEEPING = {"unlimited": {"retention.ms": -1}, "compacted": {"cleanup.policy": "compact"}}
+KEEPING = {"default": {}, "unlimited": {"retention.ms": -1}, "compacted": {"cleanup.policy": "compact"}}
 
 
 def warning_of(topic, where):

@@ -8,6 +8,7 @@ import pyarrow as pa
 import pytest
 
 from exactlog.cli.main import main
+from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.pipeline.write.batch_record import BatchId
 from exactlog.pipeline.write.encode import InvalidRowError
 from exactlog.pipeline.write.record_input import record_columns
@@ -15,6 +16,8 @@ from exactlog.pipeline.write.sink_transaction import begin, commit
 from exactlog.pipeline.write.task_writer import write_rows
 from exactlog.pipeline.write.write_options import InvalidColumnsError, WriteOptions, check_columns, parse_write_options
 from exactlog.testing import Broker
+from tests.support.broker_fixtures import KAFKA_EXPIRY
+from tests.support.denying_authorizer import DenyingAuthorizer, broker_with
 
 TYPED = parse_write_options({"bootstrap": "127.0.0.1:1", "topic": "t", "timestampColumn": "at"})
 DAY = datetime(2024, 2, 29, tzinfo=UTC)
@@ -62,7 +65,7 @@ def backfill(broker, ages_in_days):
 
 
 def test_rows_past_retention_get_one_warning_whose_command_keeps_them():
-    with Broker(config={"in.memory": True}) as broker:
+    with Broker(config=KAFKA_EXPIRY | {"in.memory": True}) as broker:
         broker.create_topic("t", 2)
         (warning,) = backfill(broker, [30, 8, 6])
 
@@ -74,14 +77,35 @@ def test_rows_past_retention_get_one_warning_whose_command_keeps_them():
 
 @pytest.mark.parametrize("config", [{"retention.ms": -1}, {"message.timestamp.type": "LogAppendTime"}])
 def test_old_rows_that_the_topic_keeps_get_no_warning(config):
-    with Broker(config={"in.memory": True}) as broker:
+    with Broker(config=KAFKA_EXPIRY | {"in.memory": True}) as broker:
         broker.create_topic("t", 2, config)
 
         assert backfill(broker, [30]) == []
 
 
+def test_old_rows_get_no_warning_and_stay_under_the_default_settings():
+    with Broker(config={"in.memory": True}) as broker:
+        broker.create_topic("t", 2)
+
+        assert backfill(broker, [30]) == []
+        broker.clock.advance_ms(30 * 86_400_000)
+        assert len(broker.records("t", 2)) == 2
+
+
+def test_old_rows_are_reported_as_unchecked_if_the_settings_are_hidden():
+    authorizer = DenyingAuthorizer()
+    with broker_with(authorizer) as broker:
+        broker.create_topic("t", 2)
+        authorizer.deny(Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC)
+
+        (warning,) = backfill(broker, [30, 6])
+
+    assert " 2 row(s) " in warning
+    assert "needs describe-configs" in warning
+
+
 def test_write_with_a_timestamp_column_creates_a_topic_that_keeps_old_rows():
-    with Broker(config={"in.memory": True, "num.partitions": 2}) as broker:
+    with Broker(config=KAFKA_EXPIRY | {"in.memory": True, "num.partitions": 2}) as broker:
         begin(parse_write_options({"bootstrap": broker.bootstrap_servers, "topic": "t", "timestampColumn": "at"}), "a")
 
         assert backfill(broker, [30]) == []

@@ -4,8 +4,8 @@
 - v4: group states (KIP-518).
 - v5: group types (KIP-848).
 
-exactlog adds tagged fields (KIP-482). With `wants_idle_times`, a group whose transactional offsets are kept beyond
-their retention has `kept_idle_ms`.
+exactlog adds tagged fields (KIP-482). With `wants_idle_times`, a group whose offsets have long been unused has
+`kept_idle_ms`.
 """
 
 from typing import Annotated
