@@ -6,6 +6,7 @@ from exactlog.testing import Cluster
 from exactlog.testing.clock import MovableClock, RealClock
 from tests.cluster.support import FAST
 from tests.http.support import commit_offset, commit_offset_in_transaction, with_client
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -14,7 +15,7 @@ pytestmark = pytest.mark.slow
 def test_new_leader_expires_only_plain_offsets(monkeypatch):
     clock = MovableClock(RealClock())
     monkeypatch.setattr("exactlog.testing.cluster.RealClock", lambda: clock)
-    with Cluster(config=FAST | {"offsets.retention.check.interval.ms": 100}) as cluster:
+    with Cluster(config=FAST | KAFKA_EXPIRY | {"offsets.retention.check.interval.ms": 100}) as cluster:
 
         def group_ids():
             return [

@@ -1,41 +1,31 @@
 """The `doctor` checks of consumer groups."""
 
 from collections.abc import AsyncIterator, Sequence
-from typing import Final
 
 from exactlog.cli.diagnostics.findings import Finding, warn
 from exactlog.client.groups import GroupListing
+from exactlog.client.idle_groups import DELETION_HINT, long_idle, name_groups
 from exactlog.client.ports import Client
-from exactlog.core.group.activity import LONG_IDLE_MS
 from exactlog.core.group.limits import is_sink_record
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
-
-_DAY_MS: Final = 86_400_000
-_LISTED_MAX: Final = 100
 
 
 async def check_groups(client: Client) -> AsyncIterator[Finding]:
     """List the groups that have long been idle, and the groups whose unread records were deleted."""
     try:
         groups = await client.list_groups()
-        if idle := _long_idle(groups):
+        if idle := long_idle(groups):
             why = "their offsets stay until you delete them, so they use memory and slow each startup"
-            hint = "If a group's program will never run again, run `exactlog group delete GROUP`."
-            yield warn("idle groups", f"no member and no commit in {_listed(idle)}", why=why, hint=hint)
+            yield warn("idle groups", f"no member and no commit in {name_groups(idle)}", why=why, hint=DELETION_HINT)
         if behind := await _with_loss(client, groups):
             why = "an exactly-once program stops there, and a plain consumer skips those records"
             hint = "`exactlog group describe GROUP` shows the loss, and the command that accepts it."
-            yield warn("lost records", f"unread records of {_listed(behind)} were deleted", why=why, hint=hint)
+            yield warn("lost records", f"unread records of {name_groups(behind)} were deleted", why=why, hint=hint)
     except ExactlogError as error:
         hint = error.hint or "Check the broker's log."
         yield warn("groups", str(error), why="the consumer groups were not fully checked", hint=hint)
-
-
-def _long_idle(groups: Sequence[GroupListing]) -> list[str]:
-    idle = sorted((each for each in groups if each.kept_idle_ms >= LONG_IDLE_MS), key=lambda each: -each.kept_idle_ms)
-    return [f"{each.group_id} ({each.kept_idle_ms // _DAY_MS:,} days)" for each in idle]
 
 
 async def _with_loss(client: Client, groups: Sequence[GroupListing]) -> list[str]:
@@ -56,8 +46,3 @@ async def _visible_offsets(client: Client, group_id: str) -> dict[TopicPartition
         if error.kafka_error is not ErrorCode.GROUP_AUTHORIZATION_FAILED:  # A user can list more than it may describe.
             raise
         return {}
-
-
-def _listed(names: list[str]) -> str:
-    rest = f" and {len(names) - _LISTED_MAX:,} more" if len(names) > _LISTED_MAX else ""
-    return ", ".join(names[:_LISTED_MAX]) + rest
