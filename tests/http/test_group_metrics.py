@@ -8,10 +8,10 @@ from http.client import HTTPConnection
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from exactlog.http import monitoring
+from exactlog.http import group_metrics, monitoring, trends
 from exactlog.http.operations import groups
 from exactlog.testing import Broker
-from tests.http.support import Http, transact
+from tests.http.support import Http, commit_offset, commit_offset_in_transaction, transact
 from tests.support.raw_client import RawClient, batch_of
 from tests.support.raw_groups import Member, commit, form_group
 from tests.support.waiting import TIMEOUT_S, wait_until
@@ -47,6 +47,38 @@ def test_scrape_has_every_group_without_any_kafka_request_for_them(broker):
     assert found["kafka_consumergroup_lag_sum"] == found["kafka_consumergroup_lag"]
     assert found["kafka_consumergroup_members"] == dict.fromkeys(offsets, 0)
     assert not any(value for name, value in broker.metrics().items() if "OffsetFetch" in name)
+
+
+def test_scrape_omits_only_the_oldest_of_many_abandoned_groups(broker, monkeypatch):
+    monkeypatch.setattr(group_metrics, "ABANDONED_GROUPS_MAX", 1)
+    broker.create_topic("orders")
+    commit_offset_in_transaction(broker, "billing", "orders", 0)
+    for group in ("exactlog-reader-lake", "first", "second", "third"):
+        commit_offset(broker, group, "orders", 0)
+        broker.clock.advance_ms(8 * 86_400_000)
+    commit_offset(broker, "first", "orders", 0)
+
+    found = scrape(broker)
+
+    assert set(found["kafka_consumergroup_lag"]) == {"billing", "exactlog-reader-lake", "first", "third"}
+    assert found["exactlog_groups_omitted"] == {None: 1}
+
+
+def test_old_groups_do_not_take_the_lag_charts_of_new_and_running_ones(broker, monkeypatch):
+    monkeypatch.setattr(trends, "SERIES_MAX", 2)
+    charted = []
+    begin = trends.Trends._begin
+    monkeypatch.setattr(trends.Trends, "_begin", lambda self: (charted.append(set(self.lag)), begin(self)))
+    with RawClient(broker.port) as raw:
+        topic = raw.create_topic()
+        form_group(Member(raw, "running"))
+        for group in ("older", "old", "new"):
+            commit(raw, group, topic, 0)
+        for _ in range(2):
+            broker.clock.advance_ms(trends.INTERVAL_MS)
+        wait_until(lambda: charted and "new" in charted[-1])
+
+    assert charted[-1] == {"running", "new"}
 
 
 def test_groups_with_members_and_then_the_newest_get_the_exact_lags(broker, monkeypatch):

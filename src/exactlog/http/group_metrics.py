@@ -14,9 +14,11 @@ from exactlog.broker.handling.turns import in_turns
 from exactlog.core.model.ids import TopicPartition
 from exactlog.http.caller import Caller
 from exactlog.http.models import GroupDetail
-from exactlog.http.operations.group_positions import GROUPS_PER_TURN, group_positions, share_group_ids
+from exactlog.http.operations.group_positions import GROUPS_PER_TURN, abandoned_groups, group_positions, share_group_ids
 from exactlog.http.operations.groups import LagCounter, describe_groups
 
+ABANDONED_GROUPS_MAX = 1_000
+"""Groups stay until they are deleted, so throwaway ones would otherwise add series to every scrape for ever."""
 _PIECE_LENGTH: Final = 60_000
 _FAILURE_CAUSES: Final = ("rejected", "exhausted", "expired")
 
@@ -32,9 +34,13 @@ class GroupMetrics(Struct, frozen=True, gc=False):
     failed_jobs: Sequence[tuple[str, int]] = ()
 
 
-async def measure_groups(caller: Caller) -> list[GroupMetrics]:
-    """Return the groups that the caller may describe. Sinks are left out, because their offsets are not positions."""
-    groups = await group_positions(caller)
+async def measure_groups(caller: Caller) -> tuple[list[GroupMetrics], int]:
+    """Return the groups that the caller may describe, and the number of abandoned ones that are left out.
+
+    Sinks are left out too, because their offsets are not positions.
+    """
+    omitted = await abandoned_groups(caller, except_newest=ABANDONED_GROUPS_MAX)
+    groups = await group_positions(caller, without=omitted)
     groups.sort(key=lambda each: (not each.member_count, -each.committed_at_ms, each.group))  # the first get exact lags
     keys: set[TopicPartition] = set()
     async for group in in_turns(groups, GROUPS_PER_TURN):
@@ -46,7 +52,8 @@ async def measure_groups(caller: Caller) -> list[GroupMetrics]:
         async for group in in_turns(groups, GROUPS_PER_TURN)
         if group.member_count is not None
     ]
-    return measured + [_of_share_group(each) for each in await describe_groups(caller, await share_group_ids(caller))]
+    measured += map(_of_share_group, await describe_groups(caller, await share_group_ids(caller)))
+    return measured, len(omitted)
 
 
 class _Lags:

@@ -82,11 +82,13 @@ async def metrics(exchange: Exchange) -> None:
 async def _send_metrics(exchange: Exchange) -> None:
     caller, send = exchange.caller, exchange.send
     groups: list[GroupMetrics] | None = None
+    omitted_count = 0
     try:
-        groups = None if caller.services.is_follower else await measure_groups(caller)
+        if not caller.services.is_follower:
+            groups, omitted_count = await measure_groups(caller)
     except (ExactlogError, OSError) as error:  # the other metrics matter most when something is broken
         _scrape_errors.log("groups", f"/metrics omits consumer groups: {error}")
-    others = _print_others(caller, groups)
+    others = _print_others(caller, groups, omitted_count)
     await send({"type": "http.response.start", "status": 200, "headers": _HEADERS})
     for piece in print_groups(groups or ()):
         await send({"type": "http.response.body", "body": piece, "more_body": True})
@@ -94,11 +96,12 @@ async def _send_metrics(exchange: Exchange) -> None:
     await send({"type": "http.response.body", "body": others})
 
 
-def _print_others(caller: Caller, groups: list[GroupMetrics] | None) -> bytes:
+def _print_others(caller: Caller, groups: list[GroupMetrics] | None, omitted_count: int) -> bytes:
     scrape = Scrape()
     scrape.gauge("exactlog_group_metrics_available", "1 if this scrape includes the groups.", groups is not None)
     estimated = sum(not each.is_lag_exact for each in groups or ())
     scrape.gauge("exactlog_groups_with_estimated_lag", "Consumer groups whose lag is an upper bound.", estimated)
+    scrape.gauge("exactlog_groups_omitted", "Long idle consumer groups that this scrape leaves out.", omitted_count)
     _add_registry(scrape, caller.services)
     _add_broker(scrape, caller)
     if not caller.services.is_follower:  # its open partitions would be counted twice in sums over all members

@@ -5,12 +5,14 @@ from array import array
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from itertools import islice
+from itertools import chain, islice, zip_longest
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 from exactlog.broker.services import BrokerServices
 from exactlog.broker.topics.topic_registry import Topic
+from exactlog.core.group.committed_offsets import Group
+from exactlog.core.group.consumer_group import ConsumerGroup
 from exactlog.core.group.limits import is_sink_record
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.ids import TopicPartition
@@ -113,12 +115,12 @@ class Trends:
 
     def _groups_of(self, shard: GroupShard) -> Iterator[tuple[str, set[str], _PartitionLag]]:
         """Yield each group's id, its topics, and the function for its lag."""
-        for group_id, subscribed in _subscriptions(shard):
-            offsets = {key: each.offset for key, each in shard.offsets(group_id).items()}
-            yield group_id, subscribed | {key.topic for key in offsets}, partial(_consumer_lag, offsets)
         for group in [] if shard.shares is None else list(shard.shares.groups.values()):
             topics = filter(None, map(self._services.topics.by_id, group.windows))
             yield group.group_id, {topic.name for topic in topics}, partial(_share_lag, group)
+        for group_id, subscribed in _subscriptions(shard):
+            offsets = {key: each.offset for key, each in shard.offsets(group_id).items()}
+            yield group_id, subscribed | {key.topic for key in offsets}, partial(_consumer_lag, offsets)
 
     def _lag_in(self, name: str, lag_of: _PartitionLag) -> float:
         """Return the lag in a topic, or NaN if a partition is closed."""
@@ -147,9 +149,16 @@ def _share_lag(group: "ShareGroup", topic: Topic, log: PartitionLog) -> int:
 
 
 def _subscriptions(shard: GroupShard) -> Iterator[tuple[str, set[str]]]:
-    """Yield each group's id and subscribed topics. The shard may change between two items."""
-    for classic in list(shard.classic_groups):
-        if not is_sink_record(classic.group_id):
-            yield classic.group_id, set(classic.subscribed_topics() or ())
-    for group in list(shard.consumer_groups):
-        yield group.group_id, {name for each in group.subscribers for name in each.topics(group.matches)}
+    """Yield each group's id and subscribed topics. The shard may change between two items.
+
+    Groups with members come first, and then the newest, so that abandoned ones do not use up the charts.
+    """
+    classics: list[Group] = list(shard.classic_groups)
+    consumers: list[Group] = list(shard.consumer_groups)
+    running = [each for each in chain(classics, consumers) if each.members]
+    others = (each for pair in zip_longest(reversed(classics), reversed(consumers)) for each in pair)
+    for group in chain(running, (each for each in others if each is not None and not each.members)):
+        if isinstance(group, ConsumerGroup):
+            yield group.group_id, {name for each in group.subscribers for name in each.topics(group.matches)}
+        elif not is_sink_record(group.group_id):
+            yield group.group_id, set(group.subscribed_topics() or ())

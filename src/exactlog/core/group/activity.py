@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 from typing import Final
 
-from exactlog.core.group.committed_offsets import Group, Offsets, is_empty
+from exactlog.core.group.committed_offsets import Group, Offsets, is_empty, is_kept
 from exactlog.core.group.consumer_group import ConsumerGroup
-from exactlog.core.group.limits import is_sink_record
+from exactlog.core.group.limits import GroupLimits, is_sink_record
 from exactlog.core.model.ids import TopicPartition
 
 REPORTED_IDLE_MS: Final = 7 * 24 * 60 * 60 * 1_000
@@ -20,6 +20,12 @@ def idle_ms(group: Group, offsets: Offsets, *, now_ms: int) -> int:
         return 0
     emptied_ms = group.epoch.timestamp if isinstance(group, ConsumerGroup) else group.state_timestamp_ms
     return max(0, now_ms - max([emptied_ms, *(each.commit_timestamp_ms for each in offsets.values())]))
+
+
+def abandoned_ms(group: Group, offsets: Offsets, limits: GroupLimits, *, now_ms: int) -> int:
+    """Return the idle time of a group that Kafka's default would have deleted by now, and otherwise 0."""
+    idle = idle_ms(group, offsets, now_ms=now_ms)
+    return idle if idle >= REPORTED_IDLE_MS and not is_kept(group.group_id, offsets, limits) else 0
 
 
 def losses_to_report(

@@ -17,7 +17,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from exactlog.core.group.activity import REPORTED_IDLE_MS, idle_ms, losses_to_report
+from exactlog.core.group.activity import REPORTED_IDLE_MS, abandoned_ms, idle_ms, losses_to_report
 from exactlog.core.group.classic_group import ClassicGroup, GroupState
 from exactlog.core.group.classic_members import heartbeat_classic_member, join_classic_member, sync_classic_member
 from exactlog.core.group.committed_offsets import (
@@ -443,6 +443,11 @@ class GroupShard:
                 found[group_id] = idle_ms(group, offsets, now_ms=now_ms)
         least_ms = min(self._limits.offsets_retention_ms, REPORTED_IDLE_MS)
         return {group_id: idle for group_id, idle in found.items() if idle >= least_ms}
+
+    def abandoned_ms(self, group_id: str, *, now_ms: int) -> int:
+        """Return the idle time of a group that only the absence of a retention has kept, and otherwise 0."""
+        group = self._find(group_id)
+        return 0 if group is None else abandoned_ms(group, self._latest.offsets(group_id), self._limits, now_ms=now_ms)
 
     def losses(
         self, group_ids: Iterable[str], deleted: Mapping[TopicPartition, range], *, now_ms: int

@@ -4,8 +4,9 @@ A broker can have many thousands of idle groups, so a Kafka request for each is 
 of OffsetFetch and of the requests that describe a group.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import cache, partial
+from heapq import heappop, heappush
 from typing import Final
 from uuid import UUID
 
@@ -37,11 +38,14 @@ class GroupPositions(Struct, frozen=True, gc=False):
     offsets: dict[TopicPartition, int]
 
 
-async def group_positions(caller: Caller, *, with_sinks: bool = False) -> list[GroupPositions]:
+async def group_positions(
+    caller: Caller, *, with_sinks: bool = False, without: Container[str] = ()
+) -> list[GroupPositions]:
     """Return the consumer groups that the caller may describe, in no order. Share groups are not included.
 
     Args:
         with_sinks: also read the records of sinks and loads, whose offsets are not positions.
+        without: the groups to leave out.
     """
     ids_of = cache(partial(_visible_ids, caller))
     found = []
@@ -49,13 +53,29 @@ async def group_positions(caller: Caller, *, with_sinks: bool = False) -> list[G
         member_counts = {
             each.group_id: len(each.members)
             async for each in in_turns(list(shard.classic_groups), CHEAP_ENTRIES_PER_TURN)
-            if with_sinks or not is_sink_record(each.group_id)
+            if each.group_id not in without and (with_sinks or not is_sink_record(each.group_id))
         }
-        member_counts |= {each.group_id: len(each.members) for each in shard.consumer_groups}
+        member_counts |= {
+            each.group_id: len(each.members) for each in shard.consumer_groups if each.group_id not in without
+        }
         async for group_id, count in in_turns(member_counts.items(), GROUPS_PER_TURN):
             if shard.has_group(group_id) and caller.allows(Operation.DESCRIBE, ResourceType.GROUP, group_id):
                 is_hidden = count and _reads_hidden_topic(caller, shard, group_id)
                 found.append(_positions(shard, group_id, None if is_hidden else count, ids_of))
+    return found
+
+
+async def abandoned_groups(caller: Caller, *, except_newest: int) -> set[str]:
+    """Return the ordinary groups that have been idle for a week, apart from this many that were used last."""
+    now_ms = caller.services.clock.now_ms()
+    newest: list[tuple[int, str]] = []
+    found = set()
+    for shard in await _shards(caller):
+        async for group_id in in_turns(shard.group_ids(), CHEAP_ENTRIES_PER_TURN):
+            if idle_ms := shard.abandoned_ms(group_id, now_ms=now_ms):
+                heappush(newest, (-idle_ms, group_id))
+                if len(newest) > except_newest:
+                    found.add(heappop(newest)[1])
     return found
 
 
