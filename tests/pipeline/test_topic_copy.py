@@ -11,6 +11,7 @@ from exactlog.pipeline import copy_topics
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.jobs.topic_copy import CopyLoopError
 from exactlog.testing import Broker, ErrorCode
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.transactions import BrokerWriter
 from tests.support.written_topics import committed_in
 
@@ -179,7 +180,7 @@ def test_missing_targets_get_their_partitions_and_keep_their_records(copy, sourc
 
     added = []
     write(source, 2)
-    with Broker() as empty:
+    with Broker(config=KAFKA_EXPIRY) as empty:
         copy(to=empty.bootstrap_servers, follow=True, progress=add_topic, is_stopping=lambda: len(added) > 1)
         empty.clock.advance_ms(400 * 86_400_000)
 

@@ -4,7 +4,6 @@ from contextlib import ExitStack
 import pytest
 
 from tests.contract.permissions.rights import Rights, broker_with
-from tests.support.broker_fixtures import KAFKA_EXPIRY
 
 
 class Messages(logging.Handler):
@@ -46,7 +45,7 @@ def rights():
 
 @pytest.fixture
 def broker(rights):
-    with broker_with(rights, **KAFKA_EXPIRY) as running:
+    with broker_with(rights) as running:
         yield running
 
 

@@ -8,6 +8,7 @@ from exactlog.node.node import Node
 from exactlog.testing import Broker, Security
 from tests.security.least_privilege import acls_of
 from tests.security.support import QUICK, USERS
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 
 ALWAYS = range(2**62)
 
@@ -51,7 +52,7 @@ def _authorizer(rights, name):
 @contextmanager
 def broker_with(rights):
     with Broker(
-        config=QUICK | {"group.initial.rebalance.delay.ms": 0},
+        config=QUICK | KAFKA_EXPIRY | {"group.initial.rebalance.delay.ms": 0},
         security=Security(USERS, protocol="SASL_PLAINTEXT"),
         make_node=lambda settings, clock, **others: Node(settings, clock=clock, authorizer=rights, **others),
     ) as broker:

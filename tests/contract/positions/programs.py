@@ -34,7 +34,7 @@ PARTITIONS = (0, 1)
 
 
 class Program:
-    """A job that reads a topic with the default retention, and writes another.
+    """A job that reads a topic with the broker's retention, and writes another.
 
     Attributes:
         keeps_input_because: why retention cannot delete this program's unread input, or None if it can.
