@@ -119,6 +119,15 @@ class _Aiosqlite(_AsyncDatabase, SqliteEngine):
             )
         super()._configure()
 
+    def _set_autocommit(self, mode: int) -> None:
+        """Set it from a row factory, which gets the real connection in the driver's thread.
+
+        aiosqlite's wrapper does not pass this attribute on. With `autocommit=True`, `commit()` would then do nothing.
+        """
+        cursor = finished(self._driver.execute("SELECT 1"))
+        cursor.row_factory = lambda real, _: setattr(real.connection, "autocommit", mode)
+        finished(cursor.fetchall())
+
 
 class _AsyncPsycopg(_AsyncDatabase, PostgresEngine):
     def _configure(self) -> None:

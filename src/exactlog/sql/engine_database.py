@@ -323,9 +323,12 @@ class SqliteEngine(EngineDatabase):
     def _pragma(self, pragma: str) -> Any:  # noqa: ANN401  the driver's rows
         return finished(finished(self._driver.execute(f"PRAGMA {pragma}")).fetchall())
 
+    def _set_autocommit(self, mode: int) -> None:
+        self._driver.autocommit = mode
+
     def _configure(self) -> None:
         if legacy := getattr(sqlite3, "LEGACY_TRANSACTION_CONTROL", None):  # from Python 3.12 on
-            self._driver.autocommit = legacy
+            self._set_autocommit(legacy)
         finished(self._driver.rollback())
         if (wait_ms := self.guard.lock_wait_ms_max) is not None:
             [row] = self._pragma("busy_timeout")

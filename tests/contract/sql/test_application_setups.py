@@ -2,6 +2,7 @@
 
 import pwd
 import sqlite3
+import sys
 from contextlib import closing, suppress
 
 import asyncpg
@@ -26,6 +27,22 @@ from tests.contract.sql.workers import POSTGRES, SQLITE, insert, scalar
 from tests.support.tcp_proxy import needs_packet_filter
 
 ENGINES = POSTGRES[1:]
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="sqlite3 has no autocommit attribute")
+@on(SQLITE[1:])
+@pytest.mark.parametrize("autocommit", [True, False])
+def test_sqlite_engine_commits_the_good_rows_with_each_value_of_autocommit(service, autocommit):
+    def handle(number, db):
+        insert(number, db)
+        assert number != 1
+
+    options = {"autocommit": autocommit, "check_same_thread": "async" in service.kind}
+    service.send(range(3))
+
+    service.run(handle, service.database(connect_args=options))
+
+    assert service.seen() == [0, 2]
 
 
 class Traced:
