@@ -270,6 +270,9 @@ class Steps:
                 await self._abort()
         except FatalError as failure:
             await self._rewind_if_known(failure)
+            if failure.kafka_error is ErrorCode.INVALID_TXN_STATE and isinstance(error, TransactionError):
+                # librdkafka also sends the abort if the first partition was denied, so that no transaction is open.
+                raise FatalError(f"{error}; {failure}", kafka_error=error.kafka_error, hint=failure.hint) from error
             _report(failure, error)
         else:
             await self._rewind_if_known(error)

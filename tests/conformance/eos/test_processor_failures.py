@@ -213,6 +213,26 @@ def test_output_is_stored_after_rejected_offsets_although_its_first_response_was
     assert invoices(broker) == ORDERS
 
 
+@pytest.mark.parametrize("discards", [True, False])
+def test_only_an_abort_that_discards_a_record_replaces_the_producer(broker, discards):
+    """Apache Kafka would take the next record of the same producer for a duplicate of the discarded one."""
+    broker.create_topic("reports", config={"max.message.bytes": 100})
+    starts = broker.faults.delay("InitProducerId", 1, when=lambda request: request.producer_id < 0)
+    if not discards:
+        broker.faults.fail("TxnOffsetCommit", "ILLEGAL_GENERATION", times=1)
+
+    def handle(order, transaction):
+        copy(order, transaction)
+        if discards and order.offset() == 0:
+            transaction.send("missing")  # it stays queued, like a record whose response was lost
+            transaction.send("reports", bytes(200))
+
+    processor(broker, handle, dead_letter_topic="failed", retries=0).run(follow=False)
+
+    assert (starts.hits > 1) is discards
+    assert invoices(broker) == ORDERS[discards:]
+
+
 def test_stop_during_a_commit_in_an_outage_waits_for_only_one_transaction_timeout(broker):
     def copy_and_stop(order, transaction):
         processors.copy(order, transaction)

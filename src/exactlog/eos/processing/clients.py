@@ -209,28 +209,50 @@ class ClientPair:
         membership = self.membership.for_commit()
         if membership is None:
             raise AbortedError("the consumer was removed from its group, or has yet to serve a rebalance")
-        self._reports.undelivered = None
+        self._reports.undelivered, self._reports.has_discarded = None, False
         self._producer.begin_transaction()
         self._transaction_expires_at = deadline = monotonic() + self._timeout_s
         try:
             self._produce(outputs)
             deadline = monotonic() + self._timeout_s
-            # Rejected offsets make librdkafka discard its queue, and use those sequence numbers again. If the broker
-            # had stored such a record, it would drop the next output as a duplicate. So the queue is emptied first.
-            self._flush(deadline)
+            self._flush(deadline)  # first, because rejected offsets would discard the queue and cost a new producer
             self._producer.send_offsets_to_transaction(offsets, membership, self._step_timeout_s(deadline))
             if self._reports.undelivered is not None:  # only now, because the call above names the cause of a purge
                 raise KafkaException(self._reports.undelivered[1])
         except KafkaException as error:
             if error.args[0].retriable():
                 raise  # the call timed out and is still in progress, so librdkafka would reject an abort
-            self._producer.abort_transaction(self._step_timeout_s(deadline))
-            raise self._reason_for_abort(error.args[0], outputs) from error
+            reason = self._abortable_error() or error.args[0]
+            try:
+                self._abort(self._step_timeout_s(deadline))
+            except KafkaException:  # after a denial of the first partition, the broker has no transaction to abort
+                raise_if_permanent(reason, "cannot send the output")
+                raise
+            raise self._reason_for_abort(reason, outputs) from error
         if not self.membership.has_kept_partitions():
-            self._producer.abort_transaction(self._timeout_s)
+            self._abort(self._timeout_s)
             raise AbortedError("the consumer has yet to serve a rebalance, which may have moved a partition")
         # No error of the commit is taken as an abort, because an earlier attempt of it may have succeeded.
         self._producer.commit_transaction(self._timeout_s)
+
+    def _abortable_error(self) -> KafkaError | None:
+        """Return the error for which librdkafka requires an abort. `produce` hides it, but this call repeats it."""
+        try:
+            self._producer.begin_transaction()
+        except KafkaException as error:
+            reason: KafkaError = error.args[0]
+            return reason if reason.txn_requires_abort() else None
+        return None
+
+    def _abort(self, timeout_s: float) -> None:
+        """Abort, and take a new epoch if librdkafka has discarded a record.
+
+        librdkafka gives that record's sequence number to the next one. If Apache Kafka had stored the first record and
+        lost its response, it would acknowledge the second as a duplicate, and drop it.
+        """
+        self._producer.abort_transaction(timeout_s)
+        if self._reports.has_discarded:
+            self._replace_producer()
 
     def _step_timeout_s(self, deadline: float) -> float:
         """Return the timeout of a step after the flush. An outage must not delay a stop by a timeout for each step."""
@@ -285,9 +307,7 @@ class ClientPair:
             self._producer.list_topics(topic, self._timeout_s)  # the retry then knows a partition that was just added
         if error.name() in _BAD_RECORD:
             return OutputRejectedError(problem)
-        if error.name() in _MISSING_TOPIC:
-            return FatalError(problem, kafka_error=code_of(error.code()), hint="Create the topic.")
-        raise_if_permanent(error, f"cannot send to {topic}")
+        raise_if_unwritable(error, topic)
         return AbortedError(problem)
 
     def _shrink_batches(self, topic: str | None, outputs: Sequence[Output]) -> bool:
@@ -409,6 +429,7 @@ class _ProducerCallbacks:
         self._next_callback = next_callback
         self.connection_error: KafkaError | None = None
         self.undelivered: tuple[str | None, KafkaError] | None = None
+        self.has_discarded = False
 
     def on_error(self, error: KafkaError) -> None:
         if error.name() != "_ALL_BROKERS_DOWN":
@@ -416,6 +437,7 @@ class _ProducerCallbacks:
         self._next_callback(error)
 
     def on_delivery(self, error: KafkaError, message: Message) -> None:
+        self.has_discarded |= error.name().startswith("_PURGE")
         self.note(message.topic(), error)
 
     def note(self, topic: str | None, error: KafkaError) -> None:
@@ -427,6 +449,14 @@ class _ProducerCallbacks:
 def is_missing_group(error: KafkaError) -> bool:
     """Return whether a heartbeat got GROUP_ID_NOT_FOUND. A fatal error has its cause only in its text."""
     return error.name() == "_FATAL" and KafkaError(KafkaError.GROUP_ID_NOT_FOUND).str() in error.str()
+
+
+def raise_if_unwritable(error: KafkaError, topic: str | None) -> None:
+    """Raise `FatalError` if no record can be sent to the topic, whatever it holds."""
+    doing = f"cannot send to {topic}"
+    if error.name() in _MISSING_TOPIC:
+        raise FatalError(f"{doing}: {error.str()}", kafka_error=code_of(error.code()), hint="Create the topic.")
+    raise_if_permanent(error, doing)
 
 
 def raise_if_permanent(error: KafkaError, doing: str) -> None:
