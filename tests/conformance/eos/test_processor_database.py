@@ -24,6 +24,7 @@ from exactlog.eos.processing.processor_format import (
 )
 from exactlog.errors import ConfigError, DecodeError, LogChangedError
 from exactlog.sql import guard
+from exactlog.testing import Broker
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import ORDERS, configure, copy, final_invoices, invoices, processor
 from tests.contract.positions.logs import ChangingLog
@@ -238,6 +239,35 @@ def test_bad_output_is_rejected_before_its_rows_commit(broker, books, bad):
     books.run(broker, handle, dead_letter_topic="failed")
 
     assert_only_order_two_failed(broker, books)
+
+
+def test_output_to_a_topic_that_the_broker_creates_is_checked_before_its_rows_commit(books):
+    def handle(order, transaction):
+        books.bill(order, transaction)
+        if order.offset() == 2:
+            transaction.send("reports", bytes(2_000_000))
+
+    with Broker() as broker:
+        for order in ORDERS:
+            broker.produce("orders", order)
+
+        books.run(broker, handle, dead_letter_topic="failed")
+
+        assert_only_order_two_failed(broker, books)
+
+
+def test_output_to_a_topic_that_stays_missing_stops_the_processor_before_its_rows_commit(broker, books):
+    def misspell(order, transaction):
+        books.bill(order, transaction)
+        transaction.send("invioces", order.value())
+
+    with pytest.raises(FatalError) as caught:
+        books.run(broker, misspell, config={"topic.metadata.propagation.max.ms": 100}, dead_letter_topic="failed")
+    assert (caught.value.kafka_error.name, books.rows()) == ("UNKNOWN_TOPIC_OR_PARTITION", [])
+
+    books.run(broker)
+
+    assert (books.rows(), invoices(broker)) == (ALL, ORDERS)
 
 
 @pytest.mark.parametrize("is_dropped", [False, pytest.param(True, marks=pytest.mark.slow)])

@@ -18,6 +18,7 @@ from exactlog.client.redrive_plan import plan_redrive
 from exactlog.core.group.share.dead_letter_format import processor_letter_headers
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.eos import ConfigError, DataLossError, LogChangedError, Processor, RecordFailedError, transaction_sync
+from exactlog.testing import Broker
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import group_offsets, invoices, processor, trim
 from tests.conformance.eos.test_processor_database import Books
@@ -118,6 +119,18 @@ def test_refill_works_with_an_async_engine_and_may_be_repeated(broker, books):
         asyncio.run(billing.run_async(follow=False, refill=True))
 
     assert books.rows() == sent(broker) == TEN
+
+
+def test_refill_does_not_create_a_deleted_output_topic(books):
+    with Broker() as broker:
+        order(broker, *TEN[:5])
+        books.lose_five_orders(broker)
+        with_client(broker.bootstrap_servers, lambda client: client.delete_topic("invoices"))
+
+        books.run(broker, refill=True)
+
+        assert books.rows() == TEN
+        assert "invoices" not in repr(with_client(broker.bootstrap_servers, lambda client: client.list_topics()))
 
 
 def test_failing_record_stops_a_refill_which_leaves_the_group_and_can_continue(broker, books):

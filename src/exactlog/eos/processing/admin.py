@@ -4,7 +4,7 @@ import logging
 from collections.abc import Collection, Mapping
 from concurrent.futures import Future, wait
 from math import inf
-from time import monotonic
+from time import monotonic, sleep
 from typing import Any, Final
 from uuid import UUID
 
@@ -29,6 +29,7 @@ TIMEOUT_S: Final = 5.0
 _CREATE_TIMEOUT_S: Final = 30.0
 _TIMEOUT_S_MAX: Final = 3600.0
 _KEEP_EVERYTHING: Final = {"retention.ms": "-1", "retention.bytes": "-1", "cleanup.policy": "delete"}
+_BEING_CREATED: Final = frozenset({"UNKNOWN_TOPIC_OR_PART", "LEADER_NOT_AVAILABLE"})
 _REJECTED_SETTING: Final = frozenset({"INVALID_CONFIG", "INVALID_REQUEST", "POLICY_VIOLATION"})
 
 
@@ -98,6 +99,18 @@ class TopicAdmin:
     def describe(self, topic: str) -> Any:
         requests = self._connected().describe_topics(TopicCollection([topic]), request_timeout=TIMEOUT_S)
         return self._result(requests[topic])
+
+    def output_partition_count(self, topic: str, *, creation_s_max: float) -> int:
+        """Ask as a producer does, so that the broker creates a missing topic if it would do so for the output.
+
+        Apache Kafka reports the topic as unknown until it has created it.
+        """
+        deadline = monotonic() + creation_s_max
+        while (found := self._connected().list_topics(topic, TIMEOUT_S).topics[topic]).error is not None:
+            if found.error.name() not in _BEING_CREATED or monotonic() >= deadline:
+                raise KafkaException(found.error)
+            sleep(0.05)
+        return len(found.partitions)
 
     def topic_id(self, topic: str) -> str | None:
         return _uuid(self.describe(topic).topic_id)

@@ -11,6 +11,7 @@ from confluent_kafka import KafkaException
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.batch import ANY_PARTITION, Data, Output
+from exactlog.eos.processing.clients import raise_if_unwritable
 from exactlog.eos.processing.interruptions import LookupInterruptedError, OutputRejectedError
 from exactlog.eos.processing.settings import NAME, ProcessorJob
 
@@ -39,6 +40,7 @@ class OutputValidator:
         self._blocking = blocking
         self._client_bytes_max = int(producer["message.max.bytes"]) - _CLIENT_FRAMING_BYTES
         self._is_compressed = producer.get("compression.type", producer.get("compression.codec", "none")) != "none"
+        self._creation_s_max = int(producer["topic.metadata.propagation.max.ms"]) / 1000
         self._rules: dict[str, _TopicLimits] = {}
 
     def forget_old_rules(self) -> None:
@@ -87,13 +89,21 @@ class OutputValidator:
             raise ValueError("it is not a valid topic name")
         try:
             return cast("_TopicLimits", self._blocking(partial(self._load, topic)))
-        except Exception as error:  # `_load` handles the broker's errors
+        except OutputRejectedError:
+            raise
+        except Exception as error:  # it ends the run, because no record is to blame
             raise LookupInterruptedError from error
 
     def _load(self, topic: str) -> _TopicLimits:
+        """Read a topic's limits. A topic that stays missing stops the run, because it could get any limits later."""
         try:
-            partition_count = len(self._admin.describe(topic).partitions)
-        except KafkaException:  # the producer creates the topic, or reports the error
+            partition_count = self._admin.output_partition_count(topic, creation_s_max=self._creation_s_max)
+        except KafkaException as failure:
+            error = failure.args[0]
+            if error.name() == "TOPIC_EXCEPTION":
+                raise OutputRejectedError(f"cannot send to {topic}: {error.str()}") from failure
+            raise_if_unwritable(error, topic)
+            # The producer reports an outage.
             return _TopicLimits(2**31, _UNLIMITED, False, _UNLIMITED, _UNLIMITED, expires_at=0.0)  # noqa: FBT003
         configs = self._admin.configs(topic, purpose="check the processor's output before its rows are committed")
         times = {} if configs.get("message.timestamp.type") == "LogAppendTime" else configs
