@@ -9,14 +9,18 @@ from exactlog.eos.processing.clients import POLL_S
 from exactlog.eos.processing.partition import PendingRecord
 
 
+def release_due(assignment: Assignment) -> None:
+    for partition in assignment:
+        if partition.is_held and any(monotonic() >= retry.due for retry in partition.retries.values()):
+            assignment.release(partition)
+
+
 def poll_batch(assignment: Assignment, records_max: int) -> None:
     """Poll at least once, and until a batch is ready or the consumer has no further record."""
     for partition in assignment:
-        if partition.is_held:
-            if any(monotonic() >= retry.due for retry in partition.retries.values()):
-                assignment.release(partition)
-        elif not partition.retries:
+        if not partition.is_held and not partition.retries:
             assignment.resume(partition)
+    release_due(assignment)
     ready = assignment.ready()
     size_bytes = sum(len(each.record) for each in ready)
     for pending in assignment.poll(0 if ready else POLL_S, max(records_max - len(ready), 1)):

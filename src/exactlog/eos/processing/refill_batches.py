@@ -3,8 +3,8 @@
 Each of these records has succeeded before, and its output is committed. So a failure cannot become a dead letter, whose
 redrive would send that output again. The refill must retry the record, stop, or leave out its rows with `accept_loss`.
 
-The log does not record how the first run interleaved the partitions. A payment may therefore now come before the order
-whose row it needs. A record is given up only when every unfinished partition has failed since the last new rows.
+The reader merges the partitions by timestamp. If clocks differ, a payment may still come before the order whose row it
+needs. So a record is given up only when every unfinished partition has failed since the last new rows.
 """
 
 import logging
@@ -53,14 +53,14 @@ class RefillDispatcher:
 
     def handle_ready(self) -> None:
         has_letter = self._letters.has_one_for
-        for pending in self._assignment.ready():
-            if pending.partition.key not in self._begun:
-                self._check_letters(pending.record)
-        while (ready := self._assignment.ready()) and not self._job.is_stopping:
+        for partition in self._assignment:
+            if partition.unhandled and partition.key not in self._begun:
+                self._check_letters(partition.unhandled[0].record)
+        while (ready := self._reader.ready()) and not self._job.is_stopping:
             if failed := list(takewhile(lambda each: has_letter(each.record), ready)):
                 self._skip(failed)
                 continue
-            batch = takewhile(lambda each: not has_letter(each.record), ready[: self._job.batch_records_max])
+            batch = takewhile(lambda each: not has_letter(each.record), ready)
             handled, error = self._sql.handle([each.record for each in batch], BATCH_DURATION_S_MAX)
             inbox.finish_first(self._assignment, ready, handled)
             if handled:

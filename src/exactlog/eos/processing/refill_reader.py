@@ -3,19 +3,31 @@
 The last offset of a range may hold a marker, which a consumer never returns. So a range is complete when a record or an
 end-of-partition event has an offset at or past its end. An earlier event only means that the consumer has reached an
 open transaction, and committed records can follow that.
+
+The log does not record how the first run interleaved the partitions, and fetches would let small records overtake large
+ones. So the partitions are merged by timestamp. A record is ready only when every other partition has shown a later
+record, or its end. The records that wait for this have a limit, of which each partition gets an equal share.
 """
 
 from collections.abc import Mapping
-from typing import Any
+from heapq import merge
+from itertools import islice
+from typing import Any, Final
 
 from confluent_kafka import KafkaException, TopicPartition
 
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing import inbox
 from exactlog.eos.processing.assignment import Assignment
-from exactlog.eos.processing.batch import partition_of
-from exactlog.eos.processing.clients import new_consumer
+from exactlog.eos.processing.batch import BATCH_BYTES_MAX, input_bytes, partition_of
+from exactlog.eos.processing.clients import POLL_S, new_consumer
+from exactlog.eos.processing.partition import PartitionState, PendingRecord
 from exactlog.eos.processing.settings import ProcessorJob
+
+_WAITING_BYTES_MAX: Final = 64 * 2**20
+_RECORD_OVERHEAD_BYTES: Final = 350
+_FETCH_WAIT_MS: Final = 20
+"""A fetch that waits at the end of one partition delays the next fetch of a resumed one."""
 
 
 class RangeReader:
@@ -29,27 +41,58 @@ class RangeReader:
     def __init__(self, job: ProcessorJob, ranges: Mapping[PartitionKey, range]) -> None:
         self._ranges = ranges
         self._certificates = job.certificates
-        settings = job.certificates.watching(job.settings.consumer)
+        settings = job.certificates.watching(job.settings.consumer) | {"fetch.wait.max.ms": _FETCH_WAIT_MS}
         self._consumer = new_consumer(job, {k: v for k, v in settings.items() if k != "group.instance.id"})
         self._consumer.assign([TopicPartition(*each, offsets.start) for each, offsets in ranges.items() if offsets])
         self._fully_read = {each for each, offsets in ranges.items() if not offsets}
         self.unfinished = set(ranges)
         self._records_max = job.batch_records_max
+        self._retries = job.retries
+        self._share_bytes = _WAITING_BYTES_MAX // max(len(ranges), 1)
+        self._waiting_bytes = dict.fromkeys(ranges, 0)
         self.assignment = Assignment(self._consumer, job.waits, self._handle_event)
         for key in ranges:
             self.assignment.begin(key)
 
     def poll(self) -> None:
-        inbox.poll_batch(self.assignment, self._records_max)
+        """Read up to a batch of records. Finish the ready ones before the next call."""
+        assignment, waiting_bytes = self.assignment, self._waiting_bytes
+        for partition in assignment:
+            self._make_room(partition)
+        inbox.release_due(assignment)
+        polled_bytes = 0
+        for pending in assignment.poll(POLL_S, self._records_max):
+            size_bytes = _memory_bytes(pending)
+            waiting_bytes[pending.partition.key] += size_bytes
+            polled_bytes += size_bytes
+            if polled_bytes >= BATCH_BYTES_MAX or waiting_bytes[pending.partition.key] > self._share_bytes:
+                break
         self._certificates.check()
-        for partition in self.assignment:
-            partition.handled.clear()  # a refill commits nothing to the log
-            unhandled = partition.unhandled
-            if unhandled and self._is_at_end(unhandled[-1].record):
+        for partition in assignment:
+            while partition.unhandled and self._is_at_end(partition.unhandled[-1].record):
+                partition.unhandled.pop()
                 self._fully_read.add(partition.key)
-                self._consumer.pause([TopicPartition(*partition.key)])
-            while unhandled and self._is_at_end(unhandled[-1].record):
-                unhandled.pop()
+
+    def ready(self) -> list[PendingRecord]:
+        """Return up to a batch of records, oldest first. It ends where an unread record could be the next one.
+
+        The other partitions also wait for a failed record, until it has used its retries. It may then need their rows.
+        """
+        queues = []
+        for partition in self.assignment:
+            if partition.is_held:
+                if any(retry.delays <= self._retries for retry in partition.retries.values()):
+                    return []
+            elif partition.unhandled:
+                queues.append(partition.unhandled)
+            elif partition.key not in self._fully_read:
+                return []
+        ready = []
+        for pending in islice(merge(*queues, key=_timestamp_ms), self._records_max):
+            ready.append(pending)
+            if pending is pending.partition.unhandled[-1] and pending.partition.key not in self._fully_read:
+                break
+        return ready
 
     def take_finished(self) -> set[PartitionKey]:
         """Return the partitions whose last record has been handled since the previous call."""
@@ -63,6 +106,19 @@ class RangeReader:
             self.assignment.end(partition)
         self._consumer.close()
 
+    def _make_room(self, partition: PartitionState) -> None:
+        """Drop the handled records, and pause a partition above its share until half of that is free."""
+        key = partition.key
+        left_bytes = self._waiting_bytes[key] - sum(map(_memory_bytes, partition.handled))
+        self._waiting_bytes[key] = max(left_bytes, 0)  # a record that arrived during a hold was never added
+        partition.handled.clear()
+        if key in self._fully_read or left_bytes > self._share_bytes:
+            self.assignment.pause(partition)
+        elif partition.is_paused and not partition.retries and 2 * left_bytes <= self._share_bytes:
+            self.assignment.resume(partition)
+            # The position stays the same. Only a seek wakes librdkafka, which would otherwise idle for up to a second.
+            self._consumer.seek(TopicPartition(*key, partition.last_polled_offset + 1))
+
     def _handle_event(self, event: Any) -> None:  # noqa: ANN401  a Message
         if event.error().name() != "_PARTITION_EOF":
             raise KafkaException(event.error())
@@ -71,3 +127,12 @@ class RangeReader:
 
     def _is_at_end(self, message: Any) -> bool:  # noqa: ANN401
         return bool(message.offset() >= self._ranges[partition_of(message)].stop)
+
+
+def _timestamp_ms(pending: PendingRecord) -> int:
+    timestamp_ms: int = pending.record.timestamp()[1]
+    return timestamp_ms
+
+
+def _memory_bytes(pending: PendingRecord) -> int:
+    return input_bytes(pending.record) + _RECORD_OVERHEAD_BYTES
