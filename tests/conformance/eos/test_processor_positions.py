@@ -81,16 +81,55 @@ def test_changed_log_stops_a_running_processor_unless_accepted(log, how, accept_
             billing.stop()
 
 
-@pytest.mark.slow
-def test_removed_tombstone_is_one_warning(log, caplog):
-    processor(log.broker).run(follow=False)
+def remove_an_unread_tombstone(log):
     log.transact({"orders": [NewRecord(None, b"k"), NewRecord(b"1", b"other")]})
     log.compact(["orders"], removes_tombstones=True)
 
+
+def test_missed_tombstone_stops_a_processor_unless_it_needs_none(log):
     processor(log.broker).run(follow=False)
+    remove_an_unread_tombstone(log)
+
+    with pytest.raises(DataLossError, match=r"delete\.retention\.ms"):
+        processor(log.broker).run(follow=False)
+    assert invoices(log.broker) == ORDERS[:1]
+    processor(log.broker, needs_tombstones=False).run(follow=False)
 
     assert invoices(log.broker) == ORDERS[:2]
-    assert caplog.text.count("removed tombstones between") == 1
+
+
+def test_processor_that_needs_no_tombstones_still_stops_at_deleted_records(broker):
+    reset_group(broker, 1)
+    trim(broker, 3)
+
+    with pytest.raises(DataLossError):
+        processor(broker, needs_tombstones=False).run(follow=False)
+
+
+@pytest.mark.slow
+def test_tombstone_that_is_removed_under_a_running_processor_stops_it(log):
+    billing = processor(log.broker)
+    with ThreadPoolExecutor() as threads:
+        running = threads.submit(billing.run)
+        try:
+            assert final_invoices(log.broker) == ORDERS[:1]
+            with log.broker.faults.fail("Fetch", "NOT_LEADER_OR_FOLLOWER", topic="orders") as fault:
+                wait_until(lambda: fault.hits)
+                remove_an_unread_tombstone(log)
+                assert isinstance(running.exception(TIMEOUT_S), DataLossError)
+        finally:
+            billing.stop()
+
+
+@pytest.mark.slow
+def test_group_that_was_reset_to_the_start_misses_no_tombstone(log):
+    trim(log.broker, 1)
+    remove_an_unread_tombstone(log)
+    reset_group(log.broker, 1)
+
+    processor(log.broker).run(follow=False)
+
+    assert invoices(log.broker) == [b"1"]
 
 
 def test_offset_that_a_mirror_copied_with_its_metadata_is_plain(broker):

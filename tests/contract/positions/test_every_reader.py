@@ -102,8 +102,7 @@ def test_removal_of_an_unread_tombstone_is_reported(scene):
     scene.log.compact(scene.topics, removes_tombstones=True)
     scene.write("v4")
 
-    others = {name: ["v1", "v2", "v3", "v4"] for name in ("wal", "processor", "sql-processor")}
-    scene.expect(DataLossError, accepted=["v4"], others=others)
+    scene.expect(DataLossError, accepted=["v4"], others={"wal": ["v1", "v2", "v3", "v4"]})
 
 
 @pytest.mark.slow

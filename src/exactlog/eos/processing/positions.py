@@ -8,7 +8,6 @@ A restore also rolls the group's offsets back, so that they fit the restored log
 it had come further. That is why the positions that were reached outlast both an assignment and the clients.
 """
 
-import logging
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from time import monotonic, sleep
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -34,8 +33,6 @@ if TYPE_CHECKING:
     from exactlog.eos.processing.sql_progress import SqlProgress
 
 # ruff: noqa: ANN401  the consumer
-
-_logger = logging.getLogger("exactlog.eos")
 
 CHECK_INTERVAL_S: Final = 1.0
 IDLE_CHECK_INTERVAL_S: Final = 5.0
@@ -67,7 +64,6 @@ class PositionTracker:
         self._database_check = None if sql is None else DatabaseCheck(job, admin, sql)
         self._cluster_id = ""
         self._reached: dict[PartitionKey, ReadPosition] = {}  # also of revoked partitions
-        self._reported_tombstones: dict[PartitionKey, int] = {}
         self._save_at = 0.0
         self._checked_at = monotonic()
         self._check_duration_s = 0.0
@@ -114,7 +110,6 @@ class PositionTracker:
         points = {}
         for partition, position in positions.items():
             self._reached[partition] = position
-            self._warn_of_tombstones(partition, histories[partition])
             unsent = [] if self._sql is None else self._sql.unsent(partition)
             # The start lies after the stored output. If it committed first, a crash would lose that output.
             needs_save = not unsent and groups.get(partition) != self._as_offset(position)
@@ -188,7 +183,7 @@ class PositionTracker:
         self._check_duration_s = self._checked_at - began if is_reachable else 0.0  # a restore may end an outage
 
     def check(self, assignment: Assignment, partitions: Collection[PartitionKey], *, wait: str = "") -> bool:
-        """Check that no log was recreated or restored, and return whether any was available.
+        """Check that no log was recreated, restored or has lost a tombstone. Return whether any was available.
 
         The consumer itself reports deleted records.
         """
@@ -200,8 +195,9 @@ class PositionTracker:
             if not StartResolver(self._job, key, history).check_same_log(self._reached[key]):
                 del self._reached[key]
                 raise RestartNeededError("the log has changed")
+            if self._job.needs_tombstones and check_tombstones(self._reached[key], history):
+                raise RestartNeededError("compaction has removed tombstones")  # the next assignment reports the loss
             partition.history = history
-            self._warn_of_tombstones(key, history)
         return bool(histories)
 
     def _fetch(self, partitions: Collection[PartitionKey], *, wait: str) -> dict[PartitionKey, PartitionHistory]:
@@ -215,12 +211,6 @@ class PositionTracker:
         elif results:
             self._job.waits.end(wait)
         return {each: result for each, result in results.items() if not isinstance(result, str)}
-
-    def _warn_of_tombstones(self, partition: PartitionKey, history: PartitionHistory) -> None:
-        change = check_tombstones(self._reached[partition], history)
-        if change is not None and self._reported_tombstones.get(partition) != history.removed_tombstones_end:
-            self._reported_tombstones[partition] = history.removed_tombstones_end
-            _logger.warning("Group %s continues in %s-%d, but %s.", self._job.group, *partition, change.reason)
 
     def reach_ends(self, partitions: Collection[PartitionState]) -> None:
         """Move past the markers and aborted records at the end of each partition, so that the lag becomes zero.

@@ -95,6 +95,7 @@ class ProcessorJob:
     connect_timeout_s: float | None
     waits: WaitReasons
     is_traced: bool = False
+    needs_tombstones: bool = True
     accepts_loss: bool = False
     may_refill: bool = False
     discards_output: bool = False

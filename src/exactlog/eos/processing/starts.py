@@ -15,7 +15,14 @@ one that is behind `sent` shows a restored log. Those stop the run unless it acc
 import logging
 import shlex
 
-from exactlog.core.log.positions import LogChange, PartitionHistory, ReadPosition, check_continuity, check_position
+from exactlog.core.log.positions import (
+    ChangeKind,
+    LogChange,
+    PartitionHistory,
+    ReadPosition,
+    check_continuity,
+    check_position,
+)
 from exactlog.core.model.errors import DataLossError, ExactlogError, LogChangedError
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.gaps import RowGap, gap_between
@@ -108,7 +115,9 @@ class StartResolver:
                 *(self._job.group, self._name, history.start_offset),
             )
             return history.begin(history.start_offset)
-        if (change := check_position(position, history, needs_tombstones=False)) is not None:
+        if position == ReadPosition(history.start_offset):  # a reset to the start reads all that a new group would
+            return history.begin(history.start_offset)
+        if (change := check_position(position, history, needs_tombstones=self._job.needs_tombstones)) is not None:
             self._report_change(change)
             return change.resume
         return history.advance(position, max(position.offset, history.start_offset))
@@ -118,6 +127,14 @@ class StartResolver:
         if change.kind.is_other_log:
             effect = f"It then handles every record from offset {change.resume.offset} on, even a copy of an old one"
             self._report(change.reason, f"{hint}. {effect}.")
+            return
+        if change.kind is ChangeKind.TOMBSTONES_REMOVED:
+            self._report(
+                f"{change.reason}; the group was behind for longer than the topic's delete.retention.ms",
+                "Rebuild what the handler derives from this topic, with a new group, and raise delete.retention.ms. "
+                f"{hint}. If the handler needs no tombstones, pass needs_tombstones=False to Processor.",
+                DataLossError,
+            )
             return
         if self._job.database is None:
             target = f"{shlex.quote(self._job.group)} {self._topic}:{self._index}"
