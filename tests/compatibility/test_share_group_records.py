@@ -4,9 +4,13 @@ import json
 from pathlib import Path
 from uuid import UUID
 
+import pytest
+
 from exactlog.core.group.share.failures import FailedRange, FailureCause
 from exactlog.core.group.share.share_group_format import (
     AssignedTopic,
+    RunKey,
+    SeparateRun,
     ShareKey,
     StoredGroup,
     StoredIntent,
@@ -70,6 +74,16 @@ DEAD_LETTER_RECORDS = (
 )
 
 
+SEPARATE_RECORDS = (
+    (
+        RunKey(group_id="workers", topic_id=TOPIC_ID, first_offset=90),
+        SeparateRun(end_offset=91, delivery_count=5, failure=2),
+    ),
+    (ShareKey(kind=3, group_id="workers", topic_id=TOPIC_ID), StoredWindow(start_offset=10, separate_runs_end=100)),
+    (RunKey(group_id="workers", topic_id=TOPIC_ID, first_offset=10), SeparateRun(end_offset=12, delivery_count=1)),
+)
+
+
 def load(name):
     stored = json.loads(Path(__file__).with_name(name).read_text())
     records = [UnknownRecord(bytes.fromhex(key), bytes.fromhex(value)) for key, value in stored]
@@ -85,6 +99,18 @@ def test_records_of_version_0_load_and_are_written_the_same():
     assert state.overrides == {"workers": {"share.delivery.count.limit": "3"}}
     group = state.groups["workers"]
     assert (group.epoch, list(group.members), group.windows[TOPIC_ID][1].lag(0, 20)) == (4, ["one"], 7)
+
+
+@pytest.mark.parametrize(("is_rolled_back", "unfinished"), [(False, [10, 11, 90, 100]), (True, range(20, 101))])
+def test_separate_runs_load_unless_release_1_1_has_rewritten_their_window(is_rolled_back, unfinished):
+    records, state = load("share_group_runs_0.json")
+    assert records == [encode_share_record(*each) for each in SEPARATE_RECORDS]
+    if is_rolled_back:
+        state.replay(encode_share_record(SEPARATE_RECORDS[1][0], StoredWindow(start_offset=20)))
+    ((key, runs),) = state.separate_runs.items()
+    window = state.window(key)
+    window.load_separate_runs(runs)
+    assert [offset for each in window.unfinished_below(101) for offset in each] == list(unfinished)
 
 
 def test_only_records_with_dead_letters_have_version_1():

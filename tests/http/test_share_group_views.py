@@ -15,7 +15,7 @@ from tests.http.test_console_records import submit
 from tests.http.test_console_schemas import check_screen, press
 from tests.support.job_queues import COPY, LETTER_TOPIC, JobQueue
 from tests.support.raw_client import RawClient, batch_of
-from tests.support.raw_shares import ACCEPT, ShareMember
+from tests.support.raw_shares import ACCEPT, REJECT, ShareMember
 from tests.support.waiting import wait_until
 
 
@@ -81,6 +81,20 @@ def test_dead_letter_is_not_resent_from_a_recreated_topic_or_to_an_unrelated_one
     queue.broker.produce(queue.letter_topic.name, "foreign", headers=headers)
     path = f"/topics/{queue.letter_topic.name}/resend?partition=0&offset="
     assert [http.get(f"{path}{offset}").status for offset in (0, 1)] == [404, 400]
+
+
+def test_page_of_a_group_without_settings_shows_no_problem_and_then_its_first_letter(broker, http):
+    with RawClient(broker.port) as raw:
+        worker = ShareMember(raw, raw.create_topic())
+        path = f"/group?id={worker.group}"
+        worker.heartbeat(0)
+        raw.produce(worker.topic, batch_of(b"job"))
+        worker.fetch()
+        assert "No dead letter was found" in text_of(http, path)
+        assert "cannot" not in text_of(http, path)
+        worker.acknowledge((0, 0, REJECT))
+        wait_until(lambda: re.search("at 0 rejected 1 .* not copied", text_of(http, path)))
+        assert "To resend 1" in text_of(http, f"/group/redrive?id={worker.group}")
 
 
 def test_unusable_dead_letter_topic_is_shown_before_any_job_fails(http, queue):

@@ -10,8 +10,10 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.testing import Broker, Security
 from tests.security.support import EVERY_ACL, QUICK, USERS, acl, connected
-from tests.support.job_queues import COPY, LETTER_TOPIC, JobQueue, configure
-from tests.support.raw_shares import alter_share_offsets
+from tests.support.job_queues import COPY, LETTER_TOPIC, JobQueue, configure, settings_request
+from tests.support.raw_client import batch_of
+from tests.support.raw_shares import REJECT, ShareMember, alter_share_offsets
+from tests.support.waiting import wait_until
 
 DENIED = ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
@@ -87,13 +89,46 @@ def test_topic_is_created_only_if_the_owner_may_create_it(queue):
     assert len(queue.broker.records("dlq.new")) == 1
 
 
+def test_broker_writes_the_groups_own_topic_without_permissions_and_reveals_no_record():
+    security = Security(USERS, protocol="SASL_PLAINTEXT", acls=True)
+    config = QUICK | {"auto.create.topics.enable": False}
+    with Broker(config=config, security=security) as broker, connected(broker) as admin:
+        topic = admin.create_topic("jobs")
+        admin.produce(topic, batch_of(b"secret"))
+        admin.add_acls(acl("alice", "READ", "GROUP", "workers"), acl("alice", "READ", "TOPIC", "jobs"))
+        with connected(broker, "alice") as alice:
+            worker = ShareMember(alice, topic, group="workers")
+            worker.heartbeat(0)
+            worker.fetch()
+            assert worker.acknowledge((0, 0, REJECT)) == 0
+            wait_until(lambda: worker.progress() == (1, 0))
+        (letter,) = broker.records("dlq.group.workers")
+        assert (letter.key, letter.value) == (None, None)
+
+
+def test_copies_in_the_groups_own_topic_need_the_same_permissions(queue):
+    own = f"dlq.group.{queue.group}"
+    with connected(queue.broker) as admin:
+        assert (
+            admin.ask(settings_request(queue.group, {LETTER_TOPIC: None, COPY: None}), 1).responses[0].error_code == 0
+        )
+    grant(queue, "WRITE", own)
+    assert configure_as_alice(queue, {COPY: "true"}) == DENIED
+    grant(queue, "READ", queue.topic.name)
+    assert configure_as_alice(queue, {COPY: "true"}) == 0
+    queue.fail(b"job")
+    queue.raw.delete_acls(EVERY_ACL)
+    check_no_letter_is_written(queue)
+    assert [each.value for each in queue.broker.records(own)] == [b"job"]
+    assert COPY in queue.details().problem
+
+
 async def test_denied_redrive_skips_no_letter(queue):
     async def redrive():
         settings = ClientSettings(properties=queue.broker.client_config("alice"))
         async with adapters.connect(f"kafka://{queue.broker.bootstrap_servers}", settings) as client:
             await Redrive(client, await plan_redrive(client, queue.group), pytest.fail).apply()
 
-    queue.configure({"share.isolation.level": "read_committed"})  # so that an aborted attempt needs no report
     queue.fail(b"job")
     queue.raw.add_acls(
         acl("alice", "READ", "GROUP", queue.group, prefixed=True),

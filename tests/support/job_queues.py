@@ -18,8 +18,11 @@ ENABLE = "errors.deadletterqueue.group.enable"
 
 
 def settings_request(name, settings, *, resource_type=32):
-    """Set keys of a group, or with the type 2 of a topic."""
-    configs = tuple(AlterableConfig(name=key, value=str(value)) for key, value in settings.items())
+    """Set keys of a group, or with the type 2 of a topic. None unsets a key."""
+    configs = tuple(
+        AlterableConfig(name=key, config_operation=int(value is None), value=None if value is None else str(value))
+        for key, value in settings.items()
+    )
     resource = AlterConfigsResource(resource_type=resource_type, resource_name=name, configs=configs)
     return IncrementalAlterConfigsRequest(resources=(resource,))
 
@@ -30,13 +33,15 @@ def configure(raw, name, settings, **options):
 
 
 class JobQueue(ShareMember):
-    """The group starts at offset 0, and copies its failed jobs unless `settings` say otherwise."""
+    """The group starts at offset 0, retries immediately and copies its failed jobs, unless `settings` say otherwise."""
 
     def __init__(self, broker, raw, settings=None, *, topic=None):
         super().__init__(raw, topic or raw.create_topic(retention_ms=-1))
         self.broker = broker
         self.letter_topic = raw.create_topic(f"dlq.{self.topic.name}", errors_deadletterqueue_group_enable="true")
-        self.configure({LETTER_TOPIC: self.letter_topic.name, COPY: "true", **(settings or {})})
+        self.configure(
+            {LETTER_TOPIC: self.letter_topic.name, COPY: "true", "share.retry.backoff.ms": 0, **(settings or {})}
+        )
         assert raw.ask(alter_share_offsets(self.group, self.topic, 0), 0).error_code == 0
 
     def configure(self, settings):

@@ -22,6 +22,14 @@ from exactlog.core.protocol.messages.share_fetch import ShareFetchRequest
 from exactlog.core.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
 
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
+KAFKA_DEFAULTS = {
+    "share.auto.offset.reset": "latest",
+    "share.isolation.level": "read_uncommitted",
+    "share.acquire.mode": "batch_optimized",
+    "share.retry.backoff.ms": "0",
+    "errors.deadletterqueue.topic.name": "",
+}
+"""The group settings whose defaults differ, with Apache Kafka's values."""
 
 
 class ShareMember:

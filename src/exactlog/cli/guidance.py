@@ -30,7 +30,7 @@ EXAMPLES: Final = {
     "group list": ("--json",),
     "group describe": ("billing",),
     "group reset-offsets": ("billing orders --to earliest", "billing orders:0 --to @-1h --dry-run"),
-    "group config": ("workers -c share.auto.offset.reset=earliest",),
+    "group config": ("workers -c share.retry.backoff.ms=5000",),
     "group redrive": ("workers --dry-run", "workers", "billing --topic orders.failed"),
     "group delete": ("billing --yes", "job-1 job-2 job-3 --yes"),
     "txn list": ("--state ongoing --duration 5m",),

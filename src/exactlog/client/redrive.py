@@ -138,6 +138,8 @@ class Redrive:
 
     async def _run(self, producer: TransactionalProducer | None) -> None:
         plan = self._plan
+        if not plan.ends:  # no job has failed yet
+            return
         await self._load_progress(is_stable=producer is not None)
         unfinished = {at for at, each in self._progress.items() if each.first_pending < plan.ends[at]}
         for partition in sorted(plan.blocked):

@@ -14,7 +14,7 @@ from exactlog.client.offset_reset import offsets_of
 from exactlog.client.ports import EARLIEST, LATEST, Client, IsolationLevel, TopicDescription
 from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
 from exactlog.core.group.limits import REDRIVE_SUFFIX, is_sink_record
-from exactlog.core.group.share.dead_letter_format import decode_dead_letter
+from exactlog.core.group.share.dead_letter_format import decode_dead_letter, own_dead_letter_topic
 from exactlog.core.group.share.redrive_progress_format import RedriveProgress, decode_redrive_progress
 from exactlog.core.model.errors import ConfigError, DecodeError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
@@ -58,23 +58,30 @@ async def plan_redrive(client: Client, group_id: str, topic: str | None = None) 
 
     Raises:
         NotFoundError: the group or that topic does not exist.
-        ConfigError: the dead-letter topic is unknown, or is not the one that the share group has.
+        ConfigError: the dead-letter topic is unknown, or is neither the share group's current nor its own one.
     """
     group = await client.describe_group(group_id)
     if group.share_offsets is None:
         return await _plan_for_processor(client, group, topic)
     settings = await client.describe_group_configs(group_id)
     configured = settings.get(DEAD_LETTER_TOPIC_KEY)
-    if not configured:
+    own = own_dead_letter_topic(group_id)  # it may have letters from before the group named another topic
+    topic = topic or configured
+    if not topic:
         hint = f"Set {DEAD_LETTER_TOPIC_KEY} with `exactlog group config`. The broker's log names earlier failures."
         raise ConfigError(f"share group {group_id} has no dead-letter topic", hint=hint)
-    if topic not in {None, configured}:
-        problem = f"the dead-letter topic of share group {group_id} is {configured}, not {topic}"
+    if topic not in {configured, own}:
+        problem = f"the dead-letter topic of share group {group_id} is {configured or own}, not {topic}"
         raise ConfigError(problem, hint="Leave out --topic.")
-    ends, blocked = await _stable_ends(client, configured)
+    try:
+        ends, blocked = await _stable_ends(client, topic)
+    except NotFoundError:
+        if topic != own:
+            raise
+        ends, blocked = {}, frozenset()  # the broker creates it with the first letter
     return RedrivePlan(
         group_id=group_id,
-        topic=configured,
+        topic=topic,
         ends=ends,
         blocked=blocked,
         sources=frozenset(group.share_offsets),

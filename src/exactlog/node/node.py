@@ -423,7 +423,7 @@ class _Parts:
         )
         self.running.when_changed(lambda config: self.topics.set_defaults(config.topic_defaults))
         self.groups = GroupCoordinator(
-            may_mix_protocols=lambda: allows_format(node.membership, ClusterFormat.RELEASE_0_3),
+            allows_format=lambda needed: allows_format(node.membership, needed),
             restored_epoch=self.catalog.restored_epoch(),
             config=config,
             topics=self.topics,
@@ -745,7 +745,7 @@ class _Parts:
             self._node.faults.release()  # release delayed responses, or the server would wait for them
         if self._http is not None:  # first, because its requests in flight still need the coordinators
             await self._http.stop(drain_ms=DRAIN_MS)
-        self.upkeep.shares.stop()
+        self.upkeep.shares.finish()
         self.groups.resign()
         self.transactions.resign()
 

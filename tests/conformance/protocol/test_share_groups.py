@@ -24,10 +24,12 @@ from exactlog.core.record.record_format import decode_records
 from exactlog.testing import Broker, Cluster, faults
 from tests.support.broker_fixtures import NO_RETENTION
 from tests.support.compacted_tables import compact_at
+from tests.support.job_queues import configure
 from tests.support.raw_admin import create_partitions, growth
 from tests.support.raw_client import RawClient, batch_of, produce_request
 from tests.support.raw_shares import (
     ACCEPT,
+    KAFKA_DEFAULTS,
     REJECT,
     RELEASE,
     RENEW,
@@ -53,10 +55,14 @@ def broker(tmp_path, request):
 
 @pytest.fixture
 def join(connect, topic):
-    """Return a function that changes the group's settings and adds a member on its own connection."""
+    """Return a function that changes the group's settings and adds a member on its own connection.
+
+    The group starts at the oldest record, and otherwise has Kafka's defaults. `test_queue_defaults.py` has exactlog's.
+    """
 
     def add(topic=topic, **settings):
         member = ShareMember(connect(), topic)
+        assert configure(member.raw, member.group, KAFKA_DEFAULTS) == 0
         request = group_settings_request(member.group, **{"auto_offset_reset": "earliest"} | settings)
         assert member.raw.ask(request, 1).responses[0].error_code == 0
         assert member.heartbeat(0).error_code == 0
@@ -113,13 +119,13 @@ def test_one_commit_serves_every_waiting_fetch_that_it_has_records_for(broker, r
     assert sorted(acquired_in(each.raw.receive()) for each in members) == [[(0, 0, 1)], [(1, 1, 1)], [(2, 2, 1)]]
 
 
-def test_full_window_waits_for_its_oldest_record(broker, raw, topic, join):
+def test_fetch_at_the_limit_of_locks_waits_for_any_acknowledgement(broker, raw, topic, join):
     raw.produce(topic, jobs(101))
     first, second = join(partition_max_record_locks=100), join()
     assert first.fetch(share_acquire_mode=1) == [(0, 99, 1)]
-    assert first.fetch((1, 99, ACCEPT)) == []
+    assert first.fetch() == []
     start_waiting(broker, second)
-    first.acknowledge((0, 0, REJECT))
+    first.acknowledge((50, 50, ACCEPT))
     assert acquired_in(second.raw.receive()) == [(100, 100, 1)]
 
 

@@ -30,7 +30,9 @@ def work():
 def trim(work):
     """Trim with a cache that is full after one batch."""
     slices = BatchSlices(bytes_max=1)
-    return lambda batches, *offsets, now_ms=0: slices.trim("g", batches, range(*offsets), work=work, now_ms=now_ms)
+    return lambda batches, *offsets, now_ms=0, next_offset=0: slices.trim(
+        "g", batches, range(*offsets), next_offset=next_offset, work=work, now_ms=now_ms
+    )
 
 
 def jobs(value=b"job", **options):
@@ -82,6 +84,12 @@ async def test_full_cache_sends_whole_batches_until_an_index_is_idle(trim):
 
     assert await trim(other, 1, now_ms=IDLE_MS_MAX - 1) == other
     assert len(records_in(await trim(other, 1, now_ms=IDLE_MS_MAX))) == 1
+
+
+async def test_retry_leaves_no_index_in_the_cache(trim):
+    await trim(jobs(), 1, next_offset=600)
+
+    assert len(records_in(await trim(jobs(b"other"), 1))) == 1
 
 
 async def test_batch_is_sent_whole_if_that_is_smaller_or_it_is_malformed(trim):

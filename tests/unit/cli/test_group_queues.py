@@ -1,5 +1,7 @@
 """`exactlog group` describes, redrives and moves a share group."""
 
+import json
+
 import pytest
 
 from exactlog.client.wire.transactional_producer import WireTransactionalProducer
@@ -11,8 +13,9 @@ from tests.support.broker_fixtures import NO_RETENTION
 from tests.support.job_queues import COPY, ENABLE, LETTER_TOPIC, JobQueue
 from tests.support.raw_admin import create_partitions, growth
 from tests.support.raw_client import RawClient, batch_of
-from tests.support.raw_shares import ACCEPT, RELEASE, ShareMember
+from tests.support.raw_shares import ACCEPT, REJECT, RELEASE, ShareMember
 from tests.support.raw_transactions import TransactionalProducer
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture
@@ -179,6 +182,46 @@ def test_redrive_names_the_other_groups_of_the_topic(run, queue, redrive):
 def test_redrive_without_a_dead_letter_topic_fails(queue, redrive):
     queue.configure({LETTER_TOPIC: ""})
     assert redrive().error["code"] == "invalid-config"
+
+
+@pytest.mark.parametrize("group", ["workers", "Mail Workers/é"])
+def test_redrive_finds_the_letters_of_a_group_without_settings(run, exactlog_broker, group):
+    def redrive(*options):
+        return run("group", "redrive", group, "--json", *options)
+
+    def fail(value):
+        exactlog_broker.produce("jobs", value)
+        ((first, last, _),) = worker.fetch()
+        worker.acknowledge((first, last, REJECT))
+        wait_until(lambda: worker.progress()[1] == 0)
+
+    with RawClient(exactlog_broker.port) as raw:
+        worker = ShareMember(raw, raw.create_topic("jobs"), group=group)
+        worker.heartbeat(0)
+        assert counts(redrive()) == counts(redrive("--from", "0")) == [0, 0, 0]
+        fail("a")
+        assert (counts(redrive()), counts(redrive())) == ([1, 0, 0], [0, 0, 0])
+        worker.acknowledge((worker.fetch()[0][0], 1, ACCEPT))
+        fail("b")
+        own = redrive("--dry-run").value["dead_letter_topic"]
+
+        assert run("group", "config", group, "--no-dead-letters").code == 0
+        fail("skipped")
+        assert redrive().error["code"] == "invalid-config"
+        assert counts(redrive("--topic", own)) == [1, 0, 0]
+    assert [each.value for each in exactlog_broker.records("jobs")] == [b"a", b"a", b"b", b"skipped", b"b"]
+
+
+def test_config_turns_dead_letters_off_and_on_again(run):
+    def letter_topic(*options):
+        ran = run("group", "config", "workers", "-o", "jsonl", *options)
+        assert ran.err == ""
+        return next(row["value"] for row in map(json.loads, ran.out.splitlines()) if row["name"] == LETTER_TOPIC)
+
+    assert letter_topic() == letter_topic("-c", f"{LETTER_TOPIC}=dlq.group.workers") == "dlq.group.workers"
+    assert letter_topic("--no-dead-letters") == letter_topic() == ""
+    assert letter_topic("-c", f"{LETTER_TOPIC}=") == "dlq.group.workers"
+    assert run("group", "config", "workers", "--no-dead-letters", "-c", f"{LETTER_TOPIC}=dlq.a").code == 2
 
 
 def test_describe_counts_failures_and_partitions_that_no_worker_has_seen(run, queue):

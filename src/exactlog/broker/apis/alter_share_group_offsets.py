@@ -17,9 +17,9 @@ from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.group.share.machine import ShareMachine
 from exactlog.core.group.share.membership import write_group
+from exactlog.core.group.share.runs import SharePartition
 from exactlog.core.group.share.share_group_format import StoredWindow
 from exactlog.core.group.share.state import ShareDraft
-from exactlog.core.group.share.window import SharePartition
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
@@ -59,7 +59,7 @@ def _alter(
             return ErrorCode.INVALID_REQUEST
         key = SharePartition(group.group_id, topic.topic_id, requested.partition_index)
         if requested.start_offset == _NO_OFFSET:
-            draft.write_window(key, None)
+            machine.delete_window(key, draft)
         else:
             first_count = machine.first_partition_count(key, topic.partition_count)
             starts[key] = StoredWindow(start_offset=requested.start_offset, first_partition_count=first_count)

@@ -8,7 +8,7 @@ coordinator.
 Topic errors: TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_OR_PARTITION (also if the group has not read the topic).
 """
 
-from exactlog.broker.handling.share_shard import find_permitted_topic, shard_for_admin
+from exactlog.broker.handling.share_shard import ShareShard, find_permitted_topic, shard_for_admin
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.share.state import ShareDraft, ShareGroup
 from exactlog.core.model.authorization import Operation
@@ -25,7 +25,9 @@ async def handle(request: DeleteShareGroupOffsetsRequest, context: RequestContex
     def decide(draft: ShareDraft) -> DeleteShareGroupOffsetsResponse:
         group = shard.machine.find_empty(request.group_id)
         names = dict.fromkeys(each.topic_name for each in request.topics)
-        return DeleteShareGroupOffsetsResponse(responses=tuple(_delete(group, name, context, draft) for name in names))
+        return DeleteShareGroupOffsetsResponse(
+            responses=tuple(_delete(shard, group, name, context, draft) for name in names)
+        )
 
     try:
         shard = await shard_for_admin(Operation.DELETE, request.group_id, context)
@@ -34,7 +36,9 @@ async def handle(request: DeleteShareGroupOffsetsRequest, context: RequestContex
         return DeleteShareGroupOffsetsResponse(error_code=error.error_code, error_message=str(error))
 
 
-def _delete(group: ShareGroup, name: str, context: RequestContext, draft: ShareDraft) -> ResponseTopic:
+def _delete(
+    shard: ShareShard, group: ShareGroup, name: str, context: RequestContext, draft: ShareDraft
+) -> ResponseTopic:
     topic = find_permitted_topic(Operation.READ, name, context)
     if isinstance(topic, ErrorCode):
         return ResponseTopic(topic_name=name, error_code=topic, error_message=topic.name)
@@ -42,5 +46,5 @@ def _delete(group: ShareGroup, name: str, context: RequestContext, draft: ShareD
         message = "The group has no offsets in this topic."
         return ResponseTopic(topic_name=name, error_code=ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, error_message=message)
     for share_partition in group.share_partitions([topic.topic_id]):
-        draft.write_window(share_partition, None)
+        shard.machine.delete_window(share_partition, draft)
     return ResponseTopic(topic_name=name, topic_id=topic.topic_id)

@@ -14,7 +14,8 @@ from exactlog.broker.request_context import RequestContext
 from exactlog.broker.shares.dead_letter_topics import configuration_problem
 from exactlog.broker.topics.partition_lookup import closed_partitions, open_partitions
 from exactlog.broker.topics.topic_registry import Topic
-from exactlog.core.group.share.window import SharePartition, ShareWindow
+from exactlog.core.group.share.runs import SharePartition
+from exactlog.core.group.share.window import ShareWindow
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError

@@ -23,6 +23,7 @@ from exactlog.core.config.topic_configs import TopicConfig, validate_topic_confi
 from exactlog.core.group.group_record import OffsetCommitRecord
 from exactlog.core.group.shard import GroupLimits, GroupShard
 from exactlog.core.model.clock import Clock
+from exactlog.core.model.cluster_formats import ClusterFormat
 from exactlog.core.model.decisions import Decision
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import InvariantError
@@ -60,7 +61,7 @@ class GroupCoordinator(Shards[GroupShard]):
         new_topic_id: Callable[[], UUID],
         new_id: Callable[[], str] = lambda: str(uuid.uuid4()),
         restored_epoch: int = 0,
-        may_mix_protocols: Callable[[], bool],
+        allows_format: Callable[[ClusterFormat], bool],
     ) -> None:
         limits = _limits(config)
         regex_matches = RegexMatches(topics)
@@ -70,7 +71,7 @@ class GroupCoordinator(Shards[GroupShard]):
             topic=CONSUMER_OFFSETS,
             partition_count=config.offsets_topic_num_partitions,
             config=lambda: _offsets_topic_config(config),
-            make_machine=lambda _: GroupShard(limits, assignable, new_id=new_id, may_mix_protocols=may_mix_protocols),
+            make_machine=lambda _: GroupShard(limits, assignable, new_id=new_id, allows_format=allows_format),
             topics=topics,
             scheduler=scheduler,
             timers=timers,

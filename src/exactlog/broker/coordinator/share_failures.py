@@ -85,8 +85,7 @@ class ShareFailures:
         self._warnings.log(
             group_id,
             f"share group {group_id!r}: a lock expired before the worker acknowledged its jobs, which counts as a "
-            "failed attempt. For slow jobs, raise share.record.lock.duration.ms, or set "
-            "share.acquire.mode=record_limit and lower max.poll.records",
+            "failed attempt. For slow jobs, raise share.record.lock.duration.ms, or lower max.poll.records",
         )
 
     def warn_of_retention(self, topic: Topic) -> None:

@@ -2,9 +2,11 @@
 
 The broker writes dead letters on behalf of the client that last changed those settings, their owner. The owner is
 checked at the change and before each write, because a group can later read other topics, and rights can be revoked.
+
+Letters without copies in the group's own topic need no owner. They reveal no record, and no client chose the topic.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from exactlog.broker.handling.share_shard import ShareShard
 from exactlog.broker.request_context import RequestContext
@@ -23,17 +25,19 @@ def dead_letter_needs(config: GroupConfig, sources: Iterable[str]) -> list[tuple
 
 
 def owner_after(
-    changes: Sequence[ConfigChange], config: GroupConfig, shard: ShareShard, context: RequestContext
+    changes: Sequence[ConfigChange], overrides: Mapping[str, str], shard: ShareShard, context: RequestContext
 ) -> StoredOwner | None:
-    """Return the owner of the settings `config`, which result from a client's changes.
+    """Return the owner of the settings `overrides`, which result from a client's changes.
 
     Raises:
         KafkaError: TOPIC_AUTHORIZATION_FAILED.
     """
-    if not config.errors_deadletterqueue_topic_name:
+    config = shard.config_with(overrides)
+    is_chosen = DEAD_LETTER_TOPIC_KEY in overrides or config.errors_deadletterqueue_copy_record_enable
+    if not (is_chosen and config.errors_deadletterqueue_topic_name):
         return None
     if not any(change.name in (DEAD_LETTER_TOPIC_KEY, DEAD_LETTER_COPY_KEY) for change in changes):
-        return shard.machine.owners[shard.group_id]
+        return shard.machine.owners.get(shard.group_id)
     group = shard.machine.groups.get(shard.group_id)
     topics = map(shard.broker.topics.by_id, () if group is None else group.windows)
     for operation, name in dead_letter_needs(config, [topic.name for topic in topics if topic is not None]):

@@ -13,7 +13,6 @@ from exactlog.core.config.group_configs import (
     change_group_config,
     describe_group_config,
     find_group_config_key,
-    overridden_config,
 )
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
@@ -23,7 +22,8 @@ from exactlog.core.model.errors import KafkaError
 async def group_entries(group_id: str, context: RequestContext, defaults: Sequence[ConfigEntry]) -> list[ConfigEntry]:
     """Return a group's settings. The group need not exist."""
     shard = await _load(Operation.DESCRIBE_CONFIGS, group_id, context)
-    return describe_group_config(await shard.commit(lambda _: shard.overrides), defaults)
+    overrides = await shard.commit(lambda _: shard.overrides)
+    return describe_group_config(overrides, defaults, default_letter_topic=shard.machine.default_letter_topic(group_id))
 
 
 async def alter_group(
@@ -34,7 +34,7 @@ async def alter_group(
     before = {} if is_replacing else shard.overrides
     overrides = change_group_config(before, changes, context.broker.config)
     check_cluster_format(context.broker, overrides, find_group_config_key)
-    owner = owner_after(changes, overridden_config(overrides), shard, context)
+    owner = owner_after(changes, overrides, shard, context)
     if not validate_only:
         await shard.commit(partial(shard.machine.configure, group_id, overrides, owner=owner))
 

@@ -15,13 +15,8 @@ from exactlog.broker.rejection_log import logged_error
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.config.definition import INT_MAX
-from exactlog.core.group.share.window import (
-    AcknowledgeType,
-    RecordLock,
-    SharePartition,
-    ShareWindow,
-    parse_acknowledgements,
-)
+from exactlog.core.group.share.runs import RecordLock, SharePartition
+from exactlog.core.group.share.window import AcknowledgeType, ShareWindow, parse_acknowledgements
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError

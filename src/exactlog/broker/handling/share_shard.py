@@ -4,13 +4,14 @@ from collections.abc import Callable, Mapping
 from typing import Final, TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.broker.coordinator.groups import Runner
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.services import BrokerServices
 from exactlog.broker.topics.topic_registry import Topic
-from exactlog.core.config.group_configs import GroupConfig, group_config
+from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY, GroupConfig, group_config
 from exactlog.core.group.share.machine import ShareMachine
 from exactlog.core.group.share.state import ShareDraft
 from exactlog.core.model.authorization import Operation, ResourceType
@@ -48,7 +49,14 @@ class ShareShard(Struct, frozen=True):
         return self.machine.overrides.get(self.group_id, {})
 
     def config(self) -> GroupConfig:
-        return group_config(self.overrides, self.broker.config)
+        return self.config_with(self.overrides)
+
+    def config_with(self, overrides: Mapping[str, str]) -> GroupConfig:
+        """Return the settings that the group would have with these overrides."""
+        config = group_config(overrides, self.broker.config)
+        if DEAD_LETTER_TOPIC_KEY in overrides:
+            return config
+        return replace(config, errors_deadletterqueue_topic_name=self.machine.default_letter_topic(self.group_id))
 
     def check_is_current(self) -> None:
         """Fail if the request's decisions may have been rolled back, or if another member may lead the cluster."""

@@ -6,8 +6,8 @@ from exactlog.broker.handling.share_shard import ShareShard
 from exactlog.broker.rejection_log import logged_error
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.config.group_configs import GroupConfig
+from exactlog.core.group.share.runs import SharePartition
 from exactlog.core.group.share.share_group_format import StoredWindow
-from exactlog.core.group.share.window import SharePartition
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, DecodeError, KafkaError
 from exactlog.storage.partition.partition_log import PartitionLog

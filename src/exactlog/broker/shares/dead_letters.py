@@ -19,7 +19,7 @@ from itertools import islice
 
 from exactlog.broker.coordinator.share_failures import LETTERS_AFTER_APPEND, LETTERS_BEFORE_APPEND
 from exactlog.broker.handling.share_shard import ShareShard
-from exactlog.broker.shares.dead_letter_topics import check_can_append, dead_letter_topic, open_log
+from exactlog.broker.shares.dead_letter_topics import check_can_append, copies_jobs, dead_letter_topic, open_log
 from exactlog.broker.shares.record_reads import read_chunk
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.codec.compression import Compression
@@ -30,8 +30,9 @@ from exactlog.core.group.share.dead_letter_format import (
     decode_dead_letter,
     encode_dead_letter,
 )
+from exactlog.core.group.share.runs import SharePartition
 from exactlog.core.group.share.share_group_format import StoredIntent
-from exactlog.core.group.share.window import SharePartition, ShareWindow
+from exactlog.core.group.share.window import ShareWindow
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.ids import TopicPartition
@@ -75,7 +76,7 @@ class DeadLetterWriter:
         await self._shard.commit(partial(self._shard.machine.change_window, self._key, change))
 
     def _give_up(self) -> list[int]:
-        """Log and return the waiting offsets of a group whose dead-letter setting was removed."""
+        """Log and return the waiting offsets of a group whose dead letters were turned off."""
         failed = self._window.failed()
         for each in failed:
             self._failures.log(self._key, each, gets_letters=False)
@@ -103,7 +104,7 @@ class DeadLetterWriter:
     async def _write_batch(self) -> list[int]:
         """Store the letters of the first failed records, and return their source offsets."""
         # This is read before any pause, so that it is the setting whose permissions the next call checks.
-        has_copies = self._shard.config().errors_deadletterqueue_copy_record_enable
+        has_copies = copies_jobs(self._shard)
         topic = await dead_letter_topic(self._shard, self._source.name)
         index = self._key.partition % topic.partition_count
         log = await open_log(self._broker, topic, index)

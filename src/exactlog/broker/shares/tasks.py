@@ -16,7 +16,8 @@ from exactlog.broker.services import BrokerServices
 from exactlog.broker.shares.dead_letters import DeadLetterWriter
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.concurrency.held_tasks import start_task
-from exactlog.core.group.share.window import SharePartition, ShareWindow
+from exactlog.core.group.share.runs import SharePartition
+from exactlog.core.group.share.window import ShareWindow
 from exactlog.core.model.errors import ExactlogError, KafkaError
 from exactlog.storage.fs.cached_reads import when_cached
 from exactlog.storage.partition.partition_log import PartitionLog

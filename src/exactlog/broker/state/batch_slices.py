@@ -1,7 +1,7 @@
 """Cuts the batches of a share fetch down to the acquired records, and caches what that needs.
 
 With the strict record limit, thousands of fetches can each take one record of the same batch. The batch is decoded for
-the first of them, and its index is dropped after the one that takes its last record.
+the first of them, and its index is dropped after the one that takes its last available record.
 
 A whole batch is always a valid response. So a full cache sends whole batches instead of evicting an index that is in
 use, because fetches visit their partitions in turn and would then decode a batch for every record.
@@ -31,8 +31,14 @@ class BatchSlices:
         self._entries: dict[Hashable, tuple[RecordIndex, int]] = {}  # with the time of the last use, oldest first
         self._decoding = asyncio.Lock()
 
-    async def trim(self, reader: Hashable, batches: Buffer, offsets: range, *, work: LongWork, now_ms: int) -> Buffer:
-        """Return batches with about the records at `offsets`. `reader` identifies the group and the partition."""
+    async def trim(
+        self, reader: Hashable, batches: Buffer, offsets: range, *, next_offset: int, work: LongWork, now_ms: int
+    ) -> Buffer:
+        """Return batches with about the records at `offsets`.
+
+        `reader` identifies the group and the partition, and `next_offset` is where its next fetch will begin. After a
+        retry, that is far beyond `offsets`, and the index would only fill the cache.
+        """
         parts: list[Buffer] = []
         for position, header in iter_headers(batches):
             batch: Buffer = memoryview(batches)[position : position + header.size_bytes]
@@ -45,7 +51,7 @@ class BatchSlices:
                     sliced = index.slice(batch, offsets)
                     if len(sliced) < len(batch):  # compression can make the whole smaller than a part
                         batch = sliced
-            if header.next_offset <= offsets.stop:
+            if header.next_offset <= max(next_offset, offsets.stop):
                 self._take(key)
             parts.append(batch)
         return batches if sum(map(len, parts)) == len(batches) else b"".join(parts)

@@ -18,6 +18,7 @@ from exactlog.client.ports import Client
 from exactlog.client.redrive_plan import progress_in
 from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
 from exactlog.core.group.limits import REDRIVE_SUFFIX
+from exactlog.core.group.share.dead_letter_format import own_dead_letter_topic
 from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
 
@@ -124,7 +125,8 @@ async def _redrive_offsets(
         )
     topics = {each.topic for each in committed}
     if group.share_offsets is not None:
-        topics &= {(await source.describe_group_configs(group.group_id)).get(DEAD_LETTER_TOPIC_KEY)}
+        configured = (await source.describe_group_configs(group.group_id)).get(DEAD_LETTER_TOPIC_KEY)
+        topics &= {configured, own_dead_letter_topic(group.group_id)}
     return {topic: {at: each for at, each in committed.items() if at.topic == topic} for topic in sorted(topics)}
 
 

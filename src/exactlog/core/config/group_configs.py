@@ -44,23 +44,23 @@ _UNITS_MS: Final = (86_400_000, 3_600_000, 60_000, 1_000)
 class GroupConfig(Struct, frozen=True, kw_only=True, metaclass=SettingsMeta):
     """The effective settings of a group."""
 
-    share_auto_offset_reset: str = setting("latest", "Where the group starts: latest, earliest or by_duration:PT1H.")
+    share_auto_offset_reset: str = setting("earliest", "Where the group starts: earliest, latest or by_duration:PT1H.")
     share_isolation_level: Literal["read_committed", "read_uncommitted"] = setting(
-        "read_uncommitted", "Whether only committed transactions are delivered."
+        "read_committed", "Whether only committed transactions are delivered."
     )
     share_renew_acknowledge_enable: bool = setting(default=True, documentation="Whether members may renew their locks.")
     share_record_lock_duration_ms: int = setting(30_000, "How long a member has to acknowledge a record.")
     share_delivery_count_limit: int = setting(5, "The deliveries after which a record has failed.")
-    share_partition_max_record_locks: int = setting(2_000, "How far deliveries may pass the oldest unfinished record.")
+    share_partition_max_record_locks: int = setting(2_000, "The records of a partition that may be locked.")
     share_session_timeout_ms: int = setting(45_000, "A member is removed after this long without a heartbeat.")
     share_heartbeat_interval_ms: int = setting(5_000, "The time between heartbeats.")
     share_acquire_mode: Literal["batch_optimized", "record_limit"] = setting(
-        "batch_optimized",
+        "record_limit",
         "With record_limit, no member gets more records than it asks for.",
         cluster_format=ClusterFormat.RELEASE_0_4,
     )
     share_retry_backoff_ms: int = setting(
-        0,
+        1_000,  # the default five attempts then span 15 s
         "The delay before a record's second delivery. It doubles for each later one.",
         Between(0),
         cluster_format=ClusterFormat.RELEASE_0_4,
@@ -69,8 +69,8 @@ class GroupConfig(Struct, frozen=True, kw_only=True, metaclass=SettingsMeta):
         300_000, "The delay at which the doubling ends.", Between(0), cluster_format=ClusterFormat.RELEASE_0_4
     )
     errors_deadletterqueue_topic_name: str = setting(
-        "",
-        "The topic that gets a dead letter for each rejected or exhausted record.",
+        "",  # the real default depends on the group, so `ShareShard.config` fills it in
+        "The topic that gets a dead letter for each rejected or exhausted record. Empty turns dead letters off.",
         cluster_format=ClusterFormat.RELEASE_0_4,
     )
     errors_deadletterqueue_copy_record_enable: bool = setting(
@@ -139,12 +139,15 @@ def find_group_config_key(name: str) -> ConfigKey | None:
     return _KEYS.get(name)
 
 
-def describe_group_config(overrides: Mapping[str, str], broker: Iterable[ConfigEntry]) -> list[ConfigEntry]:
+def describe_group_config(
+    overrides: Mapping[str, str], broker: Iterable[ConfigEntry], *, default_letter_topic: str
+) -> list[ConfigEntry]:
     """Return a group's DescribeConfigs entries, sorted by name. `broker` holds the broker's entries."""
     inherited = {entry.name: entry.synonyms for entry in broker}
     entries = []
     for name, key in sorted(_KEYS.items()):
-        default = ConfigSynonym(name, format_config_value(key.default), ConfigSource.DEFAULT_CONFIG)
+        value = default_letter_topic if name == DEAD_LETTER_TOPIC_KEY else format_config_value(key.default)
+        default = ConfigSynonym(name, value, ConfigSource.DEFAULT_CONFIG)
         synonyms = inherited.get(f"group.{name}", (default,))
         if name in overrides:
             synonyms = (ConfigSynonym(name, overrides[name], ConfigSource.DYNAMIC_GROUP_CONFIG), *synonyms)

@@ -32,6 +32,7 @@ from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
 
 SHARE_KEY_PREFIX: Final = (10_000).to_bytes(2)
+SHARE_RUN_KEY_PREFIX: Final = (10_001).to_bytes(2)
 _KEY_KIND: Final = struct.Struct(">h")
 
 

@@ -45,6 +45,7 @@ from exactlog.core.group.consumer_heartbeat import (
 from exactlog.core.group.draft import Draft
 from exactlog.core.group.group_record import (
     SHARE_KEY_PREFIX,
+    SHARE_RUN_KEY_PREFIX,
     GroupMetadataRecord,
     GroupRecord,
     OffsetCommitRecord,
@@ -87,6 +88,7 @@ from exactlog.core.group.requests import (
 )
 from exactlog.core.group.timer_keys import ConsumerSessionTimer, JoinTimer, RevocationTimer, SessionTimer, SyncTimer
 from exactlog.core.group.topic_view import TopicView
+from exactlog.core.model.cluster_formats import ClusterFormat
 from exactlog.core.model.decisions import CoordinatorRecord, Decision, PendingResponse, UnknownRecord, Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import InvariantError
@@ -105,7 +107,7 @@ class GroupShard:
 
     Args:
         topics: the broker's topics, regardless of authorization.
-        may_mix_protocols: whether every broker that could load this log knows groups with members of both protocols.
+        allows_format: whether every broker that could load this log knows a cluster format.
     """
 
     def __init__(
@@ -114,10 +116,10 @@ class GroupShard:
         topics: TopicView,
         *,
         new_id: Callable[[], str],
-        may_mix_protocols: Callable[[], bool] = lambda: True,
+        allows_format: Callable[[ClusterFormat], bool] = lambda _: True,
     ) -> None:
         self._topics = topics
-        self._may_mix_protocols = may_mix_protocols
+        self._allows_format = allows_format
         self._limits = limits
         self._new_id = new_id
         self._latest = GroupTable()
@@ -135,12 +137,15 @@ class GroupShard:
         if self.shares is None:
             from exactlog.core.group.share.machine import ShareMachine  # noqa: PLC0415  startup does not load it
 
-            self.shares = ShareMachine(self.has_group)
+            self.shares = ShareMachine(self.has_group, self._allows_format)
         return self.shares
 
     def _start_share_timers(self, draft: Draft) -> None:
         if self.shares is not None:
             self.shares.start_timers(draft)
+
+    def _may_mix_protocols(self) -> bool:
+        return self._allows_format(ClusterFormat.RELEASE_0_3)
 
     def _is_share_group(self, group_id: str) -> bool:
         return self.shares is not None and group_id in self.shares.groups
@@ -617,7 +622,7 @@ class GroupShard:
             case ConsumerGroupRecord():
                 self._replay_consumer_group(record)
             case UnknownRecord():
-                if record.key.startswith(SHARE_KEY_PREFIX):
+                if record.key.startswith((SHARE_KEY_PREFIX, SHARE_RUN_KEY_PREFIX)):
                     self.open_shares().replay(record)
 
     def _replay_consumer_group(self, record: ConsumerGroupRecord) -> None:

@@ -13,3 +13,5 @@ class ClusterFormat(IntEnum):
     """Allows share groups, group settings, and groups with members of both protocols."""
     RELEASE_0_4 = 4
     """Allows merged packs, backup format 2, and the dead letters of share groups."""
+    RELEASE_2_0 = 5
+    """Allows the separate runs of share groups."""

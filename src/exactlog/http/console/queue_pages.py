@@ -11,9 +11,15 @@ from exactlog.client.redrive import Redrive
 from exactlog.client.redrive_plan import other_readers, plan_redrive, progress_in
 from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
 from exactlog.core.group.limits import REDRIVE_SUFFIX
-from exactlog.core.group.share.dead_letter_format import GROUP_HEADER, MESSAGES, DeadLetter, decode_dead_letter
+from exactlog.core.group.share.dead_letter_format import (
+    GROUP_HEADER,
+    MESSAGES,
+    DeadLetter,
+    decode_dead_letter,
+    own_dead_letter_topic,
+)
 from exactlog.core.model.authorization import Operation, ResourceType
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.record_format import Record
 from exactlog.http.console import formats
@@ -79,7 +85,8 @@ async def queue_view(exchange: Exchange, group: GroupDetail) -> QueueView | None
     try:
         view.letters = await _newest_letters(exchange, group_id, topic, view.letter_filter)
     except ExactlogError as error:  # the rest of the page matters most when this topic is broken
-        view.unlisted = str(error)
+        is_unused = isinstance(error, NotFoundError) and topic == own_dead_letter_topic(group_id)
+        view.unlisted = "" if is_unused else str(error)
         return view
     view.may_redrive = (
         caller.allows(Operation.READ, ResourceType.GROUP, group_id + REDRIVE_SUFFIX)

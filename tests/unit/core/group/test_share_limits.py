@@ -6,9 +6,9 @@ import pytest
 
 from exactlog.core.group.share.machine import ShareMachine
 from exactlog.core.group.share.membership import write_group
+from exactlog.core.group.share.runs import SharePartition
 from exactlog.core.group.share.share_group_format import StoredWindow
 from exactlog.core.group.share.state import ShareDraft
-from exactlog.core.group.share.window import SharePartition
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 
@@ -42,7 +42,7 @@ def delete_settings(machine, number, draft):
     ],
 )
 def test_limit_rejects_only_new_state_until_some_is_deleted(add, delete, limit, error):
-    machine = ShareMachine(lambda _: False)
+    machine = ShareMachine(lambda _: False, lambda _: True)
 
     def apply(change, number):
         draft = ShareDraft()

@@ -7,7 +7,10 @@ A processor's letter is always a copy, and has no delivery count. When a redrive
 group and the topic that it is for, so that the processors of other groups do not handle the record a second time.
 """
 
+import re
 from collections.abc import Iterable
+from functools import lru_cache
+from hashlib import sha256
 from typing import Final, TypeVar
 from uuid import UUID
 
@@ -30,6 +33,8 @@ _DELIVERY_COUNT: Final = "__dlq.errors.delivery.count"
 _MESSAGE: Final = "__dlq.errors.message"
 _TOPIC_ID: Final = "exactlog.dlq.topic.id"
 REDRIVE_HEADER: Final = "exactlog.redrive"
+
+_PLAIN_GROUP_ID: Final = re.compile(r"[a-z0-9_-]{1,200}")
 
 MESSAGES: Final = {
     FailureCause.REJECTED: "Offset rejected by client.",
@@ -56,6 +61,19 @@ class DeadLetter(Struct, frozen=True, kw_only=True):
     def may_be_from(self, topic_id: UUID | None) -> bool:
         """Return False if the topic was recreated or moved, so that `offset` names another record there."""
         return self.topic_id is None or self.topic_id == topic_id  # Apache Kafka's letters have no id
+
+
+@lru_cache(maxsize=1_000)  # every fetch and acknowledgement needs the result
+def own_dead_letter_topic(group_id: str) -> str:
+    """Return the name of a share group's default dead-letter topic. Stored letters depend on it, so it never changes.
+
+    Two names must differ in more than `.` and `_`, which collide, and in more than case, which some file systems
+    ignore. So an id with a dot, a capital or an invalid character gets a hash, after a prefix that no plain id gets.
+    """
+    if _PLAIN_GROUP_ID.fullmatch(group_id):
+        return f"dlq.group.{group_id}"
+    digest = sha256(group_id.encode()).hexdigest()[:20]
+    return f"dlq.group-{re.sub(r'[^a-zA-Z0-9._-]', '-', group_id[:100])}-{digest}"
 
 
 def copy_of(record: Record) -> NewRecord:

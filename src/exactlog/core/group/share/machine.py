@@ -11,12 +11,14 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.core.config.group_configs import overridden_config
+from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY, overridden_config
 from exactlog.core.group.draft import Draft
 from exactlog.core.group.requests import ErrorOutcome, GroupOverview
+from exactlog.core.group.share.dead_letter_format import own_dead_letter_topic
 from exactlog.core.group.share.effects import WindowChanged
 from exactlog.core.group.share.failures import FailurePolicy
 from exactlog.core.group.share.membership import ShareMemberTimer, remove_share_member
+from exactlog.core.group.share.runs import RecordLock, RetryDelay, SharePartition
 from exactlog.core.group.share.share_group_format import (
     ShareKey,
     ShareKind,
@@ -26,7 +28,8 @@ from exactlog.core.group.share.share_group_format import (
     StoredWindow,
 )
 from exactlog.core.group.share.state import ShareDraft, ShareGroup, ShareState
-from exactlog.core.group.share.window import RecordLock, RetryDelay, SharePartition, ShareWindow
+from exactlog.core.group.share.window import ShareWindow
+from exactlog.core.model.cluster_formats import ClusterFormat
 from exactlog.core.model.decisions import CancelTimer, Decision, PendingResponse, SetTimer, Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
@@ -47,11 +50,17 @@ class ShareMachine(ShareState):
 
     Args:
         is_taken: whether a group of another type has an id.
+        allows_format: whether every broker that could load this log knows a cluster format.
     """
 
-    def __init__(self, is_taken: Callable[[str], bool]) -> None:
+    def __init__(self, is_taken: Callable[[str], bool], allows_format: Callable[[ClusterFormat], bool]) -> None:
         super().__init__()
         self._is_taken = is_taken
+        self._allows_format = allows_format
+
+    @property
+    def may_separate_runs(self) -> bool:
+        return self._allows_format(ClusterFormat.RELEASE_2_0)
 
     # --- groups and settings ---
 
@@ -91,10 +100,15 @@ class ShareMachine(ShareState):
         stored = StoredSettings(settings=settings, owner=owner) if settings else None
         draft.write(ShareKey(kind=ShareKind.SETTINGS, group_id=group_id), stored)
 
+    def default_letter_topic(self, group_id: str) -> str:
+        """Return the dead-letter topic of a group that names none. It is empty if the cluster cannot store letters."""
+        return own_dead_letter_topic(group_id) if self._allows_format(ClusterFormat.RELEASE_0_4) else ""
+
     def _policy(self, group_id: str) -> FailurePolicy:
-        config = overridden_config(self.overrides.get(group_id, {}))
+        overrides = self.overrides.get(group_id, {})
+        config = overridden_config(overrides)
         return FailurePolicy(
-            has_dead_letters=bool(config.errors_deadletterqueue_topic_name),
+            has_dead_letters=bool(overrides.get(DEAD_LETTER_TOPIC_KEY, self.default_letter_topic(group_id))),
             backoff_ms=config.share_retry_backoff_ms,
             backoff_ms_max=config.share_retry_backoff_max_ms,
         )
@@ -106,7 +120,7 @@ class ShareMachine(ShareState):
         if group.members:
             return draft.decision(PendingResponse(waiter, ErrorOutcome(ErrorCode.NON_EMPTY_GROUP)))
         for share_partition in group.share_partitions(group.windows):
-            draft.write_window(share_partition, None)
+            self.delete_window(share_partition, draft)
         draft.write(ShareKey(kind=ShareKind.GROUP, group_id=group_id), None)
         return draft.decision(PendingResponse(waiter, ErrorOutcome()))
 
@@ -115,7 +129,7 @@ class ShareMachine(ShareState):
         draft = ShareDraft()
         for group in self.groups.values():
             for share_partition in group.share_partitions([topic_id]):
-                draft.write_window(share_partition, None)
+                self.delete_window(share_partition, draft)
         return draft.decision()
 
     # --- windows ---
@@ -136,9 +150,20 @@ class ShareMachine(ShareState):
         for share_partition, start in starts.items():
             stored = start
             if (old := self.window(share_partition)) is not None:
-                draft.write_window(share_partition, None)  # which drops its locks, even if the start is the same
+                self.delete_window(share_partition, draft)  # which drops its locks, even if the start is the same
                 stored = replace(old.stored(), start_offset=start.start_offset, runs=(), intent=None)
-            draft.write_window(share_partition, stored)
+            draft.write_window(share_partition, stored, {})
+
+    def delete_window(self, share_partition: SharePartition, draft: ShareDraft) -> None:
+        draft.write_window(share_partition, None, dict.fromkeys(self.separate_runs.get(share_partition, ())))
+
+    def join_runs(self) -> Decision:
+        """Store each window as one record, which release 1.1 can read in full."""
+        draft = ShareDraft()
+        for share_partition, runs in self.separate_runs.items():
+            if (window := self.window(share_partition)) is not None:
+                draft.write_window(share_partition, *window.take_records(runs, may_separate=False))
+        return draft.decision()
 
     def change_window(
         self,
@@ -152,7 +177,6 @@ class ShareMachine(ShareState):
         window = self.window(share_partition)
         if window is None:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "The group has not read this partition.")
-        stored_before = window.stored()
         locks_before = window.locks()
         window.policy = self._policy(share_partition.group_id)
         result = change(window)
@@ -160,9 +184,9 @@ class ShareMachine(ShareState):
         draft.timers += [CancelTimer(lock) for lock in locks_before - locks]
         draft.timers += [SetTimer(lock, lock_duration_ms) for lock in locks - locks_before]
         draft.timers += _take_retry_timers(share_partition, window)
-        stored = window.stored()
-        if stored != stored_before:
-            draft.write_window(share_partition, stored)
+        if window.is_changed:
+            runs = self.separate_runs.get(share_partition, {})
+            draft.write_window(share_partition, *window.take_records(runs, may_separate=self.may_separate_runs))
             failed = tuple(window.new_failures)
             window.new_failures.clear()
             draft.effects.append(WindowChanged(share_partition, failed, window.policy.has_dead_letters))
@@ -186,7 +210,7 @@ class ShareMachine(ShareState):
     # --- timers ---
 
     def start_timers(self, draft: Draft) -> None:
-        """Start the members' session timers and the records' delays after a load or a reset."""
+        """Complete the windows after a load or a reset, and start the session timers and the records' delays."""
         for group in self.groups.values():
             for member_id, member in group.members.items():
                 draft.set_timer(ShareMemberTimer(group.group_id, member_id), member.session_timeout_ms)
@@ -194,6 +218,7 @@ class ShareMachine(ShareState):
             for share_partition in group.share_partitions(group.windows):
                 window = group.windows[share_partition.topic_id][share_partition.partition]
                 window.policy = policy
+                window.load_separate_runs(self.separate_runs.get(share_partition, {}))
                 window.restart_delays()
                 for timer in _take_retry_timers(share_partition, window):
                     draft.set_timer(timer.key, timer.delay_ms)
@@ -216,6 +241,6 @@ class ShareMachine(ShareState):
 
 
 def _take_retry_timers(share_partition: SharePartition, window: ShareWindow) -> list[SetTimer]:
-    timers = [SetTimer(_RetryTimer(share_partition, delay), delay.duration_ms) for delay in window.new_delays]
+    timers = [SetTimer(_RetryTimer(share_partition, delay), delay_ms) for delay_ms, delay in window.new_delays.items()]
     window.new_delays.clear()
     return timers

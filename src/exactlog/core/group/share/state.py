@@ -1,13 +1,16 @@
 """The share groups and group settings of one coordinator shard, and the replay of their records."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from uuid import UUID
 
 from msgspec import Struct
 
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.group.share.effects import WindowChanged
+from exactlog.core.group.share.runs import SharePartition
 from exactlog.core.group.share.share_group_format import (
+    RunKey,
+    SeparateRun,
     ShareKey,
     ShareKind,
     StoredGroup,
@@ -19,7 +22,7 @@ from exactlog.core.group.share.share_group_format import (
     decode_share_value,
     encode_share_record,
 )
-from exactlog.core.group.share.window import SharePartition, ShareWindow
+from exactlog.core.group.share.window import ShareWindow
 from exactlog.core.model.decisions import CancelTimer, Decision, PendingResponse, SetTimer, UnknownRecord
 from exactlog.core.model.errors import DecodeError
 
@@ -53,13 +56,18 @@ class ShareDraft:
         self.timers: list[SetTimer | CancelTimer] = []
         self.effects: list[WindowChanged] = []
 
-    def write(self, key: ShareKey, value: Message | None) -> None:
+    def write(self, key: ShareKey | RunKey, value: Message | None) -> None:
         """Add a record. The value None deletes the key."""
         self.records.append(encode_share_record(key, value))
 
-    def write_window(self, share_partition: SharePartition, value: StoredWindow | None) -> None:
+    def write_window(
+        self, share_partition: SharePartition, value: StoredWindow | None, runs: Mapping[int, SeparateRun | None]
+    ) -> None:
+        """Add a window's record, and those of its separate runs by first offset."""
         group_id, topic_id, partition = share_partition
         self.write(ShareKey(kind=ShareKind.WINDOW, group_id=group_id, topic_id=topic_id, partition=partition), value)
+        for first, run in runs.items():
+            self.write(RunKey(group_id=group_id, topic_id=topic_id, partition=partition, first_offset=first), run)
 
     def decision(self, *responses: PendingResponse) -> Decision:
         return Decision(tuple(self.records), responses, tuple(self.timers), effects=tuple(self.effects))
@@ -70,7 +78,8 @@ class ShareState:
 
     Attributes:
         overrides: the settings of each group that has any. They do not depend on the group's existence.
-        owners: for each group with a dead-letter topic, the client whose permissions apply to it.
+        owners: for each group that names a dead-letter topic or copies its jobs, the client whose permissions apply.
+        separate_runs: the stored runs of the windows that have many, by first offset.
         window_count: the number of windows in all groups.
     """
 
@@ -78,6 +87,7 @@ class ShareState:
         self.groups: dict[str, ShareGroup] = {}
         self.overrides: dict[str, dict[str, str]] = {}
         self.owners: dict[str, StoredOwner | None] = {}
+        self.separate_runs: dict[SharePartition, dict[int, SeparateRun]] = {}
         self.window_count = 0
 
     def window(self, share_partition: SharePartition) -> ShareWindow | None:
@@ -93,10 +103,22 @@ class ShareState:
             DecodeError: the record is malformed.
         """
         key = decode_share_key(record.key)
-        if record.value is None:
+        if isinstance(key, RunKey):
+            self._replay_run(key, record.value)
+        elif record.value is None:
             self._delete(key)
         else:
             self._put(key, record.value)
+
+    def _replay_run(self, key: RunKey, value: bytes | None) -> None:
+        share_partition = SharePartition(key.group_id, key.topic_id, key.partition)
+        runs = self.separate_runs.setdefault(share_partition, {})
+        if value is not None:
+            runs[key.first_offset] = decode_share_value(SeparateRun, value)
+            return
+        runs.pop(key.first_offset, None)
+        if not runs:
+            del self.separate_runs[share_partition]
 
     def _put(self, key: ShareKey, value: bytes) -> None:
         match key.kind:
@@ -113,7 +135,7 @@ class ShareState:
                 windows = self._group(key).windows.setdefault(key.topic_id, {})
                 window = windows.get(key.partition)
                 self.window_count += window is None
-                if window is None or window.stored() != stored:  # the window that wrote this record keeps its locks
+                if window is None or window.written != stored:  # the window that wrote this record keeps its locks
                     windows[key.partition] = ShareWindow(stored)
             case _:
                 raise DecodeError(f"a share group record has the unknown kind {key.kind}")

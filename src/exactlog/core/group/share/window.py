@@ -1,7 +1,7 @@
 """The delivery state of one share group in one partition.
 
-All records below the start offset are finished, and none from the end offset on has been delivered. The window between
-them is a list of runs: adjacent offsets with the same state. A run is in one of five states:
+All records below the start offset are finished, and none from the end offset on has been delivered. In the window
+between them, a record is in one of five states:
 
     available   a fetch may lock it
     locked      a member is working on it
@@ -9,27 +9,34 @@ them is a list of runs: adjacent offsets with the same state. A run is in one of
     failed      it was rejected or has reached the delivery limit, and waits for its dead letters
     finished    it was accepted, has its dead letters or needs none, or is not meant for consumers
 
+Only the unfinished records take space (`runs`), so the window can span any distance while a record waits for a retry.
+
 Locks and delays are not stored. After a restart the interrupted attempt does not count, and delays begin again.
 """
 
-from bisect import bisect_right
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from enum import IntEnum
-from itertools import groupby
-from operator import attrgetter
+from itertools import groupby, takewhile
 from typing import Final, NamedTuple
-from uuid import UUID
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.core.group.share.failures import FailedRange, FailureCause, FailurePolicy
-from exactlog.core.group.share.share_group_format import StoredIntent, StoredRun, StoredWindow
+from exactlog.core.group.share.runs import RecordLock, RetryDelay, Run, Runs
+from exactlog.core.group.share.share_group_format import SeparateRun, StoredIntent, StoredRun, StoredWindow
 from exactlog.core.protocol.messages.share_acknowledge import AcknowledgementBatch
 from exactlog.core.protocol.messages.share_fetch import AcquiredRecords
 
 BATCH_EXCESS_MAX: Final = 10_000
 """How many records a fetch may take beyond its limits, to complete a batch. librdkafka's batches have at most this."""
+
+RUNS_MAX: Final = 20_000
+"""With this many unfinished runs, a window takes no new records. That bounds its memory and its stored state."""
+JOINED_RUNS_MAX: Final = 2_000
+"""The same limit in a cluster whose format does not allow separate runs yet."""
+SEPARATE_FROM_RUNS = 64
+"""A window with more runs stores each in a record of its own. With a quarter of this, it joins them again."""
 
 _FINISHED: Final = -1
 _DEFAULT_POLICY: Final = FailurePolicy()
@@ -43,28 +50,6 @@ class AcknowledgeType(IntEnum):
     RELEASE = 2
     REJECT = 3
     RENEW = 4
-
-
-class SharePartition(NamedTuple):
-    """One partition, as one group reads it."""
-
-    group_id: str
-    topic_id: UUID
-    partition: int
-
-
-class RecordLock(Struct, frozen=True, eq=False):
-    """One acquisition or renewal of records. It is also the key of its timer."""
-
-    share_partition: SharePartition
-    member_id: str
-    delivery_count_limit: int
-
-
-class RetryDelay(Struct, frozen=True, eq=False):
-    """One wait of some records for their next attempt. Like a lock, it is compared by identity."""
-
-    duration_ms: int
 
 
 class AcknowledgedRange(NamedTuple):
@@ -85,40 +70,16 @@ class Demand(Struct, frozen=True, kw_only=True):
     """What a fetch may take from a partition.
 
     Attributes:
+        in_flight_max: the limit on all members' locked records, together with those that wait for dead letters.
         is_strict: whether the limits apply even in the middle of a batch.
         is_first: whether the fetch has no records yet.
     """
 
     records_max: int
-    window_max: int
+    in_flight_max: int
+    runs_max: int = RUNS_MAX
     is_strict: bool
     is_first: bool
-
-
-class _Run(Struct):
-    first: int
-    end: int
-    delivery_count: int = 0
-    lock: RecordLock | None = None
-    delay: RetryDelay | None = None
-    failure: FailureCause | None = None
-
-    @property
-    def is_available(self) -> bool:
-        return self.lock is None and self.delivery_count != _FINISHED and self.delay is None and self.failure is None
-
-    def has_state_of(self, other: "_Run") -> bool:
-        return (
-            self.delivery_count == other.delivery_count
-            and self.lock is other.lock
-            and self.delay is other.delay
-            and self.failure is other.failure
-        )
-
-    def finish(self) -> None:
-        self.delivery_count = _FINISHED
-        self.lock = None
-        self.failure = None
 
 
 def parse_acknowledgements(
@@ -150,107 +111,170 @@ def is_last_attempt(delivery_count: int, limit: int) -> bool:
 
 
 class ShareWindow:
-    """The runs of one share partition. They are contiguous from `start_offset`, and the first is never finished.
+    """The state of one share partition.
 
     Attributes:
         policy: the group's current settings. The caller sets it before a change.
         intent: the append of dead letters whose outcome the runs do not show yet.
         totals: the number of records that have ever failed, by cause.
+        written: the window's latest record.
+        is_changed: whether the state needs new records. Locking records and ending delays do not set this.
         new_failures: the offsets that have failed since the caller last cleared this.
-        new_delays: the delays for which the caller has yet to set a timer.
+        new_delays: the delays for which the caller has yet to set a timer, by their duration.
     """
 
     def __init__(self, stored: StoredWindow) -> None:
-        self.start_offset = stored.start_offset
+        self.end_offset = stored.start_offset
         self.first_partition_count = stored.first_partition_count
         self.policy = _DEFAULT_POLICY
         self.intent = stored.intent
         self.totals = dict(zip(FailureCause, (stored.rejected, stored.exhausted, stored.expired), strict=True))
+        self.written = stored
+        self.is_changed = False
         self.new_failures: list[FailedRange] = []
-        self.new_delays: list[RetryDelay] = []
-        self._runs: list[_Run] = []
+        self.new_delays: dict[int, RetryDelay] = {}
+        self._runs = Runs()
         for run in stored.runs:
-            failure = FailureCause(run.failure) if run.failure else None
-            self._runs.append(_Run(self.end_offset, run.end_offset, run.delivery_count, failure=failure))
+            self._load_run(self.end_offset, run)
 
     @property
-    def end_offset(self) -> int:
-        return self._runs[-1].end if self._runs else self.start_offset
+    def start_offset(self) -> int:
+        return next(iter(self._runs)).first if self._runs else self.end_offset
+
+    # --- stored state ---
+
+    def _load_run(self, first: int, stored: StoredRun | SeparateRun) -> None:
+        if stored.delivery_count != _FINISHED:
+            failure = FailureCause(stored.failure) if stored.failure else None
+            self._runs.append(Run(first, stored.end_offset, stored.delivery_count, failure))
+        self.end_offset = stored.end_offset
+
+    def load_separate_runs(self, stored_runs: Mapping[int, SeparateRun]) -> None:
+        """Complete a window after all records were replayed. Only its own record says whether these runs count."""
+        if self.written.separate_runs_end:
+            for first in sorted(stored_runs):
+                self._load_run(first, stored_runs[first])
+            self.end_offset = self.written.separate_runs_end
+            self._runs.touched.update(stored_runs)  # neighbours may have been merged
+
+    def take_records(
+        self, stored_runs: Mapping[int, SeparateRun], *, may_separate: bool
+    ) -> tuple[StoredWindow, dict[int, SeparateRun | None]]:
+        """Return the window's next record, and the changes of its separate runs by first offset. None deletes one.
+
+        Each acknowledgement rewrites the window's record. So a window with many runs keeps them out of that record, and
+        writes only those that have changed. The caller must commit all of these records together.
+        """
+        was_separate = bool(self.written.separate_runs_end)
+        changes: dict[int, SeparateRun | None]
+        if may_separate and len(self._runs) > SEPARATE_FROM_RUNS // (4 if was_separate else 1):
+            self.written = replace(self._without_runs(), separate_runs_end=self.end_offset)
+            firsts = self._runs.touched if was_separate else {*stored_runs, *(run.first for run in self._runs)}
+            current = ((first, self._separate_run(first)) for first in sorted(firsts))
+            changes = {first: run for first, run in current if run != stored_runs.get(first)}
+        else:
+            self.written = self.stored()
+            changes = dict.fromkeys(stored_runs)
+        self._runs.touched.clear()
+        self.is_changed = False
+        return self.written, changes
+
+    def _separate_run(self, first: int) -> SeparateRun | None:
+        if (run := self._runs.starting_at(first)) is None:
+            return None
+        count, failure = run.stored_state
+        return SeparateRun(end_offset=run.end, delivery_count=count, failure=failure)
 
     def stored(self) -> StoredWindow:
-        """Return the state without its locks and delays. Acquiring records does not change it."""
+        """Return the state as one record, without its locks and delays. Acquiring records does not change it."""
         runs: list[StoredRun] = []
+        end = self.start_offset
         for run in self._runs:
-            count = run.delivery_count if run.lock is None else run.delivery_count - 1
-            failure = run.failure or 0
-            if runs and runs[-1].delivery_count == count and runs[-1].failure == failure:
+            count, failure = run.stored_state
+            if end < run.first:
+                runs.append(StoredRun(end_offset=run.first, delivery_count=_FINISHED))
+            elif runs and runs[-1].delivery_count == count and runs[-1].failure == failure:
                 runs.pop()
             runs.append(StoredRun(end_offset=run.end, delivery_count=count, failure=failure))
-        if runs and runs[-1].delivery_count == 0:
+            end = run.end
+        if end < self.end_offset:
+            runs.append(StoredRun(end_offset=self.end_offset, delivery_count=_FINISHED))
+        elif runs and runs[-1].delivery_count == 0:
             runs.pop()
+        return replace(self._without_runs(), runs=tuple(runs))
+
+    def _without_runs(self) -> StoredWindow:
         rejected, exhausted, expired = self.totals.values()
         return StoredWindow(
             start_offset=self.start_offset,
             first_partition_count=self.first_partition_count,
-            runs=tuple(runs),
             intent=self.intent,
             rejected=rejected,
             exhausted=exhausted,
             expired=expired,
         )
 
+    # --- queries ---
+
     def locks(self) -> set[RecordLock]:
         """Return the locks that still hold records."""
-        return {run.lock for run in self._runs if run.lock is not None}
+        return set(self._runs.locks)
 
     def failed(self) -> list[FailedRange]:
         """Return the offsets that wait for their dead letters, in ascending order."""
         return [
-            FailedRange(range(run.first, run.end), run.failure, run.delivery_count)
-            for run in self._runs
-            if run.failure is not None
+            FailedRange(range(run.first, run.end), FailureCause(run.stored_state[1]), run.delivery_count)
+            for run in self._runs.held_by(FailureCause.REJECTED, FailureCause.EXHAUSTED)
         ]
 
     def unfinished_below(self, offset: int) -> list[range]:
         """Return the unfinished offsets below an offset, including those that were never delivered."""
-        ranges = [range(run.first, min(run.end, offset)) for run in self._runs if run.delivery_count != _FINISHED]
-        ranges.append(range(self.end_offset, offset))
+        below = takewhile(lambda run: run.first < offset, self._runs)
+        ranges = [*(range(run.first, min(run.end, offset)) for run in below), range(self.end_offset, offset)]
         return [each for each in ranges if each]
 
     def lag(self, log_start: int, log_end: int) -> int:
         """Count the offsets of the log that are not finished."""
-        start = max(log_start, self.start_offset)
-        finished = (run for run in self._runs if run.delivery_count == _FINISHED and run.end > start)
-        return max(0, log_end - start - sum(run.end - max(run.first, start) for run in finished))
+        return sum(max(0, each.stop - max(each.start, log_start)) for each in self.unfinished_below(log_end))
 
-    def next_available(self, window_max: int) -> int | None:
-        """Return the first offset that a fetch could take, or None if the window is full."""
-        for run in self._runs:
-            if run.is_available:
-                return run.first
-        return self.end_offset if self.end_offset - self.start_offset < window_max else None
+    def first_available(self) -> int:
+        """Return the first offset that is available or was never delivered."""
+        first = self._runs.first_available()
+        return self.end_offset if first is None else first
+
+    def next_available(self, demand: Demand) -> int | None:
+        """Return the first offset that a fetch could take, or None if a limit leaves it none."""
+        offset = self.first_available()
+        is_full = self._runs.in_flight >= demand.in_flight_max or not self._has_room_for(offset, demand)
+        return None if is_full else offset
+
+    def _has_room_for(self, offset: int, demand: Demand) -> bool:
+        """A retry always has room, because only retries can empty a full window."""
+        return offset < self.end_offset or len(self._runs) < demand.runs_max
+
+    # --- deliveries ---
 
     def fit(self, log_start: int, log_end: int) -> None:
         """Forget the offsets that the log does not have. The unfinished ones below its start have expired."""
         for offsets in self.unfinished_below(log_start):
             self._count(FailedRange(offsets, FailureCause.EXPIRED))
-        self._runs = self._isolate(log_start, log_end)
-        self.start_offset = min(max(self.start_offset, log_start), log_end)
-        self._tidy()
+        for run in self._runs.isolate(0, log_start):
+            self._finish(run)
+        for run in self._runs.isolate(log_end, self.end_offset):
+            self._finish(run)
+        self.end_offset = min(max(self.end_offset, log_start), log_end)
+        self.is_changed = True
 
     def acquire(
         self, offset: int, batches: Iterable[LogBatch], lock: RecordLock, demand: Demand
     ) -> list[AcquiredRecords]:
         """Lock available records of the batches that the log has from `offset` on, which `next_available` returned.
 
-        Two limits apply. `records_max` is the number that the member asked for. `window_max` is the distance from the
-        start offset, whatever the state of the records in between. It bounds the stored state, at the price that one
-        unfinished record eventually stops the partition.
-
         Unless the demand is strict, a batch is sent whole. So the limits then decide only whether a batch is begun, and
         the member gets all of it, as on Kafka.
         """
         taken = 0
+        records_max = min(demand.records_max, demand.in_flight_max - self._runs.in_flight)
         excess = 0 if demand.is_strict else BATCH_EXCESS_MAX
         for batch in batches:
             # No member will ever acknowledge a marker, an aborted batch, or a gap that compaction left between batches.
@@ -258,40 +282,29 @@ class ShareWindow:
             if offset < skipped_end:
                 self._skip(offset, skipped_end)
                 offset = skipped_end
-            # This comes after the skip, which may have moved the start offset.
-            window_end = self.start_offset + demand.window_max
-            # A whole batch or a lowered setting can leave `end_offset` beyond the limit. The records below it stay
-            # deliverable, because delivering them again does not enlarge the window.
-            if taken >= demand.records_max or offset >= max(window_end, self.end_offset):
+            if taken >= records_max or not self._has_room_for(offset, demand):
                 break
-            window_end = max(window_end + excess, self.end_offset)
             # The range may include unavailable records. The member then gets fewer than it asked for, never more.
-            end = min(batch.end, offset + demand.records_max - taken + excess, window_end)
+            end = min(batch.end, offset + records_max - taken + excess)
             count = self._lock(offset, end, lock, is_first=demand.is_first and not taken)
             # After part of a batch, the next iteration would mistake the rest for a gap and finish it.
             if count is None or end < batch.end:
                 break
             taken += count
             offset = end
-        self._tidy()
-        return [
-            AcquiredRecords(first_offset=run.first, last_offset=run.end - 1, delivery_count=run.delivery_count)
-            for run in self._runs
-            if run.lock is lock
-        ]
+        return _acquired_ranges(self._runs.held_by(lock))
 
     def skip_undeliverable(self, end: int) -> None:
         """Finish the offsets from the end offset to `end`, which hold no record for the group."""
         self._skip(self.end_offset, end)
-        self._tidy()
 
     def _skip(self, first: int, end: int) -> None:
-        self._extend(end)
-        for run in self._isolate(first, end):
-            if run.is_available:
-                run.finish()
-        if first == self.start_offset:  # so that the skipped offsets do not fill the window
-            self._tidy()
+        for run in self._runs.isolate(first, end):
+            if run.holder is None:
+                self._finish(run)
+        if end > self.end_offset:
+            self.end_offset = end
+            self.is_changed = True
 
     def _lock(self, first: int, end: int, lock: RecordLock, *, is_first: bool) -> int | None:
         """Lock the available records of a range and count them. Return None if the fetch must take no more.
@@ -299,136 +312,122 @@ class ShareWindow:
         A last attempt is delivered alone. Otherwise a record that crashes its consumer would exhaust its neighbours
         too.
         """
-        if self.end_offset == first < end:  # the usual case
-            self._runs.append(_Run(first, end, 1, lock))
-            return end - first
-        self._extend(end)
         taken = 0
-        for run in self._isolate(first, end):
-            if not run.is_available:
+        for run in self._runs.isolate(first, end) if first < self.end_offset else ():
+            if run.holder is not None:
                 continue
             is_last = is_last_attempt(run.delivery_count + 1, lock.delivery_count_limit)
             if is_last:
                 if taken or not is_first:
                     return None
-                self._split(run.first + 1)
+                self._runs.split(run.first + 1)
             run.delivery_count += 1
-            run.lock = lock
+            self._runs.hold(run, lock)
             if is_last:
                 return None
             taken += run.end - run.first
+        if end > self.end_offset:
+            taken += end - self.end_offset
+            self._runs.append(Run(self.end_offset, end, 1, lock))
+            self.end_offset = end
         return taken
 
     def acknowledge(self, ranges: Iterable[AcknowledgedRange], renewal: RecordLock) -> bool:
         """Apply all verdicts of `renewal`'s member, or none if it lacks a lock. Offsets below the start are ignored."""
-        verdicts: list[tuple[_Run, AcknowledgeType]] = []
-        is_held = True
+        verdicts: list[tuple[Run, AcknowledgeType]] = []
+        start = self.start_offset
         for first, end, verdict in ranges:
-            is_held = is_held and end <= self.end_offset
-            verdicts += [(run, verdict) for run in self._isolate(first, end)]
-        is_held = is_held and all(run.lock and run.lock.member_id == renewal.member_id for run, _ in verdicts)
-        for run, verdict in verdicts if is_held else ():
+            own = [
+                run
+                for run in self._runs.isolate(first, end)
+                if isinstance(run.holder, RecordLock) and run.holder.member_id == renewal.member_id
+            ]
+            if sum(run.end - run.first for run in own) < end - max(first, start):
+                return False
+            verdicts += [(run, verdict) for run in own]
+        for run, verdict in verdicts:
             if verdict is AcknowledgeType.RENEW:
-                run.lock = renewal
+                self._runs.hold(run, renewal)
             elif verdict is AcknowledgeType.RELEASE:
                 self._release(run)
             elif verdict is AcknowledgeType.REJECT:
                 self._fail(run, FailureCause.REJECTED)
             else:
-                run.finish()
-        self._tidy()
-        return is_held
+                self._finish(run)
+        return True
 
     def release(self, locks: Collection[RecordLock]) -> None:
         """End the attempts that these locks still cover."""
-        for run in self._runs:
-            if run.lock in locks:
-                self._release(run)
-        self._tidy()
+        for run in self._runs.held_by(*locks):
+            self._release(run)
 
-    def _release(self, run: _Run) -> None:
-        assert run.lock is not None
-        if run.delivery_count >= run.lock.delivery_count_limit:
+    def _release(self, run: Run) -> None:
+        assert isinstance(run.holder, RecordLock)
+        if run.delivery_count >= run.holder.delivery_count_limit:
             self._fail(run, FailureCause.EXHAUSTED)
         else:
-            run.lock = None
             self._delay(run)
+            self.is_changed = True
+
+    def _finish(self, run: Run) -> None:
+        self._runs.remove(run)
+        self.is_changed = True
 
     # --- delays ---
 
-    def _delay(self, run: _Run) -> None:
+    def _delay(self, run: Run) -> None:
+        delay = None
         if self.policy.backoff_ms:
-            run.delay = RetryDelay(self.policy.delay_ms(run.delivery_count))
-            self.new_delays.append(run.delay)
+            duration_ms = self.policy.delay_ms(run.delivery_count)
+            delay = self.new_delays.setdefault(duration_ms, RetryDelay())
+        self._runs.hold(run, delay)
 
     def restart_delays(self) -> None:
         """Delay each record that has a failed attempt, so that a restart never brings a retry forward."""
-        for run in self._runs:
-            if run.is_available and run.delivery_count:
+        for run in self._runs.held_by(None):
+            if run.delivery_count:
                 self._delay(run)
 
     def end_delay(self, delay: RetryDelay) -> None:
         """Make the records of a delay available. They may have left the window."""
-        for run in self._runs:
-            if run.delay is delay:
-                run.delay = None
-        self._tidy()
+        for run in self._runs.held_by(delay):
+            self._runs.hold(run, None)
 
     # --- failures ---
 
-    def _fail(self, run: _Run, cause: FailureCause) -> None:
+    def _fail(self, run: Run, cause: FailureCause) -> None:
         self._count(FailedRange(range(run.first, run.end), cause, run.delivery_count))
         if self.policy.has_dead_letters:
-            run.lock = None
-            run.failure = cause
+            self._runs.hold(run, cause)
         else:
-            run.finish()
+            self._finish(run)
 
     def _count(self, failed: FailedRange) -> None:
         self.totals[failed.cause] += len(failed.offsets)
         self.new_failures.append(failed)
+        self.is_changed = True
 
     def announce_letters(self, intent: StoredIntent) -> None:
         """Store where the next dead letters will be appended."""
         self.intent = intent
+        self.is_changed = True
 
     def finish_failed(self, offsets: Iterable[int]) -> None:
         """Finish the failed records among these offsets, and end the intent."""
         for offset in offsets:
-            for run in self._isolate(offset, offset + 1):
-                if run.failure is not None:
-                    run.finish()
+            for run in self._runs.isolate(offset, offset + 1):
+                if isinstance(run.holder, FailureCause):
+                    self._finish(run)
         self.intent = None
-        self._tidy()
+        self.is_changed = True
 
-    # --- runs ---
 
-    def _extend(self, end: int) -> None:
-        if end > self.end_offset:
-            self._runs.append(_Run(self.end_offset, end))
-
-    def _isolate(self, first: int, end: int) -> list[_Run]:
-        """Split runs at both ends of a range, and return those inside it."""
-        return self._runs[self._split(first) : self._split(end)]
-
-    def _split(self, offset: int) -> int:
-        """Ensure that no run crosses an offset, and return the number of runs below it."""
-        index = bisect_right(self._runs, offset, key=attrgetter("end"))
-        if index == len(self._runs) or self._runs[index].first >= offset:
-            return index
-        run = self._runs[index]
-        self._runs.insert(index + 1, replace(run, first=offset))
-        run.end = offset
-        return index + 1
-
-    def _tidy(self) -> None:
-        """Merge equal neighbours, and move the start offset past finished records."""
-        runs: list[_Run] = []
-        for run in self._runs:
-            if not runs and run.delivery_count == _FINISHED:
-                self.start_offset = run.end
-            elif runs and runs[-1].has_state_of(run):
-                runs[-1].end = run.end
-            else:
-                runs.append(run)
-        self._runs = runs
+def _acquired_ranges(runs: Iterable[Run]) -> list[AcquiredRecords]:
+    """Describe ascending runs, with one range for adjacent ones that have the same delivery count."""
+    ranges: list[AcquiredRecords] = []
+    for run in runs:
+        first = run.first
+        if ranges and (ranges[-1].last_offset + 1, ranges[-1].delivery_count) == (first, run.delivery_count):
+            first = ranges.pop().first_offset
+        ranges.append(AcquiredRecords(first_offset=first, last_offset=run.end - 1, delivery_count=run.delivery_count))
+    return ranges
