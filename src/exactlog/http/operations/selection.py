@@ -23,6 +23,14 @@ from exactlog.type_preparation import prepared
 
 _CURSOR_VERSION: Final = 1
 _CURSOR_BYTES_MAX: Final = MIB  # after decompression
+_JSON_ESCAPES: Final = (  # the characters that an encoder writes as \uXXXX, and the case of its hex digits
+    (r"[^\x00-\x7f]+", str.lower),  # Python
+    (r"[^\x00-\x7f]+", str.upper),  # Jackson
+    (r"[^\x00-\x7f]+|[<>&']", str.lower),  # Jinja's tojson
+    (r"[^\x00-\x7f]+|[<>&'+`]", str.upper),  # .NET
+    (r"[<>&\u2028\u2029]", str.lower),  # Go
+    (r"[<>&'=\u2028\u2029]", str.lower),  # Gson
+)
 
 
 class Selection(Struct, frozen=True, kw_only=True, array_like=True):
@@ -110,13 +118,13 @@ class RecordFilter:
 
 
 def _escaped_forms(text: str) -> set[bytes]:
-    """Return text in UTF-8, and as ASCII-only JSON spells it: Python's in lower-case hex, and .NET's in upper case."""
+    """Return text in UTF-8, and as common encoders of JSON spell it."""
 
     def escape(found: re.Match[str], case: Callable[[str], str]) -> str:
         units = found[0].encode("utf-16-be").hex(" ", 2).split()
         return "".join(f"\\u{case(unit)}" for unit in units)
 
-    escaped = (re.sub(r"[^\x00-\x7f]+", partial(escape, case=case), text) for case in (str.lower, str.upper))
+    escaped = (re.sub(pattern, partial(escape, case=case), text) for pattern, case in _JSON_ESCAPES)
     return {each.encode() for each in (text, *escaped)}
 
 
