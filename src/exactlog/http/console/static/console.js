@@ -1,16 +1,19 @@
 // Warn while refreshes fail, so that old numbers are not mistaken for current ones.
 const stale = document.getElementById("stale");
+const gone = document.getElementById("gone");
 document.addEventListener("htmx:after:request", (event) => {
-  stale.hidden = event.detail.ctx.response.status < 400;
+  const { status, headers } = event.detail.ctx.response;
+  gone.hidden = !(status === 404 && headers.has("content-security-policy")); // a proxy's own 404 lacks the header
+  stale.hidden = status < 400 || !gone.hidden;
 });
 document.addEventListener("htmx:error", () => {
   stale.hidden = false;
 });
 
-// Do not refresh a hidden tab, or while the user is selecting text or reading an expanded record.
+// Do not refresh a hidden tab or a deleted object, or while the user is selecting text or reading an expanded record.
 const isReading = () => document.querySelector("#live details[open]") !== null;
 document.addEventListener("htmx:before:request", (event) => {
-  if (document.hidden || !document.getSelection().isCollapsed || isReading()) event.preventDefault();
+  if (document.hidden || !gone.hidden || !document.getSelection().isCollapsed || isReading()) event.preventDefault();
 });
 document.addEventListener("htmx:before:swap", (event) => {
   if (isReading()) event.preventDefault();
