@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 from exactlog.client import IsolationLevel, NewRecord, TopicPartition, connect
 
 TIMEOUT_S = 60
+BROWSER = {"Accept": "text/html"}
 
 
 class Reply(NamedTuple):

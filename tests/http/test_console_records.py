@@ -11,6 +11,7 @@ import pytest
 from exactlog.client.wire.partitioner import partition_of_key
 from exactlog.http.console.change_events import summary
 from exactlog.testing import Broker
+from tests.http.support import BROWSER
 from tests.registry.support import PARCELS, Api
 
 HASHES = {"java": lambda key: partition_of_key(key, partition_count=6), "librdkafka": lambda key: zlib.crc32(key) % 6}
@@ -30,7 +31,7 @@ def wide(broker, topic):
 
 
 def submit(http, path, **fields):
-    return http.post(f"/topics/{path}", urlencode(fields).encode())
+    return http.post(f"/topics/{path}", urlencode(fields).encode(), BROWSER)
 
 
 def text_of(reply):

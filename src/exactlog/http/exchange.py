@@ -3,25 +3,31 @@
 import asyncio
 import json
 import re
+import shlex
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import Any, Final, TypeVar
 from urllib.parse import parse_qsl
 
 import msgspec
+from msgspec.structs import replace
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from exactlog.concurrency.held_tasks import as_future
+from exactlog.core.model.errors import ExactlogError
+from exactlog.core.security.needs import UNKNOWN_PRINCIPAL
 from exactlog.http.activity import Activity
 from exactlog.http.caller import Caller
 from exactlog.http.item_counts import check_item_counts
 from exactlog.http.limits import BODY_BYTES_IN_FLIGHT_MAX, BODY_BYTES_MAX, RECEIVE_TIMEOUT_S
+from exactlog.http.models import Problem
 from exactlog.http.operations.library_topics import LibraryTopics
 from exactlog.http.operations.reads import Waits
 from exactlog.http.operations.transaction_runner import TransactionRunner
 from exactlog.http.pacing import Pacer
-from exactlog.http.problems import MEDIA_TYPE, RETRY_AFTER_S, ProblemError, invalid, unavailable
+from exactlog.http.problems import MEDIA_TYPE, RETRY_AFTER_S, ProblemError, as_problem, invalid, unavailable
 from exactlog.http.record_json import too_deep
+from exactlog.http.submissions import Submissions
 from exactlog.http.trends import Trends
 from exactlog.type_preparation import prepared
 
@@ -44,6 +50,7 @@ class ServerState(msgspec.Struct):
     waits: Waits = msgspec.field(default_factory=Waits)
     transactions: TransactionRunner = msgspec.field(default_factory=TransactionRunner)
     library_topics: LibraryTopics = msgspec.field(default_factory=LibraryTopics)
+    submissions: Submissions = msgspec.field(default_factory=Submissions)
     requests_in_flight: int = 0
     body_bytes_in_flight: int = 0
 
@@ -53,7 +60,13 @@ class ClientGoneError(Exception):
 
 
 class Exchange(msgspec.Struct):
-    """A request. `body_bytes` is its share of `ServerState.body_bytes_in_flight`, which the application releases."""
+    """A request.
+
+    Attributes:
+        body_bytes: its share of `ServerState.body_bytes_in_flight`, which the application releases.
+        fields: the fields of a submitted form. Blank ones count as absent.
+        rejection: the error for which that form is shown again.
+    """
 
     server: ServerState
     caller: Caller
@@ -63,6 +76,22 @@ class Exchange(msgspec.Struct):
     send: Send
     path: Mapping[str, str] = {}
     body_bytes: int = 0
+    fields: Mapping[str, str] = {}
+    rejection: Problem | None = None
+
+    @property
+    def wants_page(self) -> bool:
+        """Whether the client is a browser."""
+        return b"text/html" in self.headers.get(b"accept", b"")
+
+    def problem_of(self, error: ExactlogError | OSError) -> ProblemError:
+        """Convert an expected error for this request's user."""
+        problem = as_problem(error)
+        if problem.problem.status == 403:  # the Kafka client that wrote the hint does not know its principal
+            principal = shlex.quote(self.caller.identity.principal)
+            problem.hint = problem.problem.hint.replace(UNKNOWN_PRINCIPAL, principal, 1)
+            problem.problem = replace(problem.problem, hint=problem.hint)
+        return problem
 
     def header(self, name: bytes) -> str | None:
         """Return a header by its lower-case name."""
@@ -74,12 +103,12 @@ class Exchange(msgspec.Struct):
 
     def query(self, kind: type[T], *, is_form: bool = False) -> T:
         """Parse and validate the query string. If a form has sent it, blank fields count as absent."""
-        query: T = convert(_fields(self.scope["query_string"], keeps_blank=not is_form), kind, "query")
+        query: T = convert(parse_fields(self.scope["query_string"], keeps_blank=not is_form), kind, "query")
         return query
 
-    async def form(self, kind: type[T]) -> T:
-        """Read and validate an HTML form. Blank fields count as absent."""
-        form: T = convert(_fields(await self.body(), keeps_blank=False), kind, "form")
+    def form(self, kind: type[T]) -> T:
+        """Validate the submitted form."""
+        form: T = convert(self.fields, kind, "form")
         return form
 
     async def json(self, kind: type[T]) -> T:
@@ -207,7 +236,8 @@ def _syntax_error(text: str, error: msgspec.DecodeError) -> ProblemError:
     )
 
 
-def _fields(encoded: bytes, *, keeps_blank: bool) -> dict[str, str]:
+def parse_fields(encoded: bytes, *, keeps_blank: bool) -> dict[str, str]:
+    """Parse a query string, or the body of a form."""
     if not encoded:
         return {}
     try:

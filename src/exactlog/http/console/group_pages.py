@@ -14,6 +14,7 @@ from exactlog.core.group.load_records import LOAD_PREFIX, loaded_topic
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.http.caller import Caller
 from exactlog.http.console import charts
+from exactlog.http.console.forms import with_query_form
 from exactlog.http.console.group_lag import with_uncommitted
 from exactlog.http.console.queue_pages import queue_view
 from exactlog.http.console.rendering import (
@@ -33,6 +34,7 @@ from exactlog.http.models import (
     GroupDetail,
     Input,
     Limit,
+    Name,
     NewOffset,
     PartitionIndex,
     ShortText,
@@ -70,8 +72,8 @@ class _GroupQuery(IdQuery, frozen=True):
     not_resent: Count = 0
 
 
-class _ResetQuery(IdQuery, frozen=True):
-    """The reset form. Without `to` there is no preview yet, and without `topic` it covers all of the group's topics."""
+class _ResetChoice(Input, frozen=True, kw_only=True):
+    """The reset's fields. Without `to` there is no preview, and without `topic` it covers all of the group's topics."""
 
     topic: TopicName | None = None
     partition: PartitionIndex | None = None
@@ -79,11 +81,19 @@ class _ResetQuery(IdQuery, frozen=True):
     offset: Count | None = None
     time: ShortText = ""
 
+    def chosen(self) -> dict[str, object]:
+        return {name: getattr(self, name) for name in _ResetChoice.__struct_fields__}
 
-class _ResetForm(Input, frozen=True):
-    """The previewed offsets as JSON. They are committed as shown, even if the log has grown since."""
 
-    offsets: str
+class _ResetQuery(_ResetChoice, frozen=True):
+    id: Name
+    changed: bool = False
+
+
+class _ResetForm(_ResetChoice, frozen=True):
+    """Only the confirmation sends `offsets`, the preview as JSON. It is applied even if the log has grown."""
+
+    offsets: str | None = None
 
 
 async def _groups(exchange: Exchange) -> Response:
@@ -181,13 +191,17 @@ def _wanted(query: _ResetQuery, group: GroupDetail, now_ms: int) -> list[NewOffs
 
 
 async def _reset(exchange: Exchange) -> Response:
-    group_id, form = exchange.query(IdQuery).id, await exchange.form(_ResetForm)
+    """Apply the preview, whose fields are in the address. If the form has other ones, preview those instead."""
+    query, form = exchange.query(_ResetQuery, is_form=True), exchange.form(_ResetForm)
+    if form.offsets is None or form.chosen() != query.chosen():
+        changed = None if form.offsets is None else "true"
+        return redirect(exchange, "/group/reset", id=query.id, changed=changed, **form.chosen())
     try:
         offsets = msgspec.json.decode(form.offsets, type=prepared(list[NewOffset]))
     except msgspec.DecodeError as error:
         raise invalid(f"invalid offsets: {error}") from error
-    await groups.reset_group(exchange.caller, group_id, offsets, is_applied=True)
-    return redirect(exchange, "/group", id=group_id, reset="true")
+    await groups.reset_group(exchange.caller, query.id, offsets, is_applied=True)
+    return redirect(exchange, "/group", id=query.id, reset="true")
 
 
 async def _confirm_deletion(exchange: Exchange) -> Response:
@@ -203,7 +217,7 @@ async def _delete(exchange: Exchange) -> Response:
 ROUTES: Final[Sequence[tuple[str, str, Handler]]] = (
     ("GET", "/groups", _groups),
     ("GET", "/group", _group),
-    ("GET", "/group/reset", _preview_reset),
+    ("GET", "/group/reset", with_query_form(_preview_reset, kept={"id"})),
     ("POST", "/group/reset", _reset),
     ("GET", "/group/delete", _confirm_deletion),
     ("POST", "/group/delete", _delete),

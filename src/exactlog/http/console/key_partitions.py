@@ -14,35 +14,33 @@ from exactlog.core.record.batch_builder import NewRecord
 from exactlog.http.exchange import Exchange
 from exactlog.http.operations.browsing import browse
 from exactlog.http.operations.selection import Selection
+from exactlog.http.problems import ProblemError, invalid
 
 _RECORDS_MAX: Final = 50
 _NEWEST: Final = Selection(isolation="read_uncommitted")
 
 
-class PartitionNeededError(Exception):
-    """The user must choose the partition."""
-
-    def __init__(self, reason: str) -> None:
-        super().__init__(f"{reason}. Enter the partition.")
+def _partition_needed(reason: str) -> ProblemError:
+    return invalid(f"nothing was written, because {reason}", "Enter the partition.")
 
 
 async def partition_for(exchange: Exchange, topic: Topic, record: NewRecord) -> int | None:
-    """Return the partition of a key's newest records, or None if any will do. Raises `PartitionNeededError`."""
+    """Return the partition of a key's newest records, or None if any will do. Raises a 400 problem."""
     key = record.key
     if key is None or topic.partition_count == 1:
         return None
     if not exchange.caller.allows(Operation.READ, ResourceType.TOPIC, topic.name):
-        raise PartitionNeededError("you may not read the topic, so the console cannot look for this key")
+        raise _partition_needed("you may not read the topic, so the console cannot look for this key")
     page = await browse(exchange.caller, exchange.server.pacer, topic.name, _NEWEST, limit=_RECORDS_MAX, stored_key=key)
     partitions = sorted({partition for partition, _ in page.found})
     if len(partitions) > 1:
-        raise PartitionNeededError(f"this key is in the partitions {', '.join(map(str, partitions))}")
+        raise _partition_needed(f"this key is in the partitions {', '.join(map(str, partitions))}")
     if partitions:
         return partitions[0]
     if page.remaining:
-        raise PartitionNeededError("the topic is too large to search all of it for this key")
+        raise _partition_needed("the topic is too large to search all of it for this key")
     if record.value is None:
-        raise PartitionNeededError("no record has exactly this key, so a tombstone would delete nothing")
+        raise _partition_needed("no record has exactly this key, so a tombstone would delete nothing")
     return await _partition_for_new(exchange, topic, key)
 
 

@@ -27,6 +27,7 @@ from exactlog.http.console import (
     schema_pages,
     topic_pages,
 )
+from exactlog.http.console.forms import with_form_rules
 from exactlog.http.console.rendering import IdQuery, ListQuery, paginate, redirect, render, sort_rows
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.models import Count, Input, Limit
@@ -115,7 +116,7 @@ async def _confirm_abort(exchange: Exchange) -> Response:
 
 
 async def _abort(exchange: Exchange) -> Response:
-    form = await exchange.form(_AbortForm)
+    form = exchange.form(_AbortForm)
     await transactions.abort_transaction(exchange.caller, exchange.query(IdQuery).id, started_at=form.started_at)
     return redirect(exchange, "/transactions", aborted="true")
 
@@ -173,7 +174,7 @@ def _static_content(name: str) -> bytes:
     return (files(__package__) / "static" / name).read_bytes()
 
 
-ROUTES: Final[Sequence[tuple[str, str, Handler]]] = (
+_ROUTES: Final[Sequence[tuple[str, str, Handler]]] = (
     ("GET", "/", _overview),
     *topic_pages.ROUTES,
     *record_pages.ROUTES,
@@ -190,3 +191,4 @@ ROUTES: Final[Sequence[tuple[str, str, Handler]]] = (
     ("GET", "/access", _access),
     ("GET", "/static/{name}", _static),
 )
+ROUTES: Final = with_form_rules(_ROUTES)

@@ -8,12 +8,11 @@ from starlette.responses import Response
 
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.model.authorization import Operation, ResourceType
-from exactlog.core.model.errors import EncodeError
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_format import Record
 from exactlog.core.topic_kinds import kind_of, rejection_hint
 from exactlog.http.caller import Caller
-from exactlog.http.console.key_partitions import PartitionNeededError, partition_for
+from exactlog.http.console.key_partitions import partition_for
 from exactlog.http.console.rendering import redirect, render, topic_name
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.models import Input, PartitionIndex, ShortText
@@ -22,7 +21,7 @@ from exactlog.http.operations.record_encoding import TypedPart, encode_parts
 from exactlog.http.problems import invalid
 
 
-class ProduceForm(Input, frozen=True):
+class _ProduceForm(Input, frozen=True):
     partition: PartitionIndex | None = None
     key: str = ""
     value: str = ""
@@ -36,8 +35,15 @@ def may_write(caller: Caller, topic: Topic) -> bool:
     return not topics.is_internal(caller, topic) and caller.allows(Operation.WRITE, ResourceType.TOPIC, topic.name)
 
 
+async def returned_form(exchange: Exchange) -> Response:
+    """Show a rejected form by itself, because its user need not be allowed to read the topic."""
+    caller, name = exchange.caller, topic_name(exchange)
+    topic = appends.writable_topic(caller, name)
+    return render(exchange, "produce", topic=topic, subjects=await subjects_of(caller, name))
+
+
 async def _produce(exchange: Exchange) -> Response:
-    name, form = topic_name(exchange), await exchange.form(ProduceForm)
+    name, form = topic_name(exchange), exchange.form(_ProduceForm)
     if form.tombstone and form.value:
         raise invalid("a tombstone cannot have a value, so nothing was written", "Clear the value or the check box.")
     value = form.value.replace("\r\n", "\n")  # browsers send every line break as CRLF
@@ -47,13 +53,8 @@ async def _produce(exchange: Exchange) -> Response:
     if form.subject and not form.raw:
         subjects["value"] = form.subject
     typed = [TypedPart(0, part, subject) for part, subject in subjects.items() if getattr(record, part) is not None]
-    try:
-        (record,) = await encode_parts(exchange.caller, [record], typed, is_json=False)
-        partition = await partition_for(exchange, topic, record) if form.partition is None else form.partition
-    except (EncodeError, PartitionNeededError) as error:
-        response = render(exchange, "produce", topic=topic, form=form, subjects=subjects, error=str(error))
-        response.status_code = 400
-        return response
+    (record,) = await encode_parts(exchange.caller, [record], typed, is_json=False)
+    partition = await partition_for(exchange, topic, record) if form.partition is None else form.partition
     return await write_and_show(exchange, name, record, partition, shown_partition=form.partition)
 
 

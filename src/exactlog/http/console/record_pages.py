@@ -18,7 +18,8 @@ from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.core.topic_kinds import TopicKind, kind_among, kind_of
 from exactlog.http.caller import Caller
 from exactlog.http.console import formats
-from exactlog.http.console.produce_pages import ProduceForm, may_write, subjects_of
+from exactlog.http.console.forms import with_query_form
+from exactlog.http.console.produce_pages import may_write, returned_form, subjects_of
 from exactlog.http.console.rendering import ROWS, render, topic_name
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.limits import MIB
@@ -67,6 +68,8 @@ class _DownloadQuery(RecordQuery, frozen=True):
 
 
 async def _records(exchange: Exchange) -> Response:
+    if exchange.scope["method"] == "POST":
+        return await returned_form(exchange)
     caller, name, query = exchange.caller, topic_name(exchange), exchange.query(_BrowserQuery, is_form=True)
     if query.version is not None:
         return await _records_as_of(exchange, name, query, query.version)
@@ -111,7 +114,6 @@ async def _records(exchange: Exchange) -> Response:
         topic=topic,
         query=query,
         filters=filters,
-        form=ProduceForm(),
         subjects=subjects,
         subjects_in_use=[each.subject for each in in_use if each is not None and not each.deleted],
         order=selection.order,
@@ -264,7 +266,7 @@ async def _download(exchange: Exchange) -> Response:
 
 
 ROUTES: Final[Sequence[tuple[str, str, Handler]]] = (
-    ("GET", "/topics/{topic}", _records),
+    ("GET", "/topics/{topic}", with_query_form(_records)),
     ("GET", "/topics/{topic}/record", _record),
     ("GET", "/topics/{topic}/download", _download),
 )

@@ -78,6 +78,13 @@ def render(exchange: Exchange, template: str, **values: object) -> Response:
     user = None if principal == ANONYMOUS else principal.removeprefix("User:")
     page = _environment().get_template(f"{template}.html")
     has_registry = exchange.caller.services.schemas is not None
+
+    def typed(field: str, initial: object = None) -> object:
+        """Return what the user entered into a returned form, or else the field's initial value."""
+        if exchange.rejection is not None:
+            return exchange.fields.get(field, "")
+        return "" if initial is None else initial
+
     return HTMLResponse(
         page.render(
             values,
@@ -85,6 +92,9 @@ def render(exchange: Exchange, template: str, **values: object) -> Response:
             user=user,
             has_registry=has_registry,
             may=Rights(exchange.caller),
+            new_token=exchange.server.submissions.new_token,
+            rejection=exchange.rejection,
+            typed=typed,
         )
     )
 

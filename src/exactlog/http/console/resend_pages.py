@@ -8,7 +8,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
 from msgspec.structs import replace
 from starlette.responses import Response
 
@@ -16,13 +16,13 @@ from exactlog.broker.topics.topic_registry import Topic
 from exactlog.client.redrive_plan import topics_read_by
 from exactlog.core.group.share.dead_letter_format import DeadLetter, redriven_record
 from exactlog.core.model.authorization import Operation
-from exactlog.core.model.errors import EncodeError, NotFoundError
+from exactlog.core.model.errors import NotFoundError
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_format import Record
 from exactlog.core.schemas.framing import KEY_ID_HEADER
 from exactlog.http.caller import Caller
 from exactlog.http.console import formats
-from exactlog.http.console.key_partitions import PartitionNeededError, partition_for
+from exactlog.http.console.key_partitions import partition_for
 from exactlog.http.console.produce_pages import headers_of, require_plain, subjects_of, write_and_show
 from exactlog.http.console.record_pages import RecordQuery, dead_letter_in, find_record
 from exactlog.http.console.rendering import render, topic_name
@@ -44,6 +44,7 @@ class _EditForm(Input, frozen=True):
     value: str = ""
     headers: str = ""
     partition: PartitionIndex | None = None
+    raw: bool = False
 
 
 class _Original(Struct, frozen=True):
@@ -51,7 +52,8 @@ class _Original(Struct, frozen=True):
 
     Attributes:
         texts: the form's `key`, `value` and `headers`. A part that a form cannot hold is missing.
-        subjects: the subjects of the parts that were decoded, and the topic's own for those that are null.
+        subjects: the subjects of the parts that were decoded, and the topic's own for the others.
+        lacks_encoding: whether the value is plain text, although its topic has a schema.
         target: the topic that gets the new record. For a dead letter, this and the record are those of its job.
     """
 
@@ -60,6 +62,7 @@ class _Original(Struct, frozen=True):
     record: Record
     texts: dict[str, str]
     subjects: dict[str, str]
+    lacks_encoding: bool
     target: Topic
     target_partition: int
     letter: DeadLetter | None
@@ -85,13 +88,13 @@ async def _load(exchange: Exchange, *, follows_letter: bool = True) -> _Original
         "value": _text(formats.readable(found.record.value, decoded.value)),
         "headers": _header_lines(found.record),
     }
-    own_subjects = await subjects_of(caller, name)
-    subjects = {part: subject for part, subject in own_subjects.items() if getattr(found.record, part) is None}
+    subjects = await subjects_of(caller, name)
     for part, each in decoded._asdict().items():
         if (version := decoder.version_of(each, f"{name}-{part}")) is not None:
             subjects[part] = version.subject
     editable = {part: text for part, text in texts.items() if text is not None}
-    return _Original(topic, query, found.record, editable, subjects, target, partition, letter)
+    lacks_encoding = "value" in subjects and bool(editable.get("value")) and decoded.value is UNSET
+    return _Original(topic, query, found.record, editable, subjects, lacks_encoding, target, partition, letter)
 
 
 async def _job_of(caller: Caller, letter: DeadLetter, found: Found) -> Found:
@@ -135,28 +138,25 @@ def _header_lines(record: Record) -> str | None:
 
 async def _edit(exchange: Exchange) -> Response:
     original = await _load(exchange)
-    return render(exchange, "record_edit", original=original, form=replace(_EditForm(), **original.texts), error=None)
+    return render(exchange, "record_edit", original=original)
 
 
 async def _resend(exchange: Exchange) -> Response:
-    original, form = await _load(exchange), await exchange.form(_EditForm)
+    original, form = await _load(exchange), exchange.form(_EditForm)
     partition = form.partition
-    try:
-        record = await _edited(exchange, original, form)
-        if partition is None and record.key == original.record.key:
-            partition = original.target_partition
-        elif partition is None:
-            partition = await partition_for(exchange, original.target, record)
-    except (EncodeError, PartitionNeededError) as error:
-        response = render(exchange, "record_edit", original=original, form=form, error=str(error))
-        response.status_code = 400
-        return response
+    record = await _edited(exchange, original, form)
+    if partition is None and record.key == original.record.key:
+        partition = original.target_partition
+    elif partition is None:
+        partition = await partition_for(exchange, original.target, record)
     return await write_and_show(exchange, original.target.name, record, partition)
 
 
 async def _edited(exchange: Exchange, original: _Original, form: _EditForm) -> NewRecord:
     typed_in = {part: getattr(form, part).replace("\r\n", "\n") for part in original.texts}
     changed = {part: text for part, text in typed_in.items() if text != original.texts[part]}
+    if original.lacks_encoding and not form.raw:
+        changed["value"] = typed_in["value"]
     stored = original.record
     record = NewRecord(
         changed["value"].encode() if "value" in changed else stored.value,
@@ -166,7 +166,7 @@ async def _edited(exchange: Exchange, original: _Original, form: _EditForm) -> N
     typed = [
         TypedPart(0, part, subject)
         for part, subject in original.subjects.items()
-        if part in changed and getattr(record, part) is not None
+        if part in changed and getattr(record, part) is not None and not form.raw
     ]
     (record,) = await encode_parts(exchange.caller, [record], typed, is_json=False)
     if original.letter is not None and original.letter.is_from_processor:

@@ -18,7 +18,7 @@ from exactlog.http.console.rendering import IdQuery, ListQuery, paginate, redire
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.models import Input, Limit, Name, ShortText
 from exactlog.http.operations.listing import name_matches
-from exactlog.http.problems import ProblemError, invalid
+from exactlog.http.problems import invalid
 from exactlog.http.registry.serving import change
 from exactlog.http.schema_permissions import Permissions
 
@@ -130,20 +130,15 @@ async def _draft(exchange: Exchange) -> Response:
         schema = _choose(await _versions(exchange, subject), None).schema
         references = "\n".join(f"{each.name}={each.subject}:{each.version}" for each in schema.references)
         form = _SchemaForm(subject=subject, schema=_readable(schema), type=schema.type, references=references)
-    return render(exchange, "subject_draft", form=form, error=None)
+    return render(exchange, "subject_draft", form=form)
 
 
 async def _register(exchange: Exchange) -> Response:
-    form = await exchange.form(_SchemaForm)
+    form = exchange.form(_SchemaForm)
     subject = form.subject.strip()
-    try:
-        references = [_reference(line.strip()) for line in form.references.splitlines() if line.strip()]
-        body = {"schema": form.schema.replace("\r\n", "\n"), "schemaType": form.type, "references": references}
-        reply = await change(exchange.caller, "POST", f"/subjects/{quote_subject(subject)}/versions", body)
-    except ProblemError as error:
-        response = render(exchange, "subject_draft", form=form, error=str(error))
-        response.status_code = error.problem.status
-        return response
+    references = [_reference(line.strip()) for line in form.references.splitlines() if line.strip()]
+    body = {"schema": form.schema.replace("\r\n", "\n"), "schemaType": form.type, "references": references}
+    reply = await change(exchange.caller, "POST", f"/subjects/{quote_subject(subject)}/versions", body)
     found = msgspec.json.decode(reply)
     return redirect(exchange, "/registry/subject", id=found["subject"], version=found["version"], saved="true")
 
@@ -157,7 +152,7 @@ def _reference(line: str) -> dict[str, object]:
 
 async def _configure(exchange: Exchange) -> Response:
     subject = exchange.query(IdQuery).id
-    form = await exchange.form(_ConfigForm)
+    form = exchange.form(_ConfigForm)
     body = {"compatibility": form.level, "compatibilityPolicy": form.policy}
     await change(exchange.caller, "PUT", f"/config/{quote_subject(subject)}", body)
     return redirect(exchange, "/registry/subject", id=subject, saved="true")
@@ -171,7 +166,7 @@ async def _confirm_deletion(exchange: Exchange) -> Response:
 
 async def _delete(exchange: Exchange) -> Response:
     query = exchange.query(_SubjectQuery)
-    form = await exchange.form(_DeleteForm)
+    form = exchange.form(_DeleteForm)
     path = f"/subjects/{quote_subject(query.id)}"
     if query.version is not None:
         path += f"/versions/{query.version}"

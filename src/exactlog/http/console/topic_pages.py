@@ -132,8 +132,9 @@ async def _sorted(caller: Caller, found: list[Topic], sort: str) -> list[Topic]:
 
 
 async def _create(exchange: Exchange) -> Response:
-    form = await exchange.form(_TopicForm)
-    chosen = {"cleanup.policy": form.cleanup, "retention.ms": form.retention_ms}
+    form = exchange.form(_TopicForm)
+    retention_ms = "" if form.cleanup == "compact" else form.retention_ms  # the page hides it, but the browser sends it
+    chosen = {"cleanup.policy": form.cleanup, "retention.ms": retention_ms}
     new = NewTopic(
         name=form.name, partitions=form.partitions, config={key: text for key, text in chosen.items() if text}
     )
@@ -197,7 +198,7 @@ async def _edit_setting(exchange: Exchange) -> Response:
 
 
 async def _change_setting(exchange: Exchange) -> Response:
-    name, key, form = topic_name(exchange), exchange.query(_SettingQuery).key, await exchange.form(_SettingForm)
+    name, key, form = topic_name(exchange), exchange.query(_SettingQuery).key, exchange.form(_SettingForm)
     _check_is_same_topic(exchange.caller, name, form, Operation.ALTER_CONFIGS)
     change = TopicChange(config={key: form.value if form.action == "set" else None})
     await topics.change_topic(exchange.caller, name, change)
@@ -209,7 +210,7 @@ async def _confirm_growth(exchange: Exchange) -> Response:
 
 
 async def _grow(exchange: Exchange) -> Response:
-    name, form = topic_name(exchange), await exchange.form(_PartitionsForm)
+    name, form = topic_name(exchange), exchange.form(_PartitionsForm)
     _check_is_same_topic(exchange.caller, name, form, Operation.ALTER)
     await topics.change_topic(exchange.caller, name, TopicChange(partitions=form.partitions))
     return redirect(exchange, f"/topics/{name}/details", changed="true")
@@ -222,7 +223,7 @@ async def _confirm_deletion(exchange: Exchange) -> Response:
 
 
 async def _delete(exchange: Exchange) -> Response:
-    name, form = topic_name(exchange), await exchange.form(_DeleteForm)
+    name, form = topic_name(exchange), exchange.form(_DeleteForm)
     _check_is_same_topic(exchange.caller, name, form, Operation.DELETE)
     if form.name.strip() != name:
         raise invalid(f"the name that you typed is not {name}, so nothing was deleted")
