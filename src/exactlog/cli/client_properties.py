@@ -8,6 +8,7 @@ from typing import Final, TypeVar
 import click
 
 from exactlog.cli.errors import InvalidUsageError
+from exactlog.core.text.decoding import InputError
 from exactlog.core.text.properties import parse_properties
 
 Function = TypeVar("Function", bound=Callable[..., object])
@@ -61,6 +62,8 @@ def _read_file(file: str, say: Callable[[str], None]) -> dict[str, str]:
         entries = parse_properties(Path(file).read_bytes())
     except OSError as error:
         raise InvalidUsageError(f"cannot read the client properties in {file}: {error.strerror}") from error
+    except InputError as error:
+        raise InvalidUsageError(f"cannot read the client properties in {file}: {error}", hint=error.hint) from error
     unused = [name for name in entries if _is_unused(name)]
     used = {name: entry for name, entry in entries.items() if name not in unused}
     for name, entry in used.items():

@@ -78,7 +78,7 @@ def test_kafkas_sample_file_loads(properties, line_end, encoding):
 
 
 def test_properties_follow_javas_syntax():
-    content = b"! note \\\n a : 1\nb 2\nc=x,\\\n   y\nd\\=e=C:\\\\t\\u00e9\\ud83d\\ude00\nf\ng=\xe9\na==3\nh=end\\"
+    content = b"! note \\\n a : 1\nb 2\nc=x,\\\n   y\nd\\=e=C:\\\\t\\u00e9\\ud83d\\ude00\nf\ng=\xc3\xa9\na==3\nh=end\\"
 
     assert parse_properties(content) == {
         "a": ("=3", 9),
@@ -91,6 +91,13 @@ def test_properties_follow_javas_syntax():
     }
     with pytest.raises(InputError, match="line 2"):
         parse_properties(b"a=1\nlog.dirs=C:\\users")
+
+
+def test_properties_in_latin_1_are_rejected_with_the_advice_to_save_them_as_utf_8(properties):
+    with pytest.raises(ConfigError, match="line 2") as caught:
+        load_config(properties("node.id=1\n# Zoë\n", "latin-1"))
+
+    assert "UTF-8" in caught.value.hint
 
 
 @pytest.mark.parametrize(

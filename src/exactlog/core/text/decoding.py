@@ -5,23 +5,19 @@ complete, so a line from a slow pipe never waits for the next one.
 """
 
 import codecs
+import json
+import re
 from typing import Final
 
 from exactlog.core.model.errors import ExactlogError
 
 # A larger record cannot be sent. The limit also bounds memory use on input without line ends.
 ITEM_LENGTH_MAX: Final = 64 * 1024 * 1024
-ENCODING_HINT: Final = "Name the encoding with --encoding, for example --encoding windows-1252."
+ENCODING_HINT: Final = "Name the encoding with --encoding, such as windows-1252, utf-16-le or utf-8."
 
-_MARKS: Final = (  # UTF-32 comes first, because its little-endian mark starts with that of UTF-16
-    (codecs.BOM_UTF32_LE, "utf-32-le"),
-    (codecs.BOM_UTF32_BE, "utf-32-be"),
-    (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF16_LE, "utf-16-le"),
-    (codecs.BOM_UTF16_BE, "utf-16-be"),
-)
-_MARK_BYTES_MAX: Final = 4
-_SAMPLE_BYTES: Final = 4096
+_HEAD_BYTES: Final = 4
+"""`json.detect_encoding` reads this many."""
+_NUL_AT_FIRST_LINE: Final = re.compile(r"[^\n\0]*+\n?\0")
 _BINARY_FORMATS: Final = {
     b"\x1f\x8b": "compressed with gzip",
     b"\x28\xb5\x2f\xfd": "compressed with zstd",
@@ -46,31 +42,11 @@ def check_encoding(name: str) -> str:
         raise InputError(f"{name!r} is not a known text encoding", hint="Examples: windows-1252, utf-16.") from None
 
 
-def detect_encoding(head: bytes, encoding: str | None = None) -> str:
-    """Return the encoding of input that starts with `head`. A byte order mark overrides the stated `encoding`.
-
-    Raises:
-        InputError: `encoding` is unknown, or the input may be UTF-16 but is not certain to be.
-    """
-    stated = None if encoding is None else check_encoding(encoding)
-    for mark, name in _MARKS:
-        if head.startswith(mark):
-            return name
-    if stated not in {None, "utf-16"}:
-        return "utf-32-le" if stated == "utf-32" else str(stated)
-    sample = head[:_SAMPLE_BYTES]
-    for name in ("utf-16-le", "utf-16-be") if 0 in sample else ():
-        text = sample.decode(name, "ignore")
-        if 2 * sum("\0" < character <= "\xff" for character in text) > max(len(text), 2):
-            return name
-        if 1 < text.count("\n") == sample.count(b"\n"):
-            if stated is not None:
-                return name
-            raise InputError(
-                "line 1 looks like UTF-16 without a byte order mark",
-                hint=f"Save the input as UTF-8, or use --encoding {name}.",
-            )
-    return "utf-8" if stated is None else "utf-16-le"
+def _encoding_of(head: bytes, stated: str | None) -> str:
+    """Let the user's statement win, unless the input has a byte order mark or the statement lacks the byte order."""
+    detected = json.detect_encoding(head)
+    is_marked = detected in {"utf-8-sig", "utf-16", "utf-32"}
+    return detected if stated is None or is_marked or detected.startswith(f"{stated}-") else stated
 
 
 class TextDecoder:
@@ -80,7 +56,8 @@ class TextDecoder:
     """
 
     def __init__(self, encoding: str | None = None, *, hint: str = ENCODING_HINT) -> None:
-        self._encoding = encoding
+        self._stated = None if encoding is None else check_encoding(encoding)
+        self._encoding = ""
         self._hint = hint
         self._head = b""
         self._decoder: codecs.IncrementalDecoder | None = None
@@ -92,18 +69,23 @@ class TextDecoder:
         if self._decoder is None:
             chunk = self._head + chunk
             is_short_line = chunk.endswith((b"\n", b"\r")) and chunk.isascii() and 0 not in chunk
-            if len(chunk) < _MARK_BYTES_MAX and not is_last and not is_short_line:
+            if len(chunk) < _HEAD_BYTES and not is_last and not is_short_line:
                 self._head = chunk
                 return ""
-            self._head = chunk[:_SAMPLE_BYTES]
-            self._encoding = detect_encoding(chunk, self._encoding)
+            self._head = chunk[: 2 * _HEAD_BYTES]
+            self._encoding = _encoding_of(chunk, self._stated)
             self._decoder = codecs.getincrementaldecoder(self._encoding)()
         try:
-            return self._normalize(self._decoder.decode(chunk, is_last))
+            text = self._decoder.decode(chunk, is_last)
         except UnicodeDecodeError as error:
-            raise self._undecodable(error) from None
+            self._normalize(error.object[: error.start].decode(error.encoding, "ignore"))
+            raise self._not_text(f"it has the byte 0x{error.object[error.start : error.start + 1].hex()}") from None
         except UnicodeError as error:  # codecs such as idna report no position
-            raise InputError(f"the input is not {self._encoding}: {error}", hint=self._hint) from None
+            raise self._not_text(str(error)) from None
+        # Other encodings can be valid UTF-8 by chance, such as Cyrillic in UTF-16, whose line end then has a NUL.
+        if self._stated is None and self._line == 1 and _NUL_AT_FIRST_LINE.match(text):
+            raise self._not_text("it has a NUL character")
+        return self._normalize(text)
 
     def _normalize(self, text: str) -> str:
         if not text:
@@ -114,17 +96,12 @@ class TextDecoder:
         self._line += text.count("\n")
         return text
 
-    def _undecodable(self, error: UnicodeDecodeError) -> InputError:
+    def _not_text(self, reason: str) -> InputError:
         for signature, kind in _BINARY_FORMATS.items():
             if self._head.startswith(signature):
                 return InputError(f"the input is {kind}, not text", hint="Unpack it or export it as text first.")
-        name = str(self._encoding)
-        self._normalize(error.object[: error.start].decode(name, "ignore"))
-        bad = error.object[error.start : error.start + 1]
-        message = f"line {self._line} is not valid {name.upper()}: it has the byte 0x{bad.hex()}"
-        if name == "utf-8" and (character := bad.decode("cp1252", "ignore")):
-            message += f", which is {character!r} in Windows-1252"
-        return InputError(message, hint=self._hint)
+        name = self._encoding.removesuffix("-sig").upper()
+        return InputError(f"line {self._line} is not text in {name}: {reason}", hint=self._hint)
 
 
 def decode_text(content: bytes, encoding: str | None = None, *, hint: str = "Save the file as UTF-8.") -> str:

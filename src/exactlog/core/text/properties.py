@@ -23,14 +23,10 @@ def parse_properties(content: bytes) -> dict[str, Property]:
     """Return the entries by name. The last entry of a name wins.
 
     Raises:
-        InputError: an escape is malformed.
+        InputError: the content is not Unicode text, or an escape is malformed.
     """
-    try:
-        text = decode_text(content)
-    except InputError:  # Java's own encoding for these files, in which all bytes are valid
-        text = decode_text(content, "latin-1")
     properties = {}
-    for number, line in _logical_lines(text):
+    for number, line in _logical_lines(decode_text(content)):
         entry = _ENTRY.fullmatch(line)
         assert entry is not None
         properties[_unescape(entry[1], number)] = Property(_unescape(entry[2], number), number)
