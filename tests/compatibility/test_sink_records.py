@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from exactlog.core.model.ids import TopicPartition
+from exactlog.inputs.reader import InputOptions
 from exactlog.pipeline import Connection
 from exactlog.pipeline.load.job import load_in_tasks
 from exactlog.pipeline.load.plan import LoadOptions, plan_load
@@ -44,7 +45,7 @@ def broker(number):
 def load(broker, tmp_path):
     """Load a text as if it were a day's file in the directory of the records, and return the number of records."""
 
-    def run(day, text, *, name="fees.jsonl", **more):
+    def run(day, text, /, *, name="fees.jsonl", **more):
         (tmp_path / "fees.jsonl").write_text(text)
         options = LoadOptions(connection=Connection(broker.bootstrap_servers), topic="fees", **more)
         (file,) = plan_load([str(tmp_path)], options)
@@ -64,7 +65,9 @@ def test_loaded_file_stays_loaded_by_path_and_may_not_grow(load, name):
 
 @pytest.mark.parametrize("is_new", [False, True])
 def test_loaded_file_stays_loaded_with_new_options(load, is_new):
-    assert load("mon", "1\n", key_field="id", encoding="latin-1", timestamp_field="at", is_new=is_new) == 0
+    text = InputOptions(encoding="latin-1")
+
+    assert load("mon", "1\n", key_field="id", text=text, timestamp_field="at", is_new=is_new) == 0
 
 
 def test_file_of_another_day_is_loaded_if_it_differs_or_by_path(load):

@@ -1,38 +1,48 @@
 """Validates the options that say how an input is written."""
 
 import re
-from typing import Final
+from typing import Final, get_args
 
+from msgspec.structs import replace
+
+from exactlog.core.text.csv_layout import DoubtfulRows
+from exactlog.core.text.csv_quotes import Quoting
 from exactlog.core.text.decoding import InputError, check_encoding
 from exactlog.inputs.reader import InputFormat, InputOptions
 
 _ESCAPE: Final = re.compile(rb"\\(x[0-9a-fA-F]{2}|[nrt0\\])")
 _ESCAPED: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"0": b"\0", b"\\": b"\\"}
+_CSV_FLAGS: Final = {
+    "separator": "--separator",
+    "skip_lines": "--skip-lines",
+    "allows_short_rows": "--allow-short-rows",
+    "allows_duplicate_columns": "--allow-duplicate-columns",
+    "columns": "--columns",
+    "quoting": "--quoting",
+    "skip_footer": "--skip-footer",
+    "doubtful_rows": "--doubtful-rows",
+}
 
 
-def checked_input(
-    input_format: InputFormat,
-    encoding: str | None,
-    separator: str | None,
-    skip_lines: int | None,
-    *,
-    allows_short_rows: bool = False,
-    allows_duplicate_columns: bool = False,
-) -> InputOptions:
-    """Validate the options. Raises `InputError`."""
-    if input_format != "csv" and (separator is not None or skip_lines is not None):
-        raise InputError("--separator and --skip-lines require --format csv")
-    if input_format != "csv" and (allows_short_rows or allows_duplicate_columns):
-        raise InputError("--allow-short-rows and --allow-duplicate-columns require --format csv")
-    if encoding is not None:
+def checked_input(input_format: InputFormat, stated: InputOptions) -> InputOptions:
+    """Validate the options for a format, and return them with it. Raises `InputError`."""
+    for name, flag in _CSV_FLAGS.items():
+        if input_format != "csv" and getattr(stated, name) != getattr(InputOptions(), name):
+            raise InputError(f"{flag} requires --format csv")
+    for name, choices in (("quoting", get_args(Quoting)), ("doubtful_rows", get_args(DoubtfulRows))):
+        if (value := getattr(stated, name)) not in (None, *choices):
+            raise InputError(f"{_CSV_FLAGS[name]} must be one of {', '.join(choices)}, not {value!r}")
+    if "" in stated.columns or len(set(stated.columns)) < len(stated.columns):
+        raise InputError("--columns must give each column its own name", hint="Example: --columns id,name,day")
+    if stated.encoding is not None:
         if input_format == "raw":
             raise InputError("--encoding cannot be used with --format raw, which does not decode the input")
-        check_encoding(encoding)
-    if separator is not None:
+        check_encoding(stated.encoding)
+    if (separator := stated.separator) is not None:
         separator = unescape(separator).decode(errors="replace")
         if len(separator) != 1 or separator in '"\r\n':
             raise InputError(f"{separator!r} is not a valid --separator", hint=r"Examples: ';', '\t'.")
-    return InputOptions(input_format, encoding, separator, skip_lines, allows_short_rows, allows_duplicate_columns)
+    return replace(stated, format=input_format, separator=separator)
 
 
 def argument_bytes(text: str) -> bytes:

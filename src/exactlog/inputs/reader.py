@@ -9,7 +9,8 @@ from typing import BinaryIO, Final, Literal
 
 import msgspec
 
-from exactlog.core.text.csv_rows import CsvReader, Offer
+from exactlog.core.text.csv_layout import CsvOptions
+from exactlog.core.text.csv_rows import CsvReader
 from exactlog.core.text.decoding import InputError, LineSplitter, TextDecoder
 from exactlog.core.text.json_values import Arrays, JsonSplitter
 
@@ -20,25 +21,11 @@ Item = tuple[int, bytes]
 """A line number, and the line or the compact JSON value that starts there. A CSV row is a JSON object."""
 
 
-class InputOptions(msgspec.Struct, frozen=True):
+class InputOptions(CsvOptions, frozen=True):
     """How to read the input. None selects detection."""
 
     format: InputFormat = "lines"
     encoding: str | None = None
-    separator: str | None = None
-    skip_lines: int | None = None
-    allows_short_rows: bool = False
-    allows_duplicate_columns: bool = False
-
-    def csv_reader(self, *, note: Callable[[str], None], offer: Offer = lambda *_: False) -> CsvReader:
-        return CsvReader(
-            separator=self.separator,
-            skip_lines=self.skip_lines,
-            allows_short_rows=self.allows_short_rows,
-            allows_duplicate_columns=self.allows_duplicate_columns,
-            note=note,
-            offer=offer,
-        )
 
 
 class InputReader:
@@ -65,7 +52,7 @@ class InputReader:
             arrays or (Arrays.ALL if options.format == "json" else Arrays.DOCUMENT),
             hint="If the input is not JSON, choose another --format.",
         )
-        self._csv = options.csv_reader(note=say)
+        self._csv = CsvReader(options, note=say)
 
     def size(self) -> int | None:
         """Return the size of a regular file, or None for any other input."""

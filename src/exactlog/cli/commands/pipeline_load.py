@@ -19,6 +19,7 @@ from exactlog.cli.progress import Progress
 from exactlog.cli.settings import Command, Settings
 from exactlog.core.codec.compression import Compression
 from exactlog.core.text.decoding import InputError
+from exactlog.inputs.reader import InputOptions
 
 if TYPE_CHECKING:
     from exactlog.pipeline.load.plan import FileLoad, FileOutcome
@@ -89,11 +90,7 @@ def load(
     value_format: "ValueFormatArguments",
     infer_numbers: bool,
     infer_types: bool,
-    encoding: str | None,
-    separator: str | None,
-    skip_lines: int | None,
-    allow_short_rows: bool,
-    allow_duplicate_columns: bool,
+    text: InputOptions,
     is_new: bool,
     by_path: bool,
     compression: str,
@@ -135,11 +132,7 @@ def load(
         value_format=ValueFormat(**value_format),
         infers_numbers=infer_numbers,
         infers_types=infer_types,
-        encoding=encoding,
-        separator=separator,
-        skip_lines=skip_lines,
-        allows_short_rows=allow_short_rows,
-        allows_duplicate_columns=allow_duplicate_columns,
+        text=text,
         avro=avro_target(registry, topic, value_schema, timeout_ms=settings.timeout_ms),
         is_new=is_new,
         by_path=by_path,

@@ -30,7 +30,7 @@ from exactlog.core.model.errors import ExactlogError, UnavailableError
 from exactlog.core.model.limits import FRAME_BYTES_MAX
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.inputs.options import argument_bytes, checked_input, unescape
-from exactlog.inputs.reader import InputFormat, InputReader
+from exactlog.inputs.reader import InputFormat, InputOptions, InputReader
 from exactlog.inputs.records import ProducibleRecord, RecordOptions
 
 if TYPE_CHECKING:
@@ -131,11 +131,7 @@ def produce(
     is_json: bool,
     ignore_partitions: bool,
     file: BinaryIO | None,
-    encoding: str | None,
-    separator: str | None,
-    skip_lines: int | None,
-    allow_short_rows: bool,
-    allow_duplicate_columns: bool,
+    text: InputOptions,
     registry: str | None,
     value_schema: str | None,
     key_schema: str | None,
@@ -175,14 +171,7 @@ def produce(
     is_conditional = expect_version is not None or txn_id is not None
     if transactions is not None and is_conditional:
         raise InvalidUsageError("--txn cannot be used with --expect-version or --txn-id")
-    reading = checked_input(
-        input_format,
-        encoding,
-        separator,
-        skip_lines,
-        allows_short_rows=allow_short_rows,
-        allows_duplicate_columns=allow_duplicate_columns,
-    )
+    reading = checked_input(input_format, text)
     if values:
         reader: InputReader = ArgumentReader(values, reading, say=settings.say)
         is_typed = False

@@ -11,7 +11,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import csv
 
-from exactlog.core.text.csv_rows import CsvLayout, is_ordinary
+from exactlog.core.text.csv_layout import CsvLayout
+from exactlog.core.text.csv_rows import CsvReader, is_ordinary
 from exactlog.core.text.decoding import TextDecoder
 from exactlog.inputs.reader import CHUNK_BYTES, InputOptions
 
@@ -33,13 +34,13 @@ class CsvColumns:
     def __init__(self, stream: BinaryIO, options: InputOptions, *, say: Callable[[str], None] = lambda _: None) -> None:
         self._stream = stream
         self._decoder = TextDecoder(options.encoding)
-        self._reader = options.csv_reader(note=say, offer=self._take)
+        self._reader = CsvReader(options, note=say, offer=self._take)
         self._taken: list[CsvChunk] = []
 
     @property
-    def separator(self) -> str | None:
-        """The field separator, once it is known."""
-        return None if self._reader.layout is None else self._reader.layout.separator
+    def layout(self) -> CsvLayout | None:
+        """The separator and the columns, once they are known."""
+        return self._reader.layout
 
     def __iter__(self) -> Iterator[CsvChunk]:
         self._stream.seek(0)
@@ -57,7 +58,7 @@ class CsvColumns:
         table = _split(text, layout) if _is_plain(text, layout) else None
         if table is None or len(table) != len(lines):  # Arrow has skipped an empty line.
             return False
-        if lines.start == layout.header_line:
+        if lines.start == layout.first_line and layout.has_header:
             table = table.slice(1)
             lines = lines[1:]
         if not lines or _has_odd_row(table, layout):

@@ -44,6 +44,8 @@ _RECORDS: Final = pa.schema(
     ]
 )
 _EARLIER_OPTIONS_MAX: Final = 64
+_FIRST_TEXT_OPTIONS: Final = ("format", "encoding", "separator", "skip_lines")
+"""These are in a fingerprint even if they are not set. A later option must not be, or loaded files would look new."""
 _members_of: Final = msgspec.json.Decoder(prepared(dict[str, msgspec.Raw])).decode
 
 
@@ -106,7 +108,9 @@ class FileOptions(msgspec.Struct, frozen=True):
         notation = self.value_format.options()
         notation.pop("nullValue", None)
         nulls = tuple(sorted(self.value_format.nulls))
-        text = self.text and {name: value for name, value in asdict(self.text).items() if value is not False}
+        text = self.text and {
+            name: value for name, value in asdict(self.text).items() if value or name in _FIRST_TEXT_OPTIONS
+        }
         always = {"text": text, "key_field": self.key_field, "nulls": nulls, "infers_numbers": self.infers_numbers}
         later = {name: True for name, is_set in (("infers_types", self.infers_types), ("avro", self.avro)) if is_set}
         timed = {} if self.time_field is None else {"time_field": self.time_field.name}
@@ -150,11 +154,16 @@ def open_file(source: SourceFile, options: FileOptions, *, say: Callable[[str], 
 
 
 class LoadedFile:
-    """An open file, which must not change until its last row has been read."""
+    """An open file, which must not change until its last row has been read.
+
+    Attributes:
+        columns: the names of a CSV file's columns, once its rows have been read.
+    """
 
     def __init__(
         self, stream: BinaryIO, source: SourceFile, options: FileOptions, *, say: Callable[[str], None]
     ) -> None:
+        self.columns: tuple[str, ...] = ()
         self._stream = stream
         self._name = source.location.url
         self._folder_columns = source.folder_columns
@@ -244,7 +253,10 @@ class LoadedFile:
             self._types.observe(lines, columns)
             if not self._types.is_typed:  # The first rows are enough for the advice.
                 break
-        return chunks.separator
+        if chunks.layout is None:
+            return None
+        self.columns = chunks.layout.columns
+        return chunks.layout.separator
 
     def _text_rows(self, text: InputOptions, progress: Progress) -> Iterator[pa.RecordBatch]:
         options = self._options

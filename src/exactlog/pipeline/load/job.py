@@ -16,6 +16,9 @@ from msgspec.structs import replace
 
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.flags import check_flags
+from exactlog.core.text.csv_layout import DoubtfulRows
+from exactlog.core.text.csv_quotes import Quoting
+from exactlog.inputs.reader import InputOptions
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import CHECKS, InvalidOptionError
 from exactlog.pipeline.load.file_reader import avro_target
@@ -51,6 +54,10 @@ def load_files(
     encoding: str | None = None,
     separator: str | None = None,
     skip_lines: int | None = None,
+    skip_footer: int = 0,
+    columns: Sequence[str] = (),
+    quoting: Quoting | None = None,
+    doubtful_rows: DoubtfulRows | None = None,
     allow_short_rows: bool = False,
     allow_duplicate_columns: bool = False,
     new: bool = False,
@@ -76,9 +83,14 @@ def load_files(
         timestamp_field: the field or column that holds each record's time. The default is the time of the load.
         infer_numbers: whether to write the CSV columns that hold only numbers as JSON numbers.
         infer_types: whether to find booleans, dates, times and each file's notation too.
-        encoding: the text encoding. None means UTF-8 or UTF-16.
+        encoding: the text encoding. None means UTF-8, UTF-16 or UTF-32.
         separator: the CSV field separator. None detects it.
         skip_lines: the number of lines above the CSV header. None detects it.
+        skip_footer: the number of lines below the last CSV row.
+        columns: the column names of CSV files that have no header.
+        quoting: how a CSV cell escapes a quote: `double`, `backslash` or `none`. None means `double`, with an error if
+            another would fit too.
+        doubtful_rows: whether to `skip` or `keep` a CSV row that looks like totals or units. None rejects its file.
         allow_short_rows: whether a CSV row may omit its last cells, which are then empty.
         allow_duplicate_columns: whether a CSV header may repeat a name. The second `name` then becomes `name_2`.
         new: whether to load a file although other contents were loaded from its address before. If `sources` is one
@@ -106,6 +118,8 @@ def load_files(
         sources = [sources]
     CHECKS.collection("sources", sources)
     CHECKS.number("skip_lines", skip_lines or 0)
+    CHECKS.integer("skip_footer", skip_footer)
+    CHECKS.ordered_items("columns", columns)
     addresses = [str(source) for source in sources]
     if not addresses:
         raise InvalidOptionError("sources is empty", hint="Name a file, a directory or a pattern.")
@@ -120,11 +134,17 @@ def load_files(
         value_format=replace(stated, registry=None),
         infers_numbers=infer_numbers,
         infers_types=infer_types,
-        encoding=encoding,
-        separator=separator,
-        skip_lines=skip_lines,
-        allows_short_rows=allow_short_rows,
-        allows_duplicate_columns=allow_duplicate_columns,
+        text=InputOptions(
+            encoding=encoding,
+            separator=separator,
+            skip_lines=skip_lines,
+            allows_short_rows=allow_short_rows,
+            allows_duplicate_columns=allow_duplicate_columns,
+            columns=CHECKS.names("columns", columns),
+            quoting=quoting,
+            skip_footer=skip_footer,
+            doubtful_rows=doubtful_rows,
+        ),
         avro=avro_target(stated.registry, topic, avro_schema, timeout_ms=None),
         is_new=new,
         by_path=by_path,

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from exactlog.core.codec.compression import Compression
 from exactlog.core.text.decoding import InputError
 from exactlog.inputs.options import checked_input
-from exactlog.inputs.reader import InputFormat
+from exactlog.inputs.reader import InputFormat, InputOptions
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.load.file_reader import AvroTarget, FileOptions, Progress, open_file
 from exactlog.pipeline.load.file_records import FileIdentity
@@ -43,11 +43,7 @@ class LoadOptions(Struct, frozen=True, kw_only=True):
     value_format: ValueFormat = PLAIN
     infers_numbers: bool = False
     infers_types: bool = False
-    encoding: str | None = None
-    separator: str | None = None
-    skip_lines: int | None = None
-    allows_short_rows: bool = False
-    allows_duplicate_columns: bool = False
+    text: InputOptions = InputOptions()
     avro: AvroTarget | None = None
     is_new: bool = False
     by_path: bool = False
@@ -62,6 +58,7 @@ class FileOutcome(Struct, frozen=True):
     is_skipped: bool = False
     has_text_numbers: bool = False
     advice: Sequence[str] = ()
+    columns: Sequence[str] = ()
 
 
 class FileLoad(Struct, frozen=True):
@@ -115,7 +112,9 @@ class FileLoad(Struct, frozen=True):
         is_csv = self.reading.text is not None and self.reading.text.format == "csv"
         is_typed = options.infers_numbers or options.infers_types or options.value_format.has_comma or options.avro
         has_text_numbers = is_csv and not is_typed and report.records > 0
-        return FileOutcome(report.records, has_text_numbers=has_text_numbers, advice=opened.advice())
+        return FileOutcome(
+            report.records, has_text_numbers=has_text_numbers, advice=opened.advice(), columns=opened.columns
+        )
 
 
 def plan_load(addresses: Sequence[str], options: LoadOptions) -> list[FileLoad]:
@@ -168,24 +167,17 @@ def summarize(topic: str, outcomes: Sequence[FileOutcome], *, say: Callable[[str
     records = sum(outcome.records for outcome in outcomes)
     skipped = sum(outcome.is_skipped for outcome in outcomes)
     is_skipped = 0 < skipped == len(outcomes)
-    return LoadReport(topic, records, is_skipped=is_skipped, files=len(outcomes), skipped_files=skipped)
+    columns = tuple(dict.fromkeys(name for outcome in outcomes for name in outcome.columns))
+    return LoadReport(topic, records, is_skipped, files=len(outcomes), skipped_files=skipped, columns=columns)
 
 
 def _options_for(file_format: str, formats: Sequence[str], options: LoadOptions) -> LoadOptions:
     """Leave out the options that are meant for the load's other formats, so that no fingerprint depends on them."""
     if file_format != "csv" and "csv" in formats:
-        options = replace(
-            options,
-            value_format=PLAIN,
-            infers_numbers=False,
-            infers_types=False,
-            separator=None,
-            skip_lines=None,
-            allows_short_rows=False,
-            allows_duplicate_columns=False,
-        )
+        text = InputOptions(encoding=options.text.encoding)
+        options = replace(options, value_format=PLAIN, infers_numbers=False, infers_types=False, text=text)
     if file_format == "parquet" and set(formats) != {"parquet"}:
-        options = replace(options, encoding=None)
+        options = replace(options, text=replace(options.text, encoding=None))
     return options
 
 
@@ -193,16 +185,9 @@ def _reading(file_format: str, options: LoadOptions, time_field: TimeField | Non
     if file_format not in SUFFIXES.values():
         raise InputError(f"the format must be csv, json, jsonl or parquet, not {file_format!r}")
     is_parquet = file_format == "parquet"
-    if is_parquet and options.encoding is not None:
+    if is_parquet and options.text.encoding is not None:
         raise InputError("--encoding cannot be used with a Parquet file")
-    text = checked_input(
-        "raw" if is_parquet else cast("InputFormat", file_format),
-        options.encoding,
-        options.separator,
-        options.skip_lines,
-        allows_short_rows=options.allows_short_rows,
-        allows_duplicate_columns=options.allows_duplicate_columns,
-    )
+    text = checked_input("raw" if is_parquet else cast("InputFormat", file_format), options.text)
     return FileOptions(
         None if is_parquet else text,
         options.key_field,

@@ -3,7 +3,8 @@ import json
 import pytest
 
 from exactlog.core.text import decoding
-from exactlog.core.text.csv_rows import CsvLayout, CsvReader
+from exactlog.core.text.csv_layout import CsvLayout, CsvOptions
+from exactlog.core.text.csv_rows import CsvReader
 from exactlog.core.text.decoding import InputError, LineSplitter, TextDecoder, decode_text
 from exactlog.core.text.json_values import Arrays, JsonSplitter
 
@@ -11,6 +12,10 @@ TEXT = "Zoë pays\n\n日本\x0c\u2028\n"
 ROWS = [{"id": "007", "name": "Zoë", "sum": "1,5"}, {"id": "8", "name": 'a\n"b"', "sum": ""}]
 CSV = 'id,name,sum\n007,Zoë,"1,5"\n8,"a\n""b""",\n'
 SEMICOLONS = 'id;name;sum\n007;Zoë;1,5\n8;"a\n""b""";\n'
+
+
+def csv_reader(note=lambda _: None, **options):
+    return CsvReader(CsvOptions(**options), note=note)
 
 
 def feed(reader, content, size=None):
@@ -33,11 +38,15 @@ def test_decoder_gives_the_clean_text_for_any_chunk_size(encoding, end):
     [
         (TEXT.encode("utf-16-le"), None, TEXT),
         (TEXT.encode("utf-16-be"), None, TEXT),
-        ("да\nдд\n".encode("utf-16-le"), "utf-16", "да\nдд\n"),
+        ("да\nдд\n".encode("utf-16-le"), "utf-16-le", "да\nдд\n"),
+        ("一二\n".encode("utf-16-le"), "utf-16-le", "一二\n"),
+        (TEXT.encode("utf-16-be"), "utf-16", TEXT),
+        (TEXT.encode("utf-32-le"), None, TEXT),
         (b"Zo\xeb", "windows-1252", "Zoë"),
         ("Zoë".encode("utf-8-sig"), "windows-1252", "Zoë"),
         ("a\n".encode("utf-8-sig") * 2, None, "a\na\n"),
-        (b"ab\0\nc\0d\n", None, "ab\0\nc\0d\n"),
+        (b"ab\nc\0d\n", None, "ab\nc\0d\n"),
+        (b"ab\0\n", "utf-8", "ab\0\n"),
     ],
 )
 def test_encoding_is_detected_or_stated(content, encoding, text):
@@ -47,8 +56,10 @@ def test_encoding_is_detected_or_stated(content, encoding, text):
 @pytest.mark.parametrize(
     ("content", "encoding", "cause"),
     [
-        (b"a\r\nb\rZo\xeb\n", None, "line 3 .*0xeb.*Windows-1252"),
-        ("да\nдд\n".encode("utf-16-le"), None, "UTF-16"),
+        (b"a\r\nb\rZo\xeb\n", None, "line 3 .*0xeb"),
+        ("да\nдд\n".encode("utf-16-le"), None, "line 1 .*NUL"),
+        ("да\nдд\n".encode("utf-16-be"), None, "line 1 .*NUL"),
+        ("a\nb\n".encode("utf-16-be").join([b"\xfe\xff", b"\xdc\0"]), None, "line 3 .*UTF-16"),
         ("ab".encode("utf-16")[:-1], None, "line 1 .*UTF-16"),
         (b"\x1f\x8b\x08\x00", None, "gzip"),
         (b"a", "base64", "base64"),
@@ -63,12 +74,12 @@ def test_complete_items_are_returned_without_more_input():
     assert TextDecoder().feed(b"a\r") == "a\n"
     assert LineSplitter().feed(b"a\nb") == [(1, b"a")]
     assert JsonSplitter(Arrays.ALL).feed("[1,\n{}\n,2") == [(1, "1"), (2, "{}")]
-    assert CsvReader().feed("a;b\n1;2\n3") == [(2, {"a": "1", "b": "2"})]
+    assert csv_reader().feed("a;b\n1;2\n3") == [(2, {"a": "1", "b": "2"})]
 
 
 @pytest.mark.parametrize(
     ("reader", "content"),
-    [(LineSplitter(), b"a\n" + b"x" * 99), (JsonSplitter(Arrays.ALL), '1\n"' + "x" * 99), (CsvReader(), "x" * 99)],
+    [(LineSplitter(), b"a\n" + b"x" * 99), (JsonSplitter(Arrays.ALL), '1\n"' + "x" * 99), (csv_reader(), "x" * 99)],
 )
 def test_overlong_item_is_rejected_before_it_fills_memory(monkeypatch, reader, content):
     monkeypatch.setattr(decoding, "ITEM_LENGTH_MAX", 10)
@@ -116,36 +127,30 @@ def test_invalid_json_is_rejected_with_its_line(text):
     ],
 )
 def test_csv_variants_give_the_clean_rows(text, size):
-    assert [row for _, row in feed(CsvReader(), text, size)] == ROWS
+    assert [row for _, row in feed(csv_reader(), text, size)] == ROWS
 
 
 def test_csv_titles_with_separators_are_skipped():
     def layout_of(text):
-        feed(reader := CsvReader(), text)
+        feed(reader := csv_reader(), text)
         return reader.layout
 
     names = tuple(ROWS[0])
     assert layout_of("Payments, March\nBy: Zoë\n\n" + SEMICOLONS) == CsvLayout(";", 4, names, False, names)
-    assert layout_of("Payments, March\n\nname,sum\na,1\nb,2\n").header_line == 3
+    assert layout_of("Payments, March\n\nname,sum\na,1\nb,2\n").first_line == 3
 
 
-@pytest.mark.parametrize(
-    ("text", "names", "line"),
-    [
-        ("Who,,Money\nname,city,sum\na,x,1\n", ["a"], 2),
-        ("name,sum\n,EUR\na,1\n", ["", "a"], 2),
-        ("name,sum\na,1\nTotal,1\n", ["a", "Total"], 3),
-    ],
-)
-def test_csv_group_headers_units_and_totals_are_noted(text, names, line):
+def test_csv_row_that_groups_the_columns_is_skipped_with_a_note():
     notes = []
 
-    assert [row["name"] for _, row in feed(CsvReader(note=notes.append), text)] == names
-    assert [f"line {line}" in note for note in notes] == [True]
+    rows = feed(csv_reader(notes.append), "Who,,Money\nname,city,sum\na,x,1\n")
+
+    assert rows == [(3, {"name": "a", "city": "x", "sum": "1"})]
+    assert ["line 2" in note for note in notes] == [True]
 
 
 def test_csv_with_one_column_keeps_every_row():
-    assert [row["note"] for _, row in feed(CsvReader(), "note\na;b\nc\nd|e\n")] == ["a;b", "c", "d|e"]
+    assert [row["note"] for _, row in feed(csv_reader(), "note\na;b\nc\nd|e\n")] == ["a;b", "c", "d|e"]
 
 
 @pytest.mark.parametrize(
@@ -160,7 +165,7 @@ def test_csv_with_one_column_keeps_every_row():
 )
 def test_ambiguous_csv_is_rejected_with_its_line(text, cause):
     with pytest.raises(InputError, match=cause):
-        feed(CsvReader(), text)
+        feed(csv_reader(), text)
 
 
 @pytest.mark.parametrize("size", [None, 1])
@@ -168,7 +173,7 @@ def test_ambiguous_csv_is_rejected_with_its_line(text, cause):
 def test_csv_rows_may_omit_their_last_cells_if_that_is_allowed(title, size):
     text = f"{title}name;city;note\nann;Oslo, NO\nbo;Lima, PE\ncy\n"
 
-    assert [list(row.values()) for _, row in feed(CsvReader(allows_short_rows=True), text, size)] == [
+    assert [list(row.values()) for _, row in feed(csv_reader(allows_short_rows=True), text, size)] == [
         ["ann", "Oslo, NO", ""],
         ["bo", "Lima, PE", ""],
         ["cy", "", ""],
@@ -177,13 +182,13 @@ def test_csv_rows_may_omit_their_last_cells_if_that_is_allowed(title, size):
 
 def test_csv_row_with_too_many_cells_is_rejected_although_short_ones_are_allowed():
     with pytest.raises(InputError, match="line 3 has 3 ") as caught:
-        feed(CsvReader(allows_short_rows=True), "a,b\nx,y\nu,v,w\n")
+        feed(csv_reader(allows_short_rows=True), "a,b\nx,y\nu,v,w\n")
 
     assert "--allow-short-rows" not in caught.value.hint
 
 
 def test_repeated_csv_column_gets_an_unused_suffix_and_a_repeated_header_is_skipped():
-    rows = feed(CsvReader(allows_duplicate_columns=True), "a,a,a_2,a\nw,x,y,z\n" * 2)
+    rows = feed(csv_reader(allows_duplicate_columns=True), "a,a,a_2,a\nw,x,y,z\n" * 2)
 
     assert [row for _, row in rows] == [{"a": "w", "a_3": "x", "a_2": "y", "a_4": "z"}] * 2
 
@@ -198,18 +203,18 @@ def test_repeated_csv_column_gets_an_unused_suffix_and_a_repeated_header_is_skip
     ],
 )
 def test_unnamed_csv_column_gets_an_unused_name_and_its_header_may_repeat(header, allows_duplicates, columns):
-    rows = feed(CsvReader(allows_duplicate_columns=allows_duplicates), f"{header}\nx,y,z\n" * 2)
+    rows = feed(csv_reader(allows_duplicate_columns=allows_duplicates), f"{header}\nx,y,z\n" * 2)
 
     assert [row for _, row in rows] == [dict(zip(columns, "xyz", strict=True))] * 2
 
 
 def test_csv_header_that_states_a_default_name_twice_is_rejected():
     with pytest.raises(InputError, match="'_c1' 2 times"):
-        feed(CsvReader(), "_c1,,_c1\nx,y,z\n")
+        feed(csv_reader(), "_c1,,_c1\nx,y,z\n")
 
 
 def test_stated_csv_layout_overrides_detection():
-    assert feed(CsvReader(separator=":", skip_lines=1), "a:b\nx:10\n1,2:3\n") == [(3, {"x": "1,2", "10": "3"})]
+    assert feed(csv_reader(separator=":", skip_lines=1), "a:b\nx:10\n1,2:3\n") == [(3, {"x": "1,2", "10": "3"})]
 
 
 @pytest.mark.parametrize("size", [1, None])
@@ -217,16 +222,16 @@ def test_one_column_with_unquoted_commas_is_rejected_until_an_option_decides(siz
     text = "name\nSmith, Ann\nJones, Bob"
 
     with pytest.raises(InputError):
-        feed(CsvReader(), text, size)
-    assert feed(CsvReader(separator=";"), text, size) == [(2, {"name": "Smith, Ann"}), (3, {"name": "Jones, Bob"})]
-    assert feed(CsvReader(skip_lines=1), text, size) == [(3, {"Smith": "Jones", "Ann": "Bob"})]
+        feed(csv_reader(), text, size)
+    assert feed(csv_reader(separator=";"), text, size) == [(2, {"name": "Smith, Ann"}), (3, {"name": "Jones, Bob"})]
+    assert feed(csv_reader(skip_lines=1), text, size) == [(3, {"Smith": "Jones", "Ann": "Bob"})]
 
 
 @pytest.mark.parametrize(
-    "text", ["Staff\nname,city\nAnn,Oslo", "Staff\n\nname, city\nAnn, Oslo", "Staff\nname, age\nAnn, 3"]
+    "text", ["Staff,\nname,city\nAnn,Oslo", "Staff\n\nname, city\nAnn, Oslo", "Staff\nname, age\nAnn, 3"]
 )
 def test_unambiguous_title_is_skipped(text):
-    assert [row["name"] for _, row in feed(CsvReader(), text)] == ["Ann"]
+    assert [row["name"] for _, row in feed(csv_reader(), text)] == ["Ann"]
 
 
 @pytest.mark.parametrize("size", [1, None])
@@ -240,18 +245,18 @@ def test_unambiguous_title_is_skipped(text):
 )
 def test_header_with_one_name_too_few_is_rejected_with_its_correction(header, row, corrected, size):
     with pytest.raises(InputError) as caught:
-        feed(CsvReader(), f"{header}\n{row}\n{row}\n", size)
+        feed(csv_reader(), f"{header}\n{row}\n{row}\n", size)
 
     assert "row names" in caught.value.hint
     assert "--skip-lines" not in caught.value.hint
     assert caught.value.hint.endswith(corrected)
-    assert len(feed(CsvReader(), f"{corrected}\n{row}\n{row}\n", size)) == 2
+    assert len(feed(csv_reader(), f"{corrected}\n{row}\n{row}\n", size)) == 2
 
 
 @pytest.mark.parametrize("text", ["a,b\n1,2\n3,4,5\n", "Sales,March\nid,name,sum\n1,ann,5\n"])
 def test_stray_separator_or_wide_title_is_not_blamed_on_row_names(text):
     with pytest.raises(InputError) as caught:
-        feed(CsvReader(), text)
+        feed(csv_reader(), text)
 
     assert "row names" not in caught.value.hint
 

@@ -178,7 +178,8 @@ def test_each_file_is_loaded_once_from_any_directory_level(broker, topic, load, 
     write_tree(tmp_path, {"a/x.jsonl": "1", "b/x.jsonl.gz": "2", "b/_SUCCESS": "", "b/.x.crc": "?", ".tmp/x.json": "9"})
 
     assert load(tmp_path / "a" / "x.jsonl")["records"] == 1
-    assert load(tmp_path) == {"topic": topic, "records": 1, "is_skipped": False, "files": 2, "skipped_files": 1}
+    counts = {"records": 1, "is_skipped": False, "files": 2, "skipped_files": 1}
+    assert load(tmp_path) == {"topic": topic, **counts, "columns": []}
     write_tree(tmp_path, {"c/d/x.jsonl": "3"})
     assert load(tmp_path / "**" / "*.jsonl")["records"] == 1
     assert [load(tmp_path / source)["is_skipped"] for source in ("b", "?/x.*", "c/d/x.jsonl")] == [True] * 3

@@ -1,0 +1,331 @@
+"""Finds the separator and the header of a CSV file, in a sample of its first lines.
+
+The table that starts first sets the separator. A score for each separator would let a wrong one win, by skipping the
+true header as a title: in `day;sum` above `1.3.;12,50`, the comma splits every line but the first. For the same reason,
+a row that does not fit never selects another separator. Where two readings remain, the error names the flag that
+decides.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import Final, Literal, TypeAlias
+
+from msgspec import Struct
+
+from exactlog.core.text.csv_quotes import Quoting, cell_reader
+from exactlog.core.text.decoding import InputError
+
+DoubtfulRows: TypeAlias = Literal["skip", "keep"]
+
+SEPARATORS: Final = "\t;,|"
+LAYOUT_HINT: Final = "If the header or the separator was not recognized, set --skip-lines or --separator."
+_SAMPLE_ROWS: Final = 200
+_ONE_COLUMN_ROWS: Final = 3
+_DOUBTFUL_ROWS: Final = 10
+_SHOWN_HEADER_LENGTH_MAX: Final = 200
+_DECLARATION: Final = re.compile(r'"?sep=(.)"?\n?')  # Excel's way to state the separator
+_NUMBER: Final = re.compile(r"\s*[-+]?([0-9]+([.,][0-9]+)*|\.[0-9]+)([eE][-+]?[0-9]+)?\s*")
+_YEAR: Final = re.compile(r"(19|20)[0-9][0-9]")
+_MISSING: Final = re.compile(r"\s*(|[-.?*]+|#?n/?a|nan|null|none|\\n|-?inf)\s*", re.IGNORECASE)
+_CODED: Final = re.compile(r"[0-9@]|://")
+"""Occurs in numbers, dates, ids and addresses."""
+_VALUE_KINDS: Final = re.compile(
+    r"(?P<date>\W?[0-9]+([-/.:])[0-9]+\2[0-9])|(?P<mail>\S+@\S+\.\w+$)|(?P<url>\w+://)|(?P<id>[-0-9a-fA-F]{32,}$)"
+)
+
+
+class CsvOptions(Struct, frozen=True, kw_only=True):
+    """How a CSV file is written. None selects detection.
+
+    Attributes:
+        skip_lines: the number of lines above the header, or with `columns`, above the first row.
+        allows_short_rows: whether a row's missing last cells are empty. A cut file looks the same.
+        allows_duplicate_columns: whether the second column called `name` becomes `name_2`.
+        columns: the names of the columns, if the file has no header.
+        skip_footer: the number of lines below the table, without the empty ones at the end.
+        doubtful_rows: what to do with a row that looks like totals or units. None rejects it.
+    """
+
+    separator: str | None = None
+    skip_lines: int | None = None
+    allows_short_rows: bool = False
+    allows_duplicate_columns: bool = False
+    columns: tuple[str, ...] = ()
+    quoting: Quoting | None = None
+    skip_footer: int = 0
+    doubtful_rows: DoubtfulRows | None = None
+
+
+class CsvLayout(Struct, frozen=True):
+    """The shape of a CSV file.
+
+    Attributes:
+        first_line: the number of the table's first line, counted from 1. The lines above it are titles or blank.
+        columns: the names, without surrounding spaces. A column without a name is called `_cN`, as in Spark.
+        has_spaces: whether a space follows each separator.
+        header: the names as a repeat of the header has them. In `columns`, a repeated name has a suffix.
+        has_header: whether the first line has the names. Otherwise the user has stated them.
+        units_line: the number of a line below the header that looks like units or a second header.
+        width_hint: what else may explain a row of another width.
+    """
+
+    separator: str
+    first_line: int
+    columns: tuple[str, ...]
+    has_spaces: bool
+    header: tuple[str, ...]
+    has_header: bool = True
+    units_line: int | None = None
+    width_hint: str = LAYOUT_HINT
+
+
+class _Row(Struct, frozen=True):
+    line: int
+    cells: list[str]
+
+    @property
+    def extent(self) -> int:
+        """The number of cells up to the last one that is not empty."""
+        count = len(self.cells)
+        while not self.cells[count - 1].strip():
+            count -= 1
+        return count
+
+    def fits(self, width: int) -> bool:
+        return self.extent <= width <= len(self.cells)
+
+
+def is_blank(cells: Sequence[str]) -> bool:
+    return not "".join(cells).strip()
+
+
+def find_layout(lines: list[str], options: CsvOptions, *, is_last: bool) -> CsvLayout | None:
+    """Return the layout, or None if it takes more lines. Raises `InputError` if it is in doubt."""
+    separator, rows = _find_table(lines, options)
+    if not rows or not (is_last or options.columns or _is_settled(rows)):
+        return None
+    first, *data = rows
+    width = len(options.columns) or _width(rows)
+    has_spaces = len(first.cells[:width]) > 1 and all(cell.startswith(" ") for cell in first.cells[1:width])
+    if options.columns:
+        return CsvLayout(separator, first.line, options.columns, has_spaces, options.columns, has_header=False)
+    if options.skip_lines is None:
+        _reject_doubtful_header(lines, separator, rows)
+    names = [cell.strip().strip('"') if has_spaces else cell.strip() for cell in first.cells[:width]]
+    return CsvLayout(
+        separator,
+        first.line,
+        _column_names(names, first.line, allows_duplicates=options.allows_duplicate_columns),
+        has_spaces,
+        tuple(names),
+        units_line=data[0].line if data and _is_units(data[0], data[1:]) else None,
+        width_hint=_row_names_hint(first, data, separator) or LAYOUT_HINT,
+    )
+
+
+def _find_table(lines: list[str], options: CsvOptions) -> tuple[str, list[_Row]]:
+    """Return the separator, and the sampled rows from the header on."""
+    stated, skipped = options.separator, options.skip_lines or 0
+    if lines and (declared := _DECLARATION.fullmatch(lines[0])) and declared[1] != '"':
+        stated, skipped = stated or declared[1], max(skipped, 1)
+    has_titles = options.skip_lines is None and not options.columns
+    tables = {}
+    for separator in stated or SEPARATORS:
+        rows = list(islice(_sample(lines, separator, skipped, options.quoting), _SAMPLE_ROWS))
+        tables[separator] = _without_titles(rows) if has_titles else rows
+    split = {separator: rows for separator, rows in tables.items() if rows and len(rows[0].cells) > 1}
+    if options.columns:
+        named = {separator: rows for separator, rows in split.items() if rows[0].fits(len(options.columns))}
+        split = named if named or len(options.columns) == 1 else split
+    starts = {separator: rows[0].line for separator, rows in split.items() if _is_table(rows)}
+    # If no separator gives a table, the first line decides alone, and its rows are short or missing.
+    found = {each: split[each] for each, line in starts.items() if line == min(starts.values())} or split
+    chosen = _only_separator(found) if found else stated or ","  # Without any, the file has one column.
+    return chosen, tables[chosen]
+
+
+def _only_separator(tables: dict[str, list[_Row]]) -> str:
+    """Choose among the separators whose tables start in the same line. Raises `InputError` if two may be right."""
+    # A wrong separator cuts through quoted names.
+    whole = {each: rows for each, rows in tables.items() if not any(cell.count('"') % 2 for cell in rows[0].cells)}
+    widths = {separator: _width(rows) for separator, rows in (whole or tables).items()}
+    widest = max(widths, key=widths.__getitem__)
+    for other, width in widths.items():
+        header, *data = tables[other]
+        if other != widest and (width == widths[widest] or (data and all(row.fits(width) for row in data))):
+            raise InputError(
+                f"line {header.line} and the rows below it can be split at {widest!r} or at {other!r}",
+                hint=f"Pass --separator {widest!r} or --separator {other!r}.",
+            )
+    return widest
+
+
+def _width(rows: list[_Row]) -> int:
+    return min(len(rows[0].cells), max(row.extent for row in rows))
+
+
+def _is_table(rows: list[_Row]) -> bool:
+    """Return whether the separator splits the header, the row below it and most others."""
+    is_split = [len(row.cells) > 1 for row in rows]
+    return is_split[:2] == [True, True] and 2 * sum(is_split) > len(rows)
+
+
+def _is_settled(rows: list[_Row]) -> bool:
+    """Return whether these rows are enough to fix the layout. Rows with one cell may still turn out to be titles."""
+    if rows[0].extent > 1:
+        return len(rows) > 1
+    has_separator = any(len(row.cells) > 1 or not set(SEPARATORS).isdisjoint(row.cells[0]) for row in rows)
+    return len(rows) >= (_DOUBTFUL_ROWS if has_separator else _ONE_COLUMN_ROWS)
+
+
+def _sample(lines: list[str], separator: str, skipped: int, quoting: Quoting | None) -> Iterator[_Row]:
+    reader = cell_reader(lines[skipped:], separator, quoting)
+    line = skipped + 1
+    for cells in reader:
+        if not is_blank(cells):
+            yield _Row(line, cells)
+        line = skipped + reader.line_num + 1
+
+
+def _without_titles(rows: list[_Row]) -> list[_Row]:
+    """Drop the leading rows that are clearly not the header. A doubtful row stays, so that no data is dropped."""
+    extents = Counter(row.extent for row in rows if row.extent > 1)
+    if not extents:
+        return rows
+    usual = max(extents, key=lambda extent: (extents[extent], extent))
+    start = 0
+    while start + 1 < len(rows) and _is_title(rows[start:], usual):
+        start += 1
+    return rows[start:] if _is_table(rows[start:]) else rows
+
+
+def _is_title(rows: list[_Row], usual_extent: int) -> bool:
+    row, following, *data = rows
+    is_set_apart = following.line > row.line + 1 + "".join(row.cells).count("\n")
+    if "" in row.cells[1:usual_extent] and all(following.cells[:usual_extent]) and _labels(following, data):
+        return True  # merged cells that group the columns
+    if row.extent < usual_extent:
+        is_prose = row.cells[0].startswith("#") or any(cell.startswith(" ") for cell in row.cells[1:])
+        return row.extent == 1 or is_set_apart or is_prose or 2 * row.extent <= usual_extent
+    # A title as wide as the table shows only in the row after it, which has names above the columns of numbers.
+    return is_set_apart and bool(_labels(following, data)) and data[0].line == following.line + 1
+
+
+def _labels(row: _Row, data: Sequence[_Row]) -> list[str]:
+    """Return the words that `row` has above the columns of numbers in `data`, or none if it has a number there."""
+    above = [
+        label
+        for index, label in enumerate(row.cells)
+        if data and all(_NUMBER.fullmatch("".join(other.cells[index : index + 1])) for other in data)
+    ]
+    return [] if any(map(_NUMBER.fullmatch, above)) else [each for each in above if not _MISSING.fullmatch(each)]
+
+
+def _is_units(row: _Row, data: Sequence[_Row]) -> bool:
+    """One word above numbers can be an odd value, unless its row also has a gap."""
+    return len(_labels(row, data)) > (0 if "" in row.cells else 1)
+
+
+def _reject_doubtful_header(lines: list[str], separator: str, rows: list[_Row]) -> None:
+    """Raise `InputError` if the header may be a row of data, which would be lost, as would the lines above it."""
+    header, *data = rows
+    others = [row.cells for row in data if row.cells != header.cells]
+    columns = [
+        (name.strip(), [cell for cells in others if (cell := "".join(cells[index : index + 1]).strip())])
+        for index, name in enumerate(header.cells)
+    ]
+    is_proven = bool(_labels(header, data)) or any(_names_values(name, cells) for name, cells in columns)
+    skipped = header.line - 1
+    above = lines[skipped - 1] if skipped and not _DECLARATION.fullmatch(lines[skipped - 1]) else ""
+    title = _Row(skipped, next(cell_reader([above], separator, None), []))
+    is_below_text = not is_blank(title.cells) and len(title.cells) < len(columns) and not above.startswith("#")
+    hint = (
+        f"If it is the header, pass --skip-lines {skipped}. If the file has no header, pass "
+        f"{f'--skip-lines {skipped} and ' if skipped else ''}--columns with {_width(rows)} name(s)."
+    )
+    one_column = ""
+    if is_below_text and len(title.cells) == 1:
+        one_column = f"If the file has one column, pass --separator '{'|' if separator == ';' else ';'}'. "
+    for name, cells in columns:
+        if _resembles(name, cells) or (name in cells and not is_proven):
+            hint = one_column + (_row_names_hint(title, rows, separator) or hint)
+            raise InputError(f"line {header.line} looks like data, not a header: it has {name!r}", hint=hint)
+    if is_below_text and not is_proven:
+        raise InputError(f"line {header.line} may be the header below a title, or data", hint=one_column + hint)
+
+
+def _names_values(name: str, cells: list[str]) -> bool:
+    """Return whether a plain word stands above numbers, dates or ids."""
+    values = [cell for cell in cells if not _MISSING.fullmatch(cell)]
+    return bool(values) and not (_CODED.search(name) or _MISSING.fullmatch(name)) and all(map(_CODED.search, values))
+
+
+def _resembles(name: str, cells: list[str]) -> bool:
+    """Return whether a name is a number, or has the form of its column's values, such as that of a date."""
+    if _YEAR.fullmatch(name):
+        return bool(cells) and all(map(_YEAR.fullmatch, cells))
+    if _NUMBER.fullmatch(name):
+        return True
+    if not cells:
+        return _VALUE_KINDS.match(name) is not None
+    return _CODED.search(name) is not None and _form(name) in map(_form, cells)
+
+
+def _form(cell: str) -> str | None:
+    kind = _VALUE_KINDS.match(cell)
+    return re.sub(r"[0-9]+", "9", cell) if kind is None else kind.lastgroup
+
+
+def _row_names_hint(header: _Row, data: Sequence[_Row], separator: str) -> str | None:
+    """Explain a header that has one name too few for every row. `--skip-lines` would make the first row the header.
+
+    The reader cannot add the name itself, because an unquoted decimal comma in each row looks the same.
+    """
+    if not header.cells or {len(row.cells) for row in data} != {len(header.cells) + 1}:
+        return None
+    if _labels(data[0], data[1:]):  # That row is the real header, below a title.
+        return None
+    names = ["" if "row" in header.cells else "row", *header.cells]
+    corrected = separator.join('"' + name.strip().replace('"', '""') + '"' for name in names)
+    if len(corrected) > _SHOWN_HEADER_LENGTH_MAX:
+        corrected = f"{corrected[:_SHOWN_HEADER_LENGTH_MAX]}..."
+    return (
+        "If the first column holds row names, which R writes without a column name, change the header in line "
+        f"{header.line} to {corrected}"
+    )
+
+
+def _column_names(names: Sequence[str], line: int, *, allows_duplicates: bool) -> tuple[str, ...]:
+    # A default name gives way to a name in the header. With duplicates allowed, the first of the two columns has it.
+    taken = set() if allows_duplicates else set(names)
+    columns = _distinct([name or _default_name(index, taken) for index, name in enumerate(names)])
+    for name, column in zip(names, columns, strict=True):
+        if name and name != column and not allows_duplicates:
+            raise InputError(
+                f"line {line} has the column name {name!r} {names.count(name)} times",
+                hint=f"Give each column its own name, or pass --allow-duplicate-columns, which calls the second one "
+                f"{column!r}. {LAYOUT_HINT}",
+            )
+    return columns
+
+
+def _default_name(index: int, taken: set[str]) -> str:
+    name = f"_c{index}"
+    while name in taken:
+        name += "_2"
+    return name
+
+
+def _distinct(names: Sequence[str]) -> tuple[str, ...]:
+    """Add `_2`, `_3` and so on to the repeats of a name, and leave out the suffixes that other columns already have."""
+    taken, uses = set(names), Counter[str]()
+    columns = []
+    for name in names:
+        uses[name] += 1
+        column = name
+        while uses[name] > 1 and (column := f"{name}_{uses[name]}") in taken:
+            uses[name] += 1
+        columns.append(column)
+    return tuple(columns)

@@ -1,0 +1,81 @@
+r"""Splits CSV lines into cells under one of three quotings, and finds the quotes that have two readings.
+
+Most programs write a quote inside a quoted cell as `""`. Spark writes it as `\"`, and a backslash there as `\\`. Many
+tab-separated files have no quoting at all. The same text can be valid in two of these, with different cells.
+"""
+
+import csv
+import re
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+
+from exactlog.core.text.decoding import ITEM_LENGTH_MAX, InputError
+
+if TYPE_CHECKING:
+    from _csv import Reader
+
+Quoting: TypeAlias = Literal["double", "backslash", "none"]
+
+QUOTING_HINT: Final = (
+    'If a quoted cell has its quotes as "", pass --quoting double. If it has them as \\", as Spark writes them, pass '
+    "--quoting backslash. If quotes are plain text in this file, pass --quoting none."
+)
+_ESCAPE: Final = re.compile(r'\\([\\"])')
+# Each pattern starts with its quote and only then looks behind it, because a search for a literal is much faster.
+_NEEDLESS_IN_TSV: Final = re.compile(r'"(?<![^\n\t]")[^"\t\n,;]++"(?![^\n\t])')
+
+
+def lines_of(text: str) -> list[str]:
+    """Split text after each newline. `str.splitlines` would also split at form feeds and other characters."""
+    *lines, rest = text.split("\n")
+    return [line + "\n" for line in lines] + ([rest] if rest else [])
+
+
+def cell_reader(
+    lines: list[str], separator: str, quoting: Quoting | None, *, has_spaces: bool = False, is_strict: bool = False
+) -> "Reader":
+    csv.field_size_limit(ITEM_LENGTH_MAX)
+    if quoting == "backslash":  # Python's `escapechar` would also drop the backslash of an unquoted `C:\tmp`.
+        quoted = re.compile(rf'"(?<![^\n {re.escape(separator)}]")(?:[^"\\]++|\\.)*+"?', re.DOTALL)
+        lines = lines_of(quoted.sub(lambda cell: _ESCAPE.sub(_doubled, cell[0]), "".join(lines)))
+    style: Final = csv.QUOTE_NONE if quoting == "none" else csv.QUOTE_MINIMAL
+    return csv.reader(lines, delimiter=separator, quoting=style, skipinitialspace=has_spaces, strict=is_strict)
+
+
+def _doubled(escape: re.Match[str]) -> str:
+    return '""' if escape[1] == '"' else escape[1]
+
+
+class QuoteCheck:
+    """Raises `InputError` at quotes with two valid readings, until a doubled quote proves the usual one."""
+
+    def __init__(self, separator: str, *, width: int, has_quoted_header: bool) -> None:
+        ends = rf"\n{re.escape(separator)}"
+        self._separator = separator
+        self._width = width
+        self._has_quoted_header = has_quoted_header
+        self._doubled = re.compile(rf'""(?<!\\"")[^{ends}]')
+        self._escaped = re.compile(rf'"(?<![^{ends}]")(?:[^"\\]*+\\[\\"])++[^"\\]*+"(?![^{ends}])')
+        self._is_proven = False
+
+    def check_cells(self, text: str, *, line: int) -> None:
+        """Check the complete lines from `line` on."""
+        if self._is_proven or '"' not in text:
+            return
+        found = self._escaped.search(text) if "\\" in text else None
+        if found is None and self._separator == "\t" and not self._has_quoted_header:
+            found = _NEEDLESS_IN_TSV.search(text)  # A program that quotes without need also quotes the header.
+        if found is not None:
+            self._reject_unless_proven(text, line + text.count("\n", 0, found.start()))
+
+    def check_long_row(self, lines: Sequence[str], text: str, *, line: int) -> None:
+        """Check a row of `text` that spans several lines, which two stray quotes may have joined."""
+        if self._is_proven or self._has_quoted_header or self._width == 1:
+            return
+        if all(each.count(self._separator) == self._width - 1 for each in lines if each != "\n"):
+            self._reject_unless_proven(text, line)
+
+    def _reject_unless_proven(self, text: str, line: int) -> None:
+        self._is_proven = self._doubled.search(text) is not None
+        if not self._is_proven:
+            raise InputError(f"the quotes in line {line} can be read in two ways", hint=QUOTING_HINT)
