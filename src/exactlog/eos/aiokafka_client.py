@@ -36,7 +36,8 @@ class AiokafkaClient:
     """Wraps a started `aiokafka.AIOKafkaProducer` and an optional started `AIOKafkaConsumer`.
 
     Raises:
-        ConfigError: the consumer has no group, has auto-commit enabled, or is of an unsupported aiokafka.
+        ConfigError: the consumer has no group, has auto-commit enabled, reads uncommitted records, or is of an
+            unsupported aiokafka.
     """
 
     def __init__(self, producer: Any, consumer: Any) -> None:  # noqa: ANN401  the user's own objects
@@ -59,6 +60,11 @@ class AiokafkaClient:
             raise ConfigError(
                 "the consumer has auto-commit enabled, so it would commit offsets of aborted transactions",
                 hint="create it with enable_auto_commit=False",
+            )
+        if self._consumer._isolation_level != "read_committed":  # noqa: SLF001
+            raise ConfigError(
+                "the consumer reads uncommitted records, so the block would process those of aborted transactions",
+                hint='create it with isolation_level="read_committed"',
             )
 
     async def begin(self, *, timeout_s: float) -> None:

@@ -114,19 +114,23 @@ def with_transactions() -> ToyCluster:
     return cluster
 
 
-async def test_read_committed_hides_aborted_records():
+async def test_aborted_records_are_hidden_by_default():
     cluster = with_transactions()
     async with running(cluster) as client:
-        assert await values_of(client.consume({PLACE: 0}, ends={PLACE: 4})) == [b"aborted", b"committed"]
-        committed = client.consume({PLACE: 0}, ends={PLACE: 4}, isolation=IsolationLevel.READ_COMMITTED)
-        assert await values_of(committed) == [b"committed"]
-    assert [request.isolation_level for request in cluster.requests_of(FetchRequest)] == [0, 1]
+        everything = client.consume({PLACE: 0}, ends={PLACE: 4}, isolation=IsolationLevel.READ_UNCOMMITTED)
+        assert await values_of(everything) == [b"aborted", b"committed"]
+        assert await values_of(client.consume({PLACE: 0}, ends={PLACE: 4})) == [b"committed"]
+        lists = client.consume_lists({PLACE: 0}, ends={PLACE: 4})
+        assert [record.value async for _, records in lists for record in records] == [b"committed"]
+    assert [request.isolation_level for request in cluster.requests_of(FetchRequest)] == [0, 1, 1]
 
 
 async def test_control_records_are_returned_on_request():
     cluster = with_transactions()
     async with running(cluster) as client:
-        records = client.consume({PLACE: 0}, ends={PLACE: 4}, include_control=True)
+        records = client.consume(
+            {PLACE: 0}, ends={PLACE: 4}, isolation=IsolationLevel.READ_UNCOMMITTED, include_control=True
+        )
         assert [(found.record.offset, found.batch.is_control) async for found in records] == [
             (0, False),
             (1, True),

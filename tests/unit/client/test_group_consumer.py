@@ -164,8 +164,8 @@ async def test_membership_in_every_version(step):
         ApiKey.OFFSET_FETCH: (1, 5, 7, 8, 10),
     }
     cluster = cluster_with(versions={key: Versions(0, highest[step]) for key, highest in versions.items()})
-    async with running(cluster) as client:
-        assert len(await read(client)) == 6
+    async with running(cluster) as client:  # stable offsets need version 7 of OffsetFetch
+        assert len(await read(client, isolation=IsolationLevel.READ_UNCOMMITTED)) == 6
     assert cluster.group.committed == ENDS
 
 

@@ -210,7 +210,7 @@ def test_error_codes_are_stable(code, kind):
 
 
 async def test_aiokafka_consumer_that_is_not_started_is_rejected(aiokafka_producer, make_aiokafka_consumer):
-    consumer = make_aiokafka_consumer(group_id="g", enable_auto_commit=False)
+    consumer = make_aiokafka_consumer(group_id="g", enable_auto_commit=False, isolation_level="read_committed")
 
     with pytest.raises(ConfigError, match="not started"):
         await transaction(aiokafka_producer, consumer).__aenter__()
@@ -247,3 +247,10 @@ def test_fatal_error_that_a_callback_masks_is_classified():
     masked = SystemError("flush returned NULL without setting an exception")
 
     assert type(ConfluentClient(FencedProducer(), None, called).typed(masked, doing="cannot send")) is FencedError
+
+
+async def test_aiokafka_consumer_must_read_committed_records(aiokafka_producer, make_aiokafka_consumer):
+    settings = {"group_id": "g", "enable_auto_commit": False}
+    with pytest.raises(ConfigError, match="uncommitted"):
+        transaction(aiokafka_producer, make_aiokafka_consumer(**settings))
+    transaction(aiokafka_producer, make_aiokafka_consumer(**settings, isolation_level="read_committed"))

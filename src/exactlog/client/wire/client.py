@@ -174,7 +174,7 @@ class WireClient:
         *,
         starts: Mapping[TopicPartition, Offset] | None = None,
         ends: Mapping[TopicPartition, Offset] | None = None,
-        isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
+        isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
         include_control: bool = False,
         settings: MemberSettings | None = None,
         before_commit: Callable[[], None] = lambda: None,

@@ -75,7 +75,7 @@ class WireConsumer:
         starts: Mapping[TopicPartition, Offset],
         *,
         ends: Mapping[TopicPartition, Offset] | None = None,
-        isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
+        isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
         include_control: bool = False,
     ) -> AsyncIterator[ConsumedRecord]:
         """See `Consumer`."""
@@ -99,7 +99,7 @@ class WireConsumer:
         starts: Mapping[TopicPartition, Offset],
         *,
         ends: Mapping[TopicPartition, Offset] | None = None,
-        isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
+        isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
     ) -> AsyncIterator[tuple[TopicPartition, list[Record]]]:
         """See `Consumer`."""
         ends = ends or {}

@@ -42,6 +42,7 @@ from exactlog.core.model.errors import (
     UnsupportedError,
 )
 from exactlog.core.model.ids import Offset, TopicPartition
+from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.model.sequences import add_to_sequence
 from exactlog.core.protocol.messages.produce import (
     APPEND_FEATURE,
@@ -220,7 +221,11 @@ class WireDirectWriter:
         ours = (append.session.identity.producer_id, append.sequence)
         stored: list[Record] = []
         if start < end:
-            records = self._consumer.consume({topic_partition: Offset(start)}, ends={topic_partition: Offset(end)})
+            records = self._consumer.consume(
+                {topic_partition: Offset(start)},
+                ends={topic_partition: Offset(end)},
+                isolation=IsolationLevel.READ_UNCOMMITTED,
+            )
             async with aclosing(cast("AsyncGenerator[object, None]", records)):
                 async for found in records:
                     if (found.batch.producer_id, found.batch.base_sequence) == ours:

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from exactlog.client.ports import Client, ConsumedRecord
 from exactlog.core.model.errors import OffsetOutOfRangeError
 from exactlog.core.model.ids import Offset, TopicPartition
+from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.control_record_format import decode_marker
 from exactlog.journal.log.closing import closing
 
@@ -44,7 +45,9 @@ class CommitMarkers:
             with suppress(OffsetOutOfRangeError):  # a trim may have removed only the records before this one
                 return await self._read_on(self._records, committed)
         await self.aclose()
-        records = self._client.consume({self._topic_partition: Offset(offset)}, include_control=True)
+        records = self._client.consume(
+            {self._topic_partition: Offset(offset)}, isolation=IsolationLevel.READ_UNCOMMITTED, include_control=True
+        )
         self._records = await self._stack.enter_async_context(closing(records))
         return await self._read_on(records, committed)
 
