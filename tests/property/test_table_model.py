@@ -11,7 +11,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.errors import ExactlogError, OffsetOutOfRangeError, VersionUnknownError
-from exactlog.log import Committed, Conflicted, PayloadDiffers, Superseded, Unavailable, directory_owner, open_partition
+from exactlog.errors import UnavailableError
+from exactlog.log import Committed, Conflicted, PayloadDiffers, Superseded, directory_owner, open_partition
 from exactlog.log.errors import PartitionStoppedError
 from exactlog.testing import Crashed, FailingFilesystem
 from tests.support.partitions import DIRECTORY, DataDirectory, ManualClock
@@ -76,6 +77,8 @@ class TableMachine(RuleBasedStateMachine):
         """Return the result of `do`. If it crashes or stops the partition, recover and return None."""
         try:
             return do()
+        except UnavailableError:
+            assert self.files.capacity_bytes is not None
         except Crashed:
             self.come_back(list(values), conditions or {}, start=start)
         except PartitionStoppedError:
@@ -102,9 +105,6 @@ class TableMachine(RuleBasedStateMachine):
         if isinstance(outcome, Committed):
             assert outcome == Committed(self.version + 1, len(self.values), len(self.values) + len(values) - 1)
             self.take_in(values, outcome, conditions)
-        if isinstance(outcome, Unavailable):
-            assert self.files.capacity_bytes is not None
-            return None
         return outcome
 
     def take_in(self, values, outcome, conditions):
@@ -202,9 +202,7 @@ class TableMachine(RuleBasedStateMachine):
     def remove_the_oldest(self, data):
         offset = data.draw(st.integers(0, len(self.values)))
         state = self.try_to(lambda: self.table.delete_records_before(offset), start=offset)
-        if isinstance(state, Unavailable):
-            assert self.files.capacity_bytes is not None
-        elif state is not None:
+        if state is not None:
             self.move_log_start(max(offset, self.log_start), version=state.version)
 
     def move_log_start(self, offset, *, version):

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
         TransactionFailedError,
         TransactionStateError,
     )
-    from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
+    from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers
     from exactlog.core.model.errors import KafkaError, NotFoundError, UnavailableError, UnsupportedError
     from exactlog.core.model.ids import TopicPartition
     from exactlog.core.record.batch_builder import NewRecord
@@ -64,7 +64,6 @@ __all__ = [
     "TransactionFailedError",
     "TransactionStateError",
     "TransactionalProducer",
-    "Unavailable",
     "UnavailableError",
     "UnsupportedError",
     "connect",
@@ -91,7 +90,7 @@ _NAMES_BY_MODULE = {
         "TransactionStateError",
         "TransactionalProducer",
     ],
-    "exactlog.core.deltalog.append_conditions": ["Committed", "Conflicted", "PayloadDiffers", "Unavailable"],
+    "exactlog.core.deltalog.append_conditions": ["Committed", "Conflicted", "PayloadDiffers"],
     "exactlog.core.model.errors": ["KafkaError", "NotFoundError", "UnavailableError", "UnsupportedError"],
     "exactlog.core.model.ids": ["TopicPartition"],
     "exactlog.core.record.batch_builder": ["NewRecord"],

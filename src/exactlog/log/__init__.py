@@ -10,7 +10,7 @@ See docs/tables.md.
 """
 
 from exactlog.core.codec.compression import Compression
-from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Superseded, Unavailable
+from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Superseded
 from exactlog.core.deltalog.table_state import TableSnapshot
 from exactlog.core.model.errors import (
     AmbiguousTimeError,
@@ -58,7 +58,6 @@ __all__ = [
     "TableSnapshot",
     "Transaction",
     "TransactionEndedError",
-    "Unavailable",
     "UnsupportedError",
     "VersionExpiredError",
     "VersionUnknownError",

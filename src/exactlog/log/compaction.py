@@ -14,11 +14,10 @@ from uuid import UUID
 from msgspec import Struct
 
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.core.deltalog.append_conditions import Unavailable
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, parse_partition_directory_name
 from exactlog.core.deltalog.table_state import TableSnapshot
 from exactlog.core.model.clock import Clock
-from exactlog.core.model.errors import ConfigError, ExactlogError, NotFoundError, UnavailableError
+from exactlog.core.model.errors import ConfigError, ExactlogError, NotFoundError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import LeaderEpoch, TopicPartition
 from exactlog.core.model.limits import COMPACTION_KEYS_MAX, OPEN_FILES_MAX
@@ -326,8 +325,6 @@ class _OpenPartition:
         finally:
             self._writer.close()
             self._engine.close()
-        if isinstance(outcome, Unavailable):
-            raise UnavailableError(outcome.reason, hint="no records were lost; check the disk, then run it again")
         after = outcome.table
         return CompactedPartition(
             topic=partition.topic,

@@ -13,7 +13,7 @@ from weakref import WeakSet
 
 from exactlog.client.doubtful_arguments import warn_of_missing_zones
 from exactlog.core.codec.compression import Compression
-from exactlog.core.deltalog.append_conditions import AppendConditions, Committed, Unavailable
+from exactlog.core.deltalog.append_conditions import AppendConditions, Committed
 from exactlog.core.deltalog.origin_alias import with_shown_origins
 from exactlog.core.deltalog.table_state import TableSnapshot
 from exactlog.core.model.errors import DamageError, DirectoryLockedError, ExactlogError, NotFoundError
@@ -253,10 +253,11 @@ class Partition:
 
         Returns:
             `Committed`, or the reason why nothing was appended: `Conflicted` (an expectation failed), `PayloadDiffers`
-                (the same id was used with other records), `Superseded` (the origin has reached a higher number), or
-                `Unavailable` (a disk write failed; retry). Only `Committed` is true.
+                (the same id was used with other records), or `Superseded` (the origin has reached a higher number).
+                Only `Committed` is true.
 
         Raises:
+            UnavailableError: the disk rejected the write, and may be full. Nothing was appended.
             InvalidArgumentError: there are no records, or an argument has the wrong type or size.
             ReadOnlyError: the partition was opened read-only.
         """
@@ -293,7 +294,7 @@ class Partition:
         self._writer()
         return Transaction(self, copy_records(records))
 
-    def delete_records_before(self, offset: int) -> TableSnapshot | Unavailable:
+    def delete_records_before(self, offset: int) -> TableSnapshot:
         """Permanently delete all records below an offset, and return the resulting snapshot.
 
         The segment files are removed by a later call, once recovery can no longer need them. That call may publish an
@@ -301,6 +302,7 @@ class Partition:
 
         Raises:
             InvalidArgumentError: the offset is negative or past the end of the log.
+            UnavailableError: the disk rejected the change.
             ReadOnlyError: the partition was opened read-only.
         """
         writer = self._writer()
@@ -387,7 +389,7 @@ class Transaction:
         """Append the buffered records with `Partition.append`. An empty transaction is rejected.
 
         Raises:
-            InvalidArgumentError, ReadOnlyError: as for `Partition.append`. The transaction stays open.
+            InvalidArgumentError, ReadOnlyError, UnavailableError: as for `append`. The transaction stays open.
             TransactionEndedError: the transaction was already committed or aborted.
         """
         self._check_not_ended()

@@ -16,13 +16,12 @@ from exactlog.core.deltalog.append_conditions import (
     Conflicted,
     PayloadDiffers,
     Superseded,
-    Unavailable,
 )
 from exactlog.core.deltalog.origin_alias import stored_origin, with_shown_origins
 from exactlog.core.deltalog.table_state import TableSnapshot
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.errors import ExactlogError, UnavailableError
 from exactlog.core.model.ids import DeltaVersion, TimestampMs
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.log.errors import InvalidArgumentError, PartitionClosedError, PartitionStoppedError
@@ -33,7 +32,7 @@ from exactlog.storage.maintenance.compaction import Compaction, CompactionSource
 from exactlog.storage.partition.partition_log import AppendRejected, PartitionLog
 from exactlog.storage.partition.pending_versions import TableChange
 
-Outcome = Committed | Conflicted | Superseded | PayloadDiffers | Unavailable
+Outcome = Committed | Conflicted | Superseded | PayloadDiffers
 """The result of an append."""
 
 _REOPEN: Final = "close the partition and reopen it to run recovery"
@@ -139,6 +138,7 @@ class TableWriter:
 
         Raises:
             InvalidArgumentError: the conditions are invalid.
+            UnavailableError: the disk rejected the batch.
             PartitionStoppedError: this call or an earlier one left the state on disk unknown.
         """
         with self._own_lock(), self._operation():
@@ -151,7 +151,7 @@ class TableWriter:
                 case AppendRejected(message=message):
                     raise InvalidArgumentError(message)
                 case Committed() if rejection is not None:
-                    return Unavailable(rejection)
+                    raise _disk_error(rejection)
                 case Superseded():
                     return replace(outcome, origin_id=origin_id)
                 case PayloadDiffers(message=message):
@@ -161,12 +161,12 @@ class TableWriter:
                 case _:
                     return outcome
 
-    def move_log_start(self, offset: int) -> TableSnapshot | Unavailable:
+    def move_log_start(self, offset: int) -> TableSnapshot:
         """Delete all records below an offset, and return the resulting snapshot.
 
         Raises:
             InvalidArgumentError: the offset is past the end of the log.
-            PartitionStoppedError: as for `append`.
+            UnavailableError, PartitionStoppedError: as for `append`.
         """
         with self._own_lock(), self._operation():
             self._log.sweep_removed(now_ms=self._clock.now_ms())
@@ -176,11 +176,11 @@ class TableWriter:
                 raise InvalidArgumentError(
                     f"offset {offset} is past the end of the log, which is {self._log.high_watermark}"
                 )
-            return with_shown_origins(self._log.table.freeze()) if rejection is None else Unavailable(rejection)
+            if rejection is not None:
+                raise _disk_error(rejection)
+            return with_shown_origins(self._log.table.freeze())
 
-    def compact(
-        self, compaction: Compaction, *, check: Callable[[], None] = lambda: None
-    ) -> CompactedTable | Unavailable:
+    def compact(self, compaction: Compaction, *, check: Callable[[], None] = lambda: None) -> CompactedTable:
         """Compact the partition by key. Each pass that changes something publishes one version. Blocks.
 
         Args:
@@ -189,7 +189,7 @@ class TableWriter:
 
         Raises:
             DamageError: the stored data is corrupt. Earlier passes stay published.
-            PartitionStoppedError: as for `append`.
+            UnavailableError, PartitionStoppedError: as for `append`.
         """
         passes, removed, start = 0, 0, int(self._log.log_start_offset)
         while True:
@@ -198,13 +198,13 @@ class TableWriter:
                     part = compaction.run_pass(CompactionSource.of(self._log.committed), start)
                 except OSError as error:
                     raise_if_interrupt(error)
-                    return Unavailable(f"{self._log.topic_partition} cannot be compacted: {error}")
+                    raise _disk_error(f"{self._log.topic_partition} cannot be compacted: {error}") from error
                 if part is None:
                     break
                 if part.change is not None:
                     rejection = self._publish_compacted(part.change, compaction, check)
                     if rejection is not None:
-                        return Unavailable(rejection)
+                        raise _disk_error(rejection)
                 passes, removed, start = passes + 1, removed + part.records_removed, part.end_offset
         with self._own_lock(), self._operation():
             self._log.committed.write_skipped_checkpoint(self._log.table.version, now_ms=self._clock.now_ms())
@@ -289,3 +289,7 @@ class TableWriter:
         self._check_log()
         (error,) = results
         return None if error is ErrorCode.NONE else rejection
+
+
+def _disk_error(reason: str) -> UnavailableError:
+    return UnavailableError(reason, hint="nothing was stored or lost; free space or check the disk, and then try again")

@@ -1,19 +1,11 @@
 """`produce --expect-version` and `--txn-id`, which append all lines atomically in one delta version."""
 
-import io
 import json
 import re
 
 import pytest
 
 from exactlog.cli.commands import produce as produce_command
-from exactlog.cli.commands.produce import ConditionOptions, append_lines
-from exactlog.cli.record_source import RecordSource
-from exactlog.core.codec.compression import Compression
-from exactlog.core.deltalog.append_conditions import Unavailable
-from exactlog.core.model.errors import UnavailableError
-from exactlog.inputs.reader import InputOptions, InputReader
-from exactlog.inputs.records import RecordOptions
 
 
 def values(run, topic):
@@ -150,21 +142,3 @@ def test_append_does_not_create_a_missing_topic(run):
 @pytest.mark.parametrize("version", ["-1", "x"])
 def test_invalid_expected_version_is_a_usage_error(run, exactlog_topic, version):
     assert run("produce", exactlog_topic, "--expect-version", version, stdin=b"a\n").code == 2
-
-
-class FullClient:
-    """A fake client whose broker has a full disk."""
-
-    async def append(self, topic, partition, records, **conditions):
-        return Unavailable("no space left")
-
-
-async def test_disk_error_is_reported_as_unavailable():
-    options = RecordOptions("t", 0, None, (), Compression.NONE, is_json=False)
-    conditions = ConditionOptions(expected_version=None, txn_id="t")
-
-    with pytest.raises(UnavailableError, match="no space left") as caught:
-        await append_lines(
-            FullClient(), RecordSource(InputReader(io.BytesIO(b"a\n"), InputOptions()), options), conditions
-        )
-    assert caught.value.retryable

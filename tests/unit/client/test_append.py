@@ -2,7 +2,7 @@
 
 import pytest
 
-from exactlog.client import Committed, Conflicted, PayloadDiffers, Unavailable
+from exactlog.client import Committed, Conflicted, PayloadDiffers
 from exactlog.client.ports import ClientSettings
 from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.core.codec.compression import Compression
@@ -21,6 +21,7 @@ from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.batch_format import decode_header
 from exactlog.core.record.payload_crc import payload_crc
 from exactlog.core.record.record_format import decode_records
+from exactlog.errors import UnavailableError
 from tests.support.patience import impatient
 from tests.unit.client.toy_broker import HangUpError, ToyCluster, produced, running
 
@@ -242,14 +243,14 @@ async def test_transient_rejection_is_retried_without_txn_id():
         assert await client.append("orders", 0, RECORDS, expected_version=0) == Committed(1, 0, 1)
 
 
-async def test_persistent_storage_error_returns_unavailable():
+async def test_persistent_storage_error_raises():
     rejection = reject(ErrorCode.KAFKA_STORAGE_ERROR, error_message="no space left")
     cluster = script(cluster_with(1), rejection)
     async with running(cluster, ONE_ATTEMPT) as client:
-        with impatient(ONE_ATTEMPT, deadline_ms=300):
-            ending = await client.append("orders", 0, RECORDS, expected_version=0)
-    assert isinstance(ending, Unavailable)
-    assert "KAFKA_STORAGE_ERROR (no space left)" in ending.reason
+        with impatient(ONE_ATTEMPT, deadline_ms=300), pytest.raises(UnavailableError) as raised:
+            await client.append("orders", 0, RECORDS, expected_version=0)
+    assert raised.value.kafka_error is ErrorCode.KAFKA_STORAGE_ERROR
+    assert "KAFKA_STORAGE_ERROR (no space left)" in str(raised.value)
 
 
 async def test_lost_response_after_storage_error_is_unknown():

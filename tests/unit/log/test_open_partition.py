@@ -16,6 +16,7 @@ from exactlog.core.model.errors import (
     VersionExpiredError,
     VersionUnknownError,
 )
+from exactlog.errors import UnavailableError
 from exactlog.log import (
     Committed,
     Compression,
@@ -23,7 +24,6 @@ from exactlog.log import (
     NewRecord,
     PayloadDiffers,
     Superseded,
-    Unavailable,
     directory_owner,
     open_partition,
 )
@@ -549,17 +549,18 @@ def test_threads_sharing_a_handle_get_distinct_versions(path):
 # --- disk failures ------------------------------------------------------------------------------------------------
 
 
-def test_full_disk_returns_unavailable_until_space_is_freed():
+def test_full_disk_raises_until_space_is_freed():
     files = FailingFilesystem()
     with open_partition(IN_MEMORY, filesystem=files) as table:
         table.append([b"a"])
         files.capacity_bytes = files.used_bytes
-        rejected = table.append([b"b"], txn_id="t")
-        assert isinstance(rejected, Unavailable)
-        assert os.strerror(errno.ENOSPC) in rejected.reason
+        with pytest.raises(UnavailableError, match=os.strerror(errno.ENOSPC)):
+            table.append([b"b"], txn_id="t")
         assert values(table) == [b"a"]
-        assert isinstance(table.delete_records_before(1), Unavailable)
-        assert isinstance(table.append_transactional([b"c"]).commit(), Unavailable)
+        with pytest.raises(UnavailableError):
+            table.delete_records_before(1)
+        with pytest.raises(UnavailableError):
+            table.append_transactional([b"c"]).commit()
         assert table.load_state().log_start_offset == 0
         files.capacity_bytes = None
         assert table.append([b"b"], txn_id="t", expected_version=1) == Committed(2, 1, 1)

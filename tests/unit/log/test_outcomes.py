@@ -1,11 +1,11 @@
 """The truth of an append's outcomes, and a writer that has the node's id."""
 
-from exactlog.log import Committed, Conflicted, PayloadDiffers, Superseded, Unavailable, open_partition
+from exactlog.log import Committed, Conflicted, PayloadDiffers, Superseded, open_partition
 
 
 def test_only_committed_is_true():
     assert Committed(0, 0, 0)
-    assert not any([Conflicted(1, 2), PayloadDiffers("key", 1), Superseded(1, 1, 2), Unavailable("full")])
+    assert not any([Conflicted(1, 2), PayloadDiffers("key", 1), Superseded(1, 1, 2)])
 
 
 def test_writer_with_the_id_of_the_node_has_its_own_sequences(tmp_path):

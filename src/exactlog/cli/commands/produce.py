@@ -25,8 +25,8 @@ from exactlog.client.retention_check import RetentionCheck
 from exactlog.client.transactions import OutcomeUnknownError, TransactionalProducer
 from exactlog.concurrency.tasks import all_of
 from exactlog.core.codec.compression import Compression
-from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
-from exactlog.core.model.errors import ExactlogError, UnavailableError
+from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers
+from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.limits import FRAME_BYTES_MAX
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.inputs.options import argument_bytes, checked_input, unescape
@@ -441,8 +441,6 @@ async def append_lines(client: Client, source: RecordSource, conditions: Conditi
                 f"nothing was appended: {message}",
                 hint="Retry with the original lines, or use a new --txn-id for different lines.",
             )
-        case Unavailable(reason=reason):
-            raise UnavailableError(reason)
         case unreachable:
             assert_never(unreachable)
 

@@ -22,7 +22,7 @@ from exactlog.client.wire.rejections import as_error_code, rejection
 from exactlog.client.wire.retries import retry
 from exactlog.concurrency.cancellation import note_possible_commit
 from exactlog.core.codec.compression import Compression
-from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
+from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import (
@@ -91,7 +91,7 @@ class WireAppender:
         expected_version: int | None = None,
         txn_id: str | None = None,
         compression: Compression = Compression.NONE,
-    ) -> Appended | Unavailable:
+    ) -> Appended:
         """See `Producer`."""
         topic_partition = TopicPartition(topic, partition)
         check_write(topic, partition, records, compression)
@@ -114,7 +114,7 @@ class WireAppender:
             note_possible_commit(cancellation)
             raise
 
-    async def _append(self, append: _Append) -> Appended | Unavailable:
+    async def _append(self, append: _Append) -> Appended:
         topic_partition = append.topic_partition
         may_be_appended = False  # whether some attempt had an unknown outcome
 
@@ -140,8 +140,6 @@ class WireAppender:
         except ExactlogError as error:
             if may_be_appended:
                 raise _outcome_unknown(append, error) from error
-            if error.kafka_error is ErrorCode.KAFKA_STORAGE_ERROR:
-                return Unavailable(str(error))
             raise
         if may_be_appended and not append.is_repeatable and isinstance(outcome, Conflicted):
             cause = UnavailableError(

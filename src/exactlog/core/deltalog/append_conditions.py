@@ -88,15 +88,6 @@ class PayloadDiffers(Struct, frozen=True):
         return False
 
 
-class Unavailable(Struct, frozen=True):
-    """A temporary failure of the disk or the broker. The records will never become visible."""
-
-    reason: str
-
-    def __bool__(self) -> bool:
-        return False
-
-
 class InvalidConditions(Struct, frozen=True):
     """The conditions are invalid, so a retry cannot succeed."""
 
