@@ -1,7 +1,6 @@
 """`Journal`: the API for the events of one entity."""
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from datetime import timedelta
@@ -41,7 +40,7 @@ from exactlog.core.journal.validation import (
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.append.appender import Draft
-from exactlog.journal.commit.open_blocks import warn_if_in_transaction
+from exactlog.journal.commit.open_blocks import check_lone_write
 from exactlog.journal.commit.transaction_key import Step
 from exactlog.journal.encoding.round_trip import event_payload, metadata_text, state_payload
 from exactlog.journal.encoding.state_shape import shape_of
@@ -68,8 +67,6 @@ from exactlog.journal.read.delete_retry import restart_after_delete, retry_after
 from exactlog.journal.read.view import StateAtOffset
 from exactlog.journal.scans.subscription_states import committed_actions
 from exactlog.journal.update import Decision, Update, UpdateOptions
-
-_log = logging.getLogger(__name__)
 
 State = TypeVar("State")
 
@@ -128,7 +125,7 @@ class Journal:
         draft = self.draft(
             events, expect, event_ids=event_ids, metadata=metadata, headers=headers, expire_after=expire_after
         )
-        warn_if_in_transaction(self._parts, can_double=not draft.is_idempotent)
+        check_lone_write(self._parts, can_double=not draft.is_idempotent)
         try:
             appended = await self._parts.appender.append(self.key, draft)
         except asyncio.CancelledError as cancellation:
@@ -368,9 +365,12 @@ class Journal:
         """Delete the existing events up to number `to`. Later events and the numbering are not affected.
 
         Return the position of the delete in the log, or None if the journal does not exist.
+
+        Raises:
+            JournalInputError: the snapshot that replaces the events would end with the default store.
         """
         parts = self._parts
-        warn_if_in_transaction(self._parts)
+        check_lone_write(self._parts)
         to = check_seq_nr(to, what="the number to delete to")
         view = await parts.views.load(self.key)
         delete = new_delete(to, state=view.state, writer=parts.writer)
@@ -378,12 +378,15 @@ class Journal:
             return None
         # The record id protects a new incarnation that starts before the delete is written.
         expect = Expectation(exists=True, record_id=view.state.record_id)
-        if parts.loses_snapshots and await parts.store.latest_snapshot(self.key, record_id=view.state.record_id):
-            _log.warning(
-                "journal %s: its snapshot is in a store in memory, so the entity cannot be loaded after a restart once "
-                'its events are deleted; open the journals with store="sqlite:///FILE"',
-                self.key,
-            )
+        if parts.loses_snapshots and parts.has_default_store:
+            snapshot = await parts.store.latest_snapshot(self.key, record_id=view.state.record_id)
+            if snapshot is not None and snapshot.seq_nr >= delete.to:
+                raise JournalInputError(
+                    f"cannot delete events of journal {self.key}, because the snapshot that replaces them is in the "
+                    "default store, which is in memory and ends with this process; nothing was changed",
+                    hint='open the journals with store="sqlite:///FILE", and take the snapshot again; if it need not '
+                    'outlast this process, pass store="memory:"',
+                )
         record = await parts.views.write(self.key, await self._partition_for_write(), replace(delete, expect=expect))
         return record.place
 
@@ -394,7 +397,7 @@ class Journal:
             Conflict: the expectation failed, and the journal is unchanged.
         """
         parts = self._parts
-        warn_if_in_transaction(self._parts)
+        check_lone_write(self._parts)
         expected = expectation_of(expect)
         topic_partition = await self._partition_for_write()
         async with parts.appender.states.lock(self.key):
@@ -463,7 +466,7 @@ class Journal:
                 f"cannot erase journal {self.key} and keep its state unless to, initial and evolve are all given",
                 hint="pass all three; or, to erase the whole journal with its state, call erase() without them",
             )
-        warn_if_in_transaction(self._parts)
+        check_lone_write(self._parts)
         count = await erase(self.key, self._parts, to, keep_state=keep_state, allow_remnants=allow_remnants)
         if to is None:
             self._seen.seq_nr = None

@@ -50,7 +50,7 @@ class Journals(OpenJournals):
         cls,
         log: str,
         *,
-        store: str | JournalStore = "memory:",
+        store: str | JournalStore | None = None,
         events: Iterable[type] | UnionType | EventCodec = (),
         settings: JournalSettings | None = None,
         client_settings: ClientSettings | None = None,
@@ -63,7 +63,7 @@ class Journals(OpenJournals):
         Args:
             log: `HOST:PORT` or `kafka://HOST:PORT` of a broker, `embedded:DIRECTORY` or `memory:`.
             store: `sqlite:///FILE`, `postgresql://USER@HOST:PORT/DATABASE`, `cassandra://HOST:PORT/KEYSPACE`,
-                `memory:`, or an open store, which the caller closes.
+                `memory:`, or an open store, which the caller closes. The default is a store in memory.
             events: the classes to decode events and snapshots into, as a list or a union, or a custom codec.
             settings: the journal's settings.
             client_settings: the settings of the Kafka clients.
@@ -94,7 +94,7 @@ class Journals(OpenJournals):
             binding.note_opening(has_broker=isinstance(brokers, EmbeddedBrokers))
             ids = TopicIds(brokers)
             client = await stack.enter_async_context(ids.connect())
-            opened = await stack.enter_async_context(opened_store(store))
+            opened = await stack.enter_async_context(opened_store("memory:" if store is None else store))
             cache = await stack.enter_async_context(_head_cache(ids.connect, opened, settings, metrics))
             await stack.enter_async_context(_replicator(brokers, opened, clock, replicate, metrics))
             actions = ActionLog(
@@ -123,6 +123,7 @@ class Journals(OpenJournals):
                 settings=settings,
                 erasures=SharedErasures(lambda calls: complete_erasures(parts, calls), deadline_s=actions.deadline_s),
                 loses_snapshots=isinstance(opened, MemoryJournalStore) and not log.startswith("memory:"),
+                has_default_store=store is None,
                 replicated_prefixes=tuple(replicate),
             )
             journals = cls(parts, metrics)
@@ -137,7 +138,7 @@ class Journals(OpenJournals):
         cls,
         log: str,
         *,
-        store: str | JournalStore = "memory:",
+        store: str | JournalStore | None = None,
         events: Iterable[type] | UnionType | EventCodec = (),
         settings: JournalSettings | None = None,
         client_settings: ClientSettings | None = None,
@@ -165,7 +166,7 @@ def _check_open_arguments(log: object, store: object, settings: object, client_s
         (
             "store",
             store,
-            isinstance(store, str) or hasattr(store, "head"),
+            isinstance(store, str | None) or hasattr(store, "head"),
             'a URL such as "sqlite:///FILE", or a store',
         ),
         ("settings", settings, isinstance(settings, JournalSettings | None), "a JournalSettings"),

@@ -10,7 +10,7 @@ from uuid import UUID
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.validation import check_integer, check_key, check_text, check_topic, names_of
 from exactlog.core.model.flags import check_flags
-from exactlog.journal.commit.open_blocks import transaction_block, warn_if_in_transaction
+from exactlog.journal.commit.open_blocks import check_lone_write, transaction_block
 from exactlog.journal.commit.transaction_key import TransactionKey
 from exactlog.journal.commit.transactor import Transaction, Transactor
 from exactlog.journal.journal import Journal
@@ -99,7 +99,7 @@ class OpenJournals:
             transaction.key.seal()
         if transaction.appends:
             can_double = not all(pending.draft.is_idempotent for pending in transaction.appends)
-            warn_if_in_transaction(self.parts, can_double=can_double)
+            check_lone_write(self.parts, can_double=can_double)
         await self._transactor.execute(transaction, transactional_id)
 
     async def commit(self, transaction: Transaction, transactional_id: str | None = None) -> None:

@@ -79,6 +79,7 @@ class Parts(Struct, frozen=True, kw_only=True):
     settings: JournalSettings
     erasures: SharedErasures
     loses_snapshots: bool = False  # the store ends with this process, but the log does not
+    has_default_store: bool = False  # the caller has not chosen a store
     replicated_prefixes: tuple[str, ...] = ()  # of the topics that this process replicates into the store
     folds: dict[JournalKey, Fold] = {}  # of the entities that were loaded last, oldest first
     earlier_folds: dict[JournalKey, list[Fold]] = {}  # the other folds that have loaded them, newest first

@@ -1,4 +1,4 @@
-"""Tracks the transaction blocks around the running code, to warn of a write that only seems to be part of one."""
+"""Tracks the transaction blocks around the running code, to notice a write that only seems to be part of one."""
 
 import warnings
 from collections.abc import Iterator
@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from exactlog.core.journal.errors import JournalInputError
 from exactlog.journal.parts import Parts
 
 
@@ -31,10 +32,11 @@ def transaction_block(parts: Parts, *, is_handler: bool = False) -> Iterator[Non
         block.parts = None
 
 
-def warn_if_in_transaction(parts: Parts, *, can_double: bool = False) -> None:
-    """Issue a `RuntimeWarning` if the caller is about to write on its own inside a block of the same `Journals`.
+def check_lone_write(parts: Parts, *, can_double: bool = False) -> None:
+    """Check a write that commits by itself, in case the caller is inside a block of the same `Journals`.
 
-    A projection's handler is repeated until it commits, so there the warning is only for a write that `can_double`.
+    A transaction block runs once, and may write an audit entry on purpose, so it gets a `RuntimeWarning`. A
+    projection's handler is repeated until it commits, so there a write that `can_double` raises `JournalInputError`.
     """
     blocks = [block for block in _blocks.get() if block.parts is parts]
     if any(not block.is_handler for block in blocks):
@@ -45,10 +47,9 @@ def warn_if_in_transaction(parts: Parts, *, can_double: bool = False) -> None:
             stacklevel=3,
         )
     elif blocks and can_double:
-        warnings.warn(
-            "this write is in a projection's handler but is not part of its transaction, so it is written again if the "
-            "batch is repeated; use transaction.update, transaction.for_writing or transaction.append, or give an "
-            "update an idempotency_key and an append event_ids",
-            RuntimeWarning,
-            stacklevel=3,
+        raise JournalInputError(
+            "this write is in a projection's handler but is not part of its transaction, so a repeated batch would "
+            "write it again; nothing was written",
+            hint="in a projection without a database, use transaction.update, transaction.for_writing or "
+            "transaction.append; otherwise give an update an idempotency_key, and an append event_ids",
         )

@@ -41,7 +41,7 @@ class Definition(Struct, frozen=True, kw_only=True):
 
     Attributes:
         selection: filters and decodes the events, exactly as `subscribe` does.
-        handler_block: surrounds the calls of handlers, so that their writes outside the transaction warn.
+        handler_block: surrounds the calls of handlers, so that their writes outside the transaction are noticed.
     """
 
     name: str

@@ -144,15 +144,27 @@ async def test_state_with_a_shared_list_is_rejected_only_if_evolve_changes_it_in
     assert await journal.snapshot(await load(journal, dict, copying), seq_nr=2) == 2
 
 
-async def test_delete_warns_if_only_a_snapshot_in_memory_covers_the_events(log_url, topic, caplog):
+async def test_delete_is_rejected_if_only_a_snapshot_in_the_default_store_covers_the_events(log_url, topic):
     async with Journals.open(log_url) as journals:
         journal = journals[topic, "a"]
-        await journal.append([5, 7])
+        await journal.append([5, 7, 9])
         await journal.delete(1)
-        assert "in memory" not in caplog.text
+        await journal.snapshot(12, seq_nr=2)
+        with pytest.raises(JournalInputError, match="default store"):
+            await journal.delete(2)
+        assert [each.event async for each in journal.read()] == [7, 9]
+        await journal.delete(3)  # no snapshot replaces these events
+        assert [each async for each in journal.read()] == []
+
+
+@pytest.mark.parametrize("where", ["store", "log"])
+async def test_delete_relies_on_a_snapshot_in_memory_if_the_caller_chose_that(log_url, topic, where):
+    async with Journals.open(log_url, store="memory:") if where == "store" else Journals.open("memory:") as journals:
+        journal = journals[topic, "a"]
+        await journal.append([5, 7])
         await journal.snapshot(12, seq_nr=2)
         await journal.delete(2)
-        assert "in memory" in caplog.text
+        assert [each async for each in journal.read()] == []
 
 
 class Colour(Enum):

@@ -106,17 +106,32 @@ def test_key_drops_duplicate_events_but_not_the_handlers_other_writes(blocking, 
     assert (stock.pointer(), audit.pointer()) == (2, 6)
 
 
-async def test_write_outside_the_transaction_warns_unless_it_is_safe_to_repeat(journals, journal, topic, view):
+@pytest.mark.parametrize("way", ["update", "append", "transaction"])
+async def test_write_outside_the_transaction_fails_before_it_writes(journals, journal, topic, view, way):
     async def handle(*_):
-        await stock.update(int, add, lambda _: [1])
-        await stock.update(int, add, lambda _: [1], idempotency_key="k")
-        await stock.purge()
+        if way == "transaction":
+            async with journals.transaction() as own:
+                own.append(stock, [1])
+        else:
+            await (stock.append([1]) if way == "append" else stock.update(int, add, lambda _: [1]))
 
     stock = journals[f"stock-{topic}", "lamp"]
     await journal.append([0])
-    with pytest.warns(RuntimeWarning) as caught:
-        await view.projection(journals, topic, handle).run(follow=False)
-    assert len(caught) == 1
+    with pytest.raises(ProjectionFailed) as failed:
+        await view.projection(journals, topic, handle, attempts=1).run(follow=False)
+    assert failed.value.event.error == "JournalInputError"
+    assert await stock.pointer() is None
+
+
+async def test_write_outside_the_transaction_passes_if_it_is_safe_to_repeat(journals, journal, topic, view):
+    async def handle(*_):
+        await stock.purge()
+        await stock.update(int, add, lambda _: [1], idempotency_key="k")
+
+    stock = journals[f"stock-{topic}", "lamp"]
+    await journal.append([0])
+    await view.projection(journals, topic, handle).run(follow=False)
+    assert await stock.pointer() == 1
 
 
 async def test_wait_for_rejects_an_append_to_another_topic(journals, journal, topic, sqlite_view):
