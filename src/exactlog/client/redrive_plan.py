@@ -2,14 +2,15 @@
 
 import shlex
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Final, TypeAlias
 
 from msgspec import Struct
 
 from exactlog.client.denials import is_denial
-from exactlog.client.groups import CommittedOffset, GroupDescription
+from exactlog.client.groups import CommittedOffset, GroupDescription, GroupListing
+from exactlog.client.idle_groups import DELETION_HINT, long_idle, name_groups
 from exactlog.client.offset_reset import offsets_of
 from exactlog.client.ports import EARLIEST, LATEST, Client, IsolationLevel, TopicDescription
 from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
@@ -123,8 +124,13 @@ async def topics_read_by(client: Client, group: GroupDescription) -> set[str]:
     return {each.topic for each in [*await offsets_of(client, group), *assigned]}
 
 
-async def other_readers(client: Client, plan: RedrivePlan, report: Callable[[str], None]) -> dict[str, set[str]]:
-    """Return the other groups, each with the topics that it has in common with the group. Report any hidden ones."""
+async def other_readers(
+    client: Client, plan: RedrivePlan, report: Callable[[str], None]
+) -> dict[GroupListing, set[str]]:
+    """Return the other groups, each with the topics that it has in common with the group. Report any hidden ones.
+
+    The groups that have long been idle come last.
+    """
     readers = {}
     denials: list[KafkaError] = []
     # A listing omits the groups that the user may not describe. A request for the name `*` is denied to such a user.
@@ -132,21 +138,32 @@ async def other_readers(client: Client, plan: RedrivePlan, report: Callable[[str
     listings = await client.list_groups()
     with _collecting_denial(denials):
         await client.list_committed_offsets("*")
-    for group_id in sorted({each.group_id for each in (*listings, *await client.list_groups())}):
-        if group_id == plan.group_id or is_sink_record(group_id):
+    groups = {each.group_id: each for each in (*listings, *await client.list_groups())}
+    for group in sorted(groups.values(), key=lambda each: (each.kept_idle_ms, each.group_id)):
+        if group.group_id == plan.group_id or is_sink_record(group.group_id):
             continue
         with _collecting_denial(denials), suppress(NotFoundError):  # it may have been deleted after the listing
-            if common := await _sources_read_by(client, await client.describe_group(group_id), plan):
-                readers[group_id] = common
+            if common := await _sources_read_by(client, group, plan):
+                readers[group] = common
     if denials:
         report(f"cannot check whether hidden groups would also read the resent records: {denials[0]}")
     return readers
 
 
-async def _sources_read_by(client: Client, group: GroupDescription, plan: RedrivePlan) -> set[str]:
-    assigned = [each for member in group.members for each in member.assigned or ()]
-    offsets = await offsets_of(client, group, plan.sources)
-    return {each.topic for each in [*offsets, *assigned]} & {each.topic for each in plan.sources}
+def report_idle_readers(readers: Iterable[GroupListing], report: Callable[[str], None]) -> None:
+    """Say which of the other readers have long been idle, and how to delete them."""
+    if idle := long_idle(readers):
+        report(f"these other readers have long had no member and no commit: {name_groups(idle)}. {DELETION_HINT}")
+
+
+async def _sources_read_by(client: Client, listing: GroupListing, plan: RedrivePlan) -> set[str]:
+    if listing.kept_idle_ms:  # It is a consumer group without members, and a broker can have very many of those.
+        read = list(await client.list_committed_offsets(listing.group_id, partitions=plan.sources))
+    else:
+        group = await client.describe_group(listing.group_id)
+        read = [each for member in group.members for each in member.assigned or ()]
+        read += await offsets_of(client, group, plan.sources)
+    return {each.topic for each in read} & {each.topic for each in plan.sources}
 
 
 @contextmanager

@@ -111,6 +111,23 @@ def test_other_reader_of_a_source_requires_yes(exactlog_broker, add_letter, redr
     assert (redrive("--yes").code, values("refunds")) == (0, b"b")
 
 
+def test_long_idle_readers_are_named_with_the_command_that_deletes_them(exactlog_broker, add_letter, redrive, run):
+    commit_offset(exactlog_broker, "abandoned", "orders", 0)
+    commit_offset(exactlog_broker, "unrelated", "refunds", 0)
+    exactlog_broker.clock.advance_ms(20 * 86_400_000)
+    commit_offset(exactlog_broker, "monthly", "orders", 0)
+    exactlog_broker.clock.advance_ms(20 * 86_400_000)
+    add_letter("a")
+
+    ran = redrive()
+
+    assert (ran.code, redrive("--dry-run").value["other_groups"]) == (2, ["monthly", "abandoned"])
+    assert ": abandoned (40 days). " in ran.err
+    assert "exactlog group delete" in ran.err
+    assert run("group", "delete", "abandoned", "monthly", "--yes").code == 0
+    assert counts(redrive()) == [1, 0, 0]
+
+
 def test_group_of_a_sink_is_not_a_reader_but_that_of_a_stream_is(exactlog_broker, add_letter, redrive):
     for group in ("exactlog-sink-load-orders", "exactlog-reader-lake"):
         commit_offset(exactlog_broker, group, "orders", 0)

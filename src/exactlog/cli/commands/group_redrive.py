@@ -13,9 +13,17 @@ from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError, PartlyDoneError
 from exactlog.cli.formats.output import write_object
 from exactlog.cli.settings import Command, Settings
+from exactlog.client.groups import GroupListing
+from exactlog.client.idle_groups import name_groups
 from exactlog.client.ports import Client
 from exactlog.client.redrive import Redrive, RedriveCounts
-from exactlog.client.redrive_plan import RedrivePlan, other_letter_groups, other_readers, plan_redrive
+from exactlog.client.redrive_plan import (
+    RedrivePlan,
+    other_letter_groups,
+    other_readers,
+    plan_redrive,
+    report_idle_readers,
+)
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TimestampMs
 
@@ -41,7 +49,7 @@ def redrive(
     now_ms = TimestampMs(time.time_ns() // 1_000_000)
     start = None if position is None else reset_target(parse_position(position, now_ms=now_ms))
 
-    async def prepare(client: Client) -> tuple[RedrivePlan, list[str]]:
+    async def prepare(client: Client) -> tuple[RedrivePlan, list[GroupListing]]:
         plan = await plan_redrive(client, group_id, topic)
         readers = await other_readers(client, plan, settings.say)
         if plan.is_share_group or not readers:
@@ -63,10 +71,12 @@ def redrive(
             raise PartlyDoneError(f"the redrive {outcome.format(run.counts.resent)}: {error}", error) from error
         return run.counts
 
-    plan, others = run_with_client(settings, prepare)
+    plan, readers = run_with_client(settings, prepare)
+    others = [each.group_id for each in readers]
     if others:
         resent = "jobs" if plan.is_share_group else "records, unless they use Processor"
-        settings.say(f"these groups would also read the resent {resent}: {', '.join(others)}")
+        settings.say(f"these groups would also read the resent {resent}: {name_groups(others)}")
+        report_idle_readers(readers, settings.say)
         if not (yes or dry_run):
             _confirm(plan)
     owners = run_with_client(settings, lambda client: other_letter_groups(client, plan))

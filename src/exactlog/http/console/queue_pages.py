@@ -7,8 +7,9 @@ from msgspec import Struct
 from starlette.responses import Response
 
 from exactlog.client.groups import CommittedOffset
+from exactlog.client.idle_groups import NAMED_GROUPS_MAX
 from exactlog.client.redrive import Redrive
-from exactlog.client.redrive_plan import other_readers, plan_redrive, progress_in
+from exactlog.client.redrive_plan import other_readers, plan_redrive, progress_in, report_idle_readers
 from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
 from exactlog.core.group.limits import REDRIVE_SUFFIX
 from exactlog.core.group.share.dead_letter_format import (
@@ -133,7 +134,11 @@ async def _confirm_redrive(exchange: Exchange) -> Response:
     plan = await plan_redrive(client, exchange.query(IdQuery).id)
     run = Redrive(client, plan, keep_first)
     await exchange.unless_disconnected(run.preview())
-    others = list(await other_readers(client, plan, notes.append))
+    readers = await other_readers(client, plan, notes.append)
+    report_idle_readers(readers, notes.append)
+    others = [each.group_id for each in readers][:NAMED_GROUPS_MAX]
+    if len(readers) > len(others):
+        notes.append(f"{len(readers) - len(others):,} more groups would also read the resent jobs")
     return render(exchange, "group_redrive", plan=plan, counts=run.counts, notes=notes, others=others)
 
 
