@@ -258,13 +258,13 @@ class Peer:
         """Poll until `is_so()` is true, so that background work is not compared while it is in progress."""
         wait_until(is_so)
 
-    def wait_for_config(self, topic, name, value):
-        """Wait until DescribeConfigs returns `value` for a topic's setting."""
+    def wait_for_config(self, topic, name, *values):
+        """Wait until DescribeConfigs returns one of `values` for a topic's setting."""
         resource = DescribeConfigsResource(resource_type=2, resource_name=topic.name, configuration_keys=(name,))
 
         def is_described():
             (described,) = self.quietly(DescribeConfigsRequest(resources=(resource,)), 4).results
-            return [config.value for config in described.configs] == [value]
+            return any(config.value in values for config in described.configs)
 
         self.until(is_described)
 

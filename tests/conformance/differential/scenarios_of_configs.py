@@ -136,7 +136,7 @@ def settings_replaced(peer):
     peer.wait_for_config(topic, "retention.ms", "70000")
     _described(peer, topic)
     peer.ask(_alter(TOPIC, topic.name))
-    peer.wait_for_config(topic, "retention.ms", "604800000")
+    peer.wait_for_config(topic, "retention.ms", "604800000", "-1")  # the defaults of Kafka and of exactlog
     _described(peer, topic)
 
 

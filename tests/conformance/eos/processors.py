@@ -13,6 +13,7 @@ from exactlog.core.group.ownership import Ownership
 from exactlog.eos import Processor
 from exactlog.testing import Broker
 from tests.http.support import with_client
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.waiting import TIMEOUT_S, wait_until
 
 ORDERS = [b"0", b"1", b"2", b"3", b"4"]
@@ -31,7 +32,7 @@ def fail_at_two(order, transaction):
 
 @pytest.fixture
 def broker():
-    with Broker(config={"auto.create.topics.enable": False}) as broker:
+    with Broker(config=KAFKA_EXPIRY | {"auto.create.topics.enable": False}) as broker:
         for topic in ("orders", "invoices", "failed"):
             broker.create_topic(topic, config={"max.message.bytes": 2_000})
         for order in ORDERS:

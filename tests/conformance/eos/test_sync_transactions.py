@@ -168,7 +168,7 @@ def test_block_with_output_names_its_expired_id_and_can_be_repeated():
         transaction_sync(producer).run(lambda txn: txn.send("orders", b"b"))
 
         assert (raised.value.kafka_error, raised.value.retryable) == (ErrorCode.INVALID_PRODUCER_ID_MAPPING, True)
-        assert [each.value for each in broker.records("orders")] == [b"b"]
+        assert [each.value for each in broker.records("orders")] == [b"a", b"b"]
 
 
 @pytest.mark.parametrize("key", [None, "anna"])

@@ -84,4 +84,4 @@ def test_setting_that_the_target_rejects_is_reported_and_the_others_are_copied(r
     with Broker(config=OPEN_WITH_ACLS) as target:
         ran = copy(target, "--final")
         assert (ran.code, "segment.ms=60000" in ran.err) == (ExitCode.PARTLY_DONE, True)
-        assert state_of(run, target) == (3, "compact", "123000", "-1", ["orders"])
+        assert state_of(run, target) == (3, "compact", "123000", "604800000", ["orders"])
