@@ -7,7 +7,7 @@ from functools import partial
 from threading import Barrier
 from typing import Final
 
-from confluent_kafka import Producer, ShareConsumer
+from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
 
 from bench.harness.librdkafka import WORKERS
 from bench.harness.loads import TIMEOUT_S, alter_config, client_settings, create_topic, delete_topic
@@ -23,8 +23,11 @@ _IDLE_S: Final = 1
 """A worker that gets no records for this long has reached the end of the backlog."""
 
 
-def consume_shared(address: str, seconds: float) -> Figures:
-    """Run worker processes on one partition. Each waits for its acknowledgements to be confirmed after every poll."""
+def consume_shared(address: str, seconds: float, *, fails_one_in: int = 0) -> Figures:
+    """Run worker processes on one partition. Each waits for its acknowledgements to be confirmed after every poll.
+
+    With `fails_one_in`, the workers release those jobs in every attempt, and only the other jobs count.
+    """
     topic = create_topic(address)
     alter_config(address, "group", topic, {"share.auto.offset.reset": "earliest"})
     producer = Producer(client_settings(address) | {"batch.num.messages": 100, "queue.buffering.max.messages": 0})
@@ -34,7 +37,7 @@ def consume_shared(address: str, seconds: float) -> Figures:
         raise MeasurementError("the backlog was not delivered")
     context = multiprocessing.get_context("spawn")
     with context.Manager() as manager, ProcessPoolExecutor(WORKERS, context) as pool:
-        work = partial(_work, address, seconds=seconds, start=manager.Barrier(WORKERS))
+        work = partial(_work, address, seconds=seconds, start=manager.Barrier(WORKERS), fails_one_in=fails_one_in)
         counts, durations_s = zip(*pool.map(work, [topic] * WORKERS), strict=True)
     delete_topic(address, topic)
     return {VALUE: sum(counts) / max(durations_s)}
@@ -74,23 +77,41 @@ def _add_jobs(address: str, topic: str, count: int, *, batch_records: int = 10_0
         raise MeasurementError("the jobs were not delivered")
 
 
-def _work(address: str, topic: str, *, seconds: float, start: Barrier, job_ms: int | None = None) -> tuple[int, float]:
+def _work(
+    address: str, topic: str, *, seconds: float, start: Barrier, job_ms: int | None = None, fails_one_in: int = 0
+) -> tuple[int, float]:
     """Return the number of accepted records, and the time until the last of them. With `job_ms`, a poll takes one."""
     limit = {} if job_ms is None else {"max.poll.records": 1}
-    with ShareConsumer(client_settings(address) | {"group.id": topic} | limit) as consumer:
+    mode = {"share.acknowledgement.mode": "explicit"} if fails_one_in else {}
+    work = partial(_fail_some, one_in=fails_one_in) if fails_one_in else partial(_accept_some, job_ms=job_ms)
+    join = work if fails_one_in else _accept_some
+    with ShareConsumer(client_settings(address) | {"group.id": topic} | limit | mode) as consumer:
         consumer.subscribe([topic])
         deadline = time.monotonic() + TIMEOUT_S
-        while not _accept_some(consumer):  # the join is not measured
+        while not join(consumer):  # the join is not measured
             if time.monotonic() > deadline:
                 raise MeasurementError("a worker got no records")
         start.wait(TIMEOUT_S)
         total = 0
         elapsed_s = 0.0
         began = time.perf_counter()
-        while elapsed_s < seconds and (count := _accept_some(consumer, job_ms)):
+        while elapsed_s < seconds and (count := work(consumer)):
             total += count
             elapsed_s = time.perf_counter() - began
     return total, elapsed_s
+
+
+def _fail_some(consumer: ShareConsumer, *, one_in: int) -> int:
+    """Poll until a job succeeds or none is left, and return the number of accepted jobs."""
+    accepted = 0
+    while not accepted and (messages := consumer.poll(_IDLE_S)):
+        for message in messages:
+            is_done = message.offset() % one_in != 0
+            consumer.acknowledge(message, AcknowledgeType.ACCEPT if is_done else AcknowledgeType.RELEASE)
+            accepted += is_done
+        if any(consumer.commit_sync().values()):
+            raise MeasurementError("an acknowledgement failed")
+    return accepted
 
 
 def _accept_some(consumer: ShareConsumer, job_ms: int | None = None) -> int:

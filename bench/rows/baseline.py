@@ -82,6 +82,15 @@ ROWS: Final = (
         is_default=False,
     ),
     Row(
+        "baseline-share-failures",
+        "The same, while one job in 1,000 fails in every attempt",
+        "records/s",
+        on(exactlog(), partial(consume_shared, fails_one_in=1_000)),
+        on(_baseline, partial(consume_shared, fails_one_in=1_000)),
+        PEER,
+        is_default=False,
+    ),
+    Row(
         "baseline-librdkafka",
         "One-record Produce requests from librdkafka",
         "requests/s",
