@@ -286,7 +286,7 @@ class Broker:
         self._call(create)
 
     def configure_group(self, group_id: str, config: Mapping[str, ConfigValue]) -> None:
-        """Change settings of a share group, which need not exist yet: `{"share.auto.offset.reset": "earliest"}`.
+        """Change settings of a share group, which need not exist yet: `{"share.retry.backoff.ms": 0}`.
 
         Raises:
             KafkaError: INVALID_CONFIG, if a key is unknown or a value is invalid.

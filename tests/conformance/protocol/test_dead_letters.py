@@ -11,6 +11,7 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.group.share.dead_letter_format import decode_dead_letter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.testing import Broker, Cluster, faults
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.held_timers import hold_share_checks
 from tests.support.job_queues import COPY, ENABLE, LETTER_TOPIC, JobQueue, configure
 from tests.support.raw_client import RawClient
@@ -177,7 +178,7 @@ def test_group_cannot_feed_itself_with_dead_letters(broker, raw):
     assert queue.jobs() == [b"job"]
 
 
-def test_removed_setting_skips_and_logs_the_waiting_jobs(queue, caplog):
+def test_empty_topic_name_skips_and_logs_the_waiting_jobs(queue, caplog):
     queue.configure({LETTER_TOPIC: "dlq.missing"})
     queue.add(b"job")
     queue.reject_all()
@@ -188,7 +189,9 @@ def test_removed_setting_skips_and_logs_the_waiting_jobs(queue, caplog):
     assert f"skips offset 0 of {queue.topic.name}-0" in caplog.text
 
 
-@pytest.mark.parametrize("broker", [{"errors.deadletterqueue.auto.create.topics.enable": True}], indirect=True)
+@pytest.mark.parametrize(
+    "broker", [KAFKA_EXPIRY | {"errors.deadletterqueue.auto.create.topics.enable": True}], indirect=True
+)
 def test_missing_topic_is_created_with_unlimited_retention_if_the_broker_allows_it(broker, queue):
     queue.configure({LETTER_TOPIC: "dlq.new"})
     queue.fail(b"job")

@@ -9,7 +9,7 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.model.errors import UnavailableError
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.testing import Broker
-from tests.support.broker_fixtures import NO_RETENTION
+from tests.support.broker_fixtures import KAFKA_EXPIRY, NO_RETENTION
 from tests.support.job_queues import COPY, ENABLE, LETTER_TOPIC, JobQueue
 from tests.support.raw_admin import create_partitions, growth
 from tests.support.raw_client import RawClient, batch_of
@@ -20,7 +20,7 @@ from tests.support.waiting import wait_until
 
 @pytest.fixture
 def exactlog_broker():
-    with Broker(config=NO_RETENTION) as broker:
+    with Broker(config=KAFKA_EXPIRY | NO_RETENTION) as broker:
         yield broker
 
 
