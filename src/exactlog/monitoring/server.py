@@ -6,7 +6,7 @@ import socket
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from socketserver import TCPServer, ThreadingMixIn
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 _ADDRESS: Final = re.compile(r"(?:(?P<host>[^/\s]+):)?(?P<port>[0-9]{1,5})")
 _PORTS: Final = range(1, 65_536)
 _STOP_CHECK_S: Final = 0.1
+CONNECTIONS_MAX: Final = 64  # a quarter of the 256 files that macOS allows a process by default
 
 
 @dataclass(eq=False)
@@ -75,8 +76,11 @@ def serving(address: tuple[str, int], app: WSGIApplication, error: Callable[...,
 
 class _Server(ThreadingMixIn, WSGIServer):
     daemon_threads = True
+    request_queue_size = 128  # with the default of 5, a probe in a burst of connections waits a second for TCP's retry
 
     def __init__(self, host: str, port: int) -> None:
+        self._connections: list[socket.socket] = []
+        self._room = threading.Condition()
         self.address_family, *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
         super().__init__(cast("Any", address), _Handler)
 
@@ -85,6 +89,26 @@ class _Server(ThreadingMixIn, WSGIServer):
         TCPServer.server_bind(self)
         self.server_name, self.server_port = self.socket.getsockname()[:2]
         self.setup_environ()
+
+    def process_request(self, request: Any, client_address: Any) -> None:  # noqa: ANN401  as in the base class
+        """End the oldest connection at the limit, because the worker needs the process's files.
+
+        Rejecting the newest one instead would let idle connections lock out the health checks. No further connection is
+        accepted until a thread has closed its socket, because `shutdown` alone frees no file.
+        """
+        with self._room:
+            if len(self._connections) >= CONNECTIONS_MAX:
+                with suppress(OSError):  # the peer has reset it
+                    self._connections[0].shutdown(socket.SHUT_RDWR)
+                self._room.wait_for(lambda: len(self._connections) < CONNECTIONS_MAX)
+            self._connections.append(request)
+        super().process_request(request, client_address)
+
+    def close_request(self, request: Any) -> None:  # noqa: ANN401  as in the base class
+        with self._room:
+            super().close_request(request)
+            self._connections.remove(request)
+            self._room.notify()
 
     def handle_error(self, request: Any, client_address: Any) -> None:  # noqa: ANN401  as in the base class
         if not isinstance(sys.exception(), OSError):  # a probe may hang up, or send nothing

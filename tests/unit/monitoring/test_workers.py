@@ -16,6 +16,7 @@ from exactlog.errors import ConfigError
 from exactlog.extras import install_hint
 from exactlog.journal import Journals
 from exactlog.monitoring import collector, serve_metrics
+from exactlog.monitoring.server import CONNECTIONS_MAX
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.metrics_server import metrics_server
 from tests.conformance.eos import processors
@@ -224,3 +225,16 @@ def test_server_of_a_job_has_its_metrics_at_every_path(idle, port, http):
     with metrics_server(("127.0.0.1", port), collector(idle).collect):
         assert [samples(http.get(path).body)[HANDLED] for path in ("/", "/metrics", "/livez")] == [0, 0, 0]
         assert (http.get("/favicon.ico").body, http.request("OPTIONS", "/").status) == (b"", 200)
+
+
+def test_idle_connections_beyond_the_limit_end_the_oldest_and_scrapes_continue(idle, port, http):
+    with serve_metrics(port, idle), ExitStack() as stack:
+        connections = [
+            stack.enter_context(socket.create_connection(("127.0.0.1", port), timeout=20))
+            for _ in range(CONNECTIONS_MAX + 10)
+        ]
+
+        assert [each.recv(1) for each in connections[:10]] == [b""] * 10
+        assert http.get("/metrics").status == 200
+        connections[-1].sendall(b"GET /metrics HTTP/1.0\r\n\r\n")
+        assert connections[-1].recv(12, socket.MSG_WAITALL) == b"HTTP/1.0 200"
