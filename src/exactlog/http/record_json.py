@@ -1,5 +1,7 @@
 """Converts records between their JSON form and their stored form."""
 
+from typing import Final
+
 import msgspec
 from msgspec import UNSET, UnsetType
 
@@ -9,9 +11,13 @@ from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.record_format import Record as StoredRecord
 from exactlog.core.text.json_depth import is_too_deep
-from exactlog.http.limits import JSON_DEPTH_MAX
+from exactlog.http.limits import JSON_DEPTH_MAX, RECORD_BYTES_PER_READ_MAX
 from exactlog.http.models import Base64, Content, Decoded, Encoded, Record, RecordInput, Stored
+from exactlog.http.operations.log_scan import size_of
 from exactlog.http.problems import ProblemError, invalid
+
+_LONG_ESCAPES: Final = bytes(byte for byte in range(32) if byte not in b"\b\t\n\f\r")
+"""The characters that take six bytes each in JSON."""
 
 
 def new_record(record: RecordInput) -> NewRecord:
@@ -36,15 +42,16 @@ def json_record(
     """Convert a stored record to the form that `exactlog consume -o jsonl` prints."""
     has_producer = batch.has_producer_id
     has_sequence = has_producer and batch.base_sequence != NO_SEQUENCE
+    convert = _from_large_bytes if size_of(record) > RECORD_BYTES_PER_READ_MAX else _from_bytes
     return Record(
         topic=topic_partition.topic,
         partition=topic_partition.partition,
         offset=record.offset,
         timestamp=None if record.timestamp_ms == NO_TIMESTAMP else record.timestamp_ms,
         timestamp_type="LogAppendTime" if batch.is_log_append_time else "CreateTime",
-        key=_from_bytes(record.key),
-        value=_from_bytes(record.value),
-        headers=[(name, _from_bytes(value)) for name, value in record.headers],
+        key=convert(record.key),
+        value=convert(record.value),
+        headers=[(name, convert(value)) for name, value in record.headers],
         transactional=batch.is_transactional,
         control=batch.is_control,
         producer_id=batch.producer_id if has_producer else None,
@@ -80,6 +87,16 @@ def _to_bytes(content: Content) -> bytes | None:
     if is_too_deep(text, JSON_DEPTH_MAX):
         raise too_deep()
     return msgspec.json.format(text, indent=-1)
+
+
+def _from_large_bytes(content: bytes | None) -> Stored:
+    """Use base64 also if over a tenth of the bytes are control characters.
+
+    Binary data can be valid UTF-8. A small compressed batch can hold 60 MiB of zeros, whose string would take 360 MiB.
+    """
+    if content and 10 * len(content.translate(None, _LONG_ESCAPES)) < 9 * len(content):
+        return Base64(content)
+    return _from_bytes(content)
 
 
 def _from_bytes(content: bytes | None) -> Stored:

@@ -1,5 +1,6 @@
 """Renders the console's templates, and builds its links and redirects."""
 
+import gc
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache, partial
 from typing import Any, Final, Generic, TypeVar
@@ -85,7 +86,7 @@ def render(exchange: Exchange, template: str, **values: object) -> Response:
             return exchange.fields.get(field, "")
         return "" if initial is None else initial
 
-    return HTMLResponse(
+    response = HTMLResponse(
         page.render(
             values,
             url=partial(_url, _root(exchange)),
@@ -97,6 +98,8 @@ def render(exchange: Exchange, template: str, **values: object) -> Response:
             typed=typed,
         )
     )
+    gc.collect(0)  # Jinja's macros leave cycles that hold the page's records, and a broker otherwise collects rarely.
+    return response
 
 
 def redirect(exchange: Exchange, path: str, **parameters: object) -> Response:
