@@ -13,6 +13,7 @@ from exactlog.client.ports import Client
 from exactlog.client.retention_check import RetentionCheck
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError, NotFoundError
+from exactlog.core.model.limits import RECORDS_PER_BATCH_MAX
 from exactlog.core.topic_kinds import FORWARDED_ADVICE, TopicKind, TopicSampler, is_returned_action
 from exactlog.inputs.options import argument_bytes
 from exactlog.inputs.reader import InputOptions, InputReader, Item
@@ -89,7 +90,7 @@ class RecordSource:
         """Yield the records in chunks as they arrive.
 
         Raises:
-            InvalidUsageError: an item is not a valid record, or the input exceeds `bytes_max`.
+            InvalidUsageError: an item is not a valid record, or the input exceeds `bytes_max` or one batch's records.
             NotFoundError: a record names a partition that the topic lacks.
         """
         count = item_bytes = marker_count = 0
@@ -98,6 +99,11 @@ class RecordSource:
             if bytes_max is not None and item_bytes > bytes_max:
                 raise InvalidUsageError(f"the input exceeds {bytes_max} bytes, the limit for one atomic append")
             records = [found for number, item in items if (found := self.options.record_of(item, number=number))]
+            if bytes_max is not None and count + len(records) > RECORDS_PER_BATCH_MAX:
+                raise InvalidUsageError(
+                    f"the input exceeds {RECORDS_PER_BATCH_MAX} records, the limit for one atomic append",
+                    hint="Split the input, and append each part on its own.",
+                )
             marker_count += len(items) - len(records)
             self._warn_of_library_records(records)
             may_create = bytes_max is None  # an atomic append must not create the topic

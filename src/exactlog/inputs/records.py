@@ -1,6 +1,7 @@
 """Converts the items of an input to records."""
 
 from collections.abc import Collection, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
@@ -49,6 +50,7 @@ class _RecordDocument(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 RECORD_FIELDS: Final = _RecordDocument.__struct_fields__
+_FIELDS_SHOWN_MAX: Final = 200
 
 _decoder: Final = msgspec.json.Decoder(prepared(_RecordDocument))
 _fields_decoder: Final = msgspec.json.Decoder(prepared(dict[str, msgspec.Raw]))
@@ -168,7 +170,8 @@ def key_in_field(value: bytes, name: str, *, number: int, role: str = "key") -> 
 
 
 def missing_field(name: str, fields: Collection[str], *, number: int, role: str) -> InputError:
-    hint = f"Its fields are: {', '.join(fields)}." if fields else f"--{role}-field needs JSON objects or CSV rows."
+    names = ", ".join(islice(fields, _FIELDS_SHOWN_MAX)) + (", and more" if len(fields) > _FIELDS_SHOWN_MAX else "")
+    hint = f"Its fields are: {names}." if fields else f"--{role}-field needs JSON objects or CSV rows."
     return InputError(f"line {number} has no field {name!r} to use as the {role}", hint=hint)
 
 

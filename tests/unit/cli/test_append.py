@@ -124,6 +124,18 @@ def test_oversized_input_is_rejected_before_it_is_fully_read(run, exactlog_topic
     assert "3 bytes" in ran.error["message"]
 
 
+def test_input_with_more_records_than_a_batch_holds_is_rejected_early(run, exactlog_topic, monkeypatch):
+    monkeypatch.setattr("exactlog.cli.record_source.RECORDS_PER_BATCH_MAX", 2)
+
+    ran = run("produce", exactlog_topic, "--txn-id", "t", stdin=b"\n\n\n")
+    fits = run("produce", exactlog_topic, "--txn-id", "t", stdin=b"a\nb\n")
+    plain = run("produce", exactlog_topic, stdin=b"c\nd\ne\n")
+
+    assert (ran.code, fits.code, plain.code) == (2, 0, 0)
+    assert "2 records" in ran.error["message"]
+    assert len(values(run, exactlog_topic)) == 5
+
+
 def test_input_too_large_for_one_batch_is_rejected_atomically(run, exactlog_broker, exactlog_topic):
     name = f"{exactlog_topic}-narrow"
     exactlog_broker.create_topic(name, config={"max.message.bytes": 100})

@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from exactlog.core.text.decoding import InputError, check_length
+from exactlog.type_preparation import prepared
 
 _SPACE: Final = re.compile(r"[ \t\n]*")
 _NUMBER_TAIL: Final = re.compile(r"[-+.eE0-9]*\Z")
@@ -18,6 +19,7 @@ _ERROR_POSITION: Final = re.compile(r" \(byte ([0-9]+)\)\Z")  # msgspec counts f
 _LARGE_VALUE_LENGTH: Final = 1024 * 1024
 # Only the end of a value is needed. `len` avoids Python's limit on the digits of an integer.
 _scan: Final = json.JSONDecoder(parse_int=len, parse_float=len).raw_decode
+_skip: Final = msgspec.json.Decoder(prepared(msgspec.Raw)).decode
 
 
 class Arrays(Enum):
@@ -45,22 +47,27 @@ class JsonSplitter:
         self._expect = _Expect.TOP_LEVEL
         self._is_first = True
         self._text = ""
+        self._unscanned: list[str] = []
+        self._unscanned_length = 0
         self._position = 0
         self._line = 1
-        self._scanned_length = 0
 
     def feed(self, text: str, *, is_last: bool = False) -> list[tuple[int, str]]:
         """Return each completed value as written, with its first line's number. Raises `InputError`."""
-        self._text += text
-        # A large unfinished value is scanned again only when it has doubled, which keeps the total work linear.
-        is_due = is_last or text.endswith("\n") or not _LARGE_VALUE_LENGTH < len(self._text) < 2 * self._scanned_length
+        self._unscanned.append(text)
+        self._unscanned_length += len(text)
+        # A large unfinished value is scanned again only when it has grown by a fifth. That keeps the total work linear,
+        # and leaves little text after the value's end for `_scan`.
+        is_large = len(self._text) > _LARGE_VALUE_LENGTH
+        is_due = is_last or text.endswith("\n") or not is_large or 5 * self._unscanned_length >= len(self._text)
         values: list[tuple[int, str]] = []
         if is_due:
+            self._text = "".join([self._text, *self._unscanned])
+            self._unscanned, self._unscanned_length = [], 0
             while self._skip_space() and self._step(values, is_last=is_last):
                 pass
             self._text, self._position = self._text[self._position :], 0
-            self._scanned_length = len(self._text)
-        check_length(len(self._text), line=self._line)
+        check_length(len(self._text) + self._unscanned_length, line=self._line)
         if is_last and self._expect not in {_Expect.TOP_LEVEL, _Expect.END_OF_INPUT}:
             raise self._invalid("the input ends before the array's closing bracket")
         return values
@@ -85,7 +92,6 @@ class JsonSplitter:
         except (msgspec.DecodeError, RecursionError):
             return []
         self._text = ""
-        self._scanned_length = 0
         self._line += len(lines)
         self._is_first = False
         return items
@@ -131,7 +137,7 @@ class JsonSplitter:
     def _is_unwrapped(self) -> bool:
         if self._arrays is Arrays.MULTILINE and self._is_first:
             try:
-                _scan(self._text[self._position :].partition("\n")[0])
+                _end_of_value(self._text[self._position :].partition("\n")[0], 0)
             except (json.JSONDecodeError, RecursionError):
                 return True
         if self._arrays is Arrays.DOCUMENT:
@@ -140,10 +146,8 @@ class JsonSplitter:
 
     def _take_value(self, values: list[tuple[int, str]], *, is_last: bool) -> bool:
         text, start = self._text, self._position
-        if not is_last and start == 0 and self._scanned_length > _LARGE_VALUE_LENGTH and _is_cut_off(text):
-            return False
         try:
-            _, end = _scan(text, start)
+            end = _end_of_value(text, start)
         except RecursionError:
             raise self._invalid("it is nested too deeply") from None
         except json.JSONDecodeError as error:
@@ -168,24 +172,51 @@ class JsonSplitter:
         return InputError(f"line {self._line} is not valid JSON: {reason}", hint=self._hint)
 
 
-def _is_cut_off(text: str) -> bool:
-    """Return whether a text is an unfinished value. `_scan` builds objects, which can take 30 times its memory."""
+def _end_of_value(text: str, start: int) -> int:
+    """Return the position after the value at `start`. Raises `json.JSONDecodeError` and `RecursionError`.
+
+    `_scan` builds objects, which can take 30 times the memory of their text. A value that spans many chunks starts its
+    text, and msgspec skips that one instead. It reports the value's end only in its error about the text that follows.
+    """
+    if start or len(text) <= _LARGE_VALUE_LENGTH:
+        return int(_scan(text, start)[1])
+    content = text.encode()
     try:
-        msgspec.json.format(text.encode(), indent=-1)
-    except (msgspec.DecodeError, RecursionError) as error:
-        return "truncated" in str(error)
-    return False
+        _skip(content)
+        end = len(content)
+    except msgspec.DecodeError as error:
+        reason, position = _reason_and_position(error)
+        if position is None:
+            raise json.JSONDecodeError("the value is unfinished", text, len(text)) from None
+        if reason != "trailing characters":
+            raise json.JSONDecodeError(reason, text, _length_before(text, content, position)) from None
+        end = position - 1
+    while content[end - 1] in b" \t\r\n":
+        end -= 1
+    return _length_before(text, content, end)
+
+
+def _length_before(text: str, content: bytes, position: int) -> int:
+    """Convert a position in a text's UTF-8 to one in the text."""
+    return len(text) - len(content[position:].decode(errors="ignore"))
+
+
+def _reason_and_position(error: Exception) -> tuple[str, int | None]:
+    message = str(error)
+    found = _ERROR_POSITION.search(message)
+    if found is None:
+        return message, None
+    return message[: found.start()].removeprefix("JSON is malformed: "), int(found[1])
 
 
 def _compact(value: str, line: int) -> bytes:
     try:
         return msgspec.json.format(value.encode(), indent=-1)
     except (msgspec.DecodeError, RecursionError) as error:  # such as NaN, which only Python's parser accepts
-        reason = str(error)
-        if position := _ERROR_POSITION.search(reason):
+        reason, start = _reason_and_position(error)
+        if start is not None:
             content = value.encode()
-            start = int(position[1])
             line += content.count(b"\n", 0, start)
             found = content[start:].decode(errors="replace")[:20].partition("\n")[0]
-            reason = f"{reason[: position.start()].removeprefix('JSON is malformed: ')} at {found!r}"
+            reason = f"{reason} at {found!r}"
         raise InputError(f"line {line} is not valid JSON: {reason}") from None
