@@ -15,10 +15,20 @@ from exactlog.errors import ConfigError
 from exactlog.testing import Broker
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import ORDERS, configure, copy, fail_at_two, group_offsets, invoices, processor
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.waiting import wait_until
 
 broker = processors.broker
 start = processors.start
+
+
+@pytest.fixture
+def expiring_broker():
+    with Broker(config=KAFKA_EXPIRY) as broker:
+        broker.create_topic("failed")
+        for order in ORDERS:
+            broker.produce("orders", order)
+        yield broker
 
 
 @pytest.mark.sample(1)
@@ -127,7 +137,8 @@ def test_new_dead_letter_topic_accepts_the_letter_of_a_large_record(broker):
 
 
 @pytest.mark.parametrize("has_size_policy", [False, True])
-def test_missing_dead_letter_topic_keeps_its_letters(broker, caplog, has_size_policy):
+def test_missing_dead_letter_topic_keeps_its_letters(expiring_broker, caplog, has_size_policy):
+    broker = expiring_broker
     if has_size_policy:
         broker.faults.fail("CreateTopics", "POLICY_VIOLATION", when=lambda sent: "max.message.bytes" in repr(sent))
 
@@ -140,7 +151,8 @@ def test_missing_dead_letter_topic_keeps_its_letters(broker, caplog, has_size_po
 
 
 @pytest.mark.parametrize("topic", ["failed", "denied"])
-def test_dead_letter_topic_that_may_expire_gets_one_warning(broker, caplog, topic):
+def test_dead_letter_topic_that_may_expire_gets_one_warning(expiring_broker, caplog, topic):
+    broker = expiring_broker
     broker.faults.fail("CreateTopics", "TOPIC_AUTHORIZATION_FAILED")
 
     processor(broker, dead_letter_topic=topic).run(follow=False)
