@@ -10,6 +10,7 @@ import time
 import uuid
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
@@ -296,11 +297,18 @@ class _Attempt:
     def write(self, rows: "pa.Table") -> None:
         import pyarrow as pa  # noqa: PLC0415  optional dependency
 
+        from exactlog.pipeline.export.table.footer_bounds import leaves_with_nan  # noqa: PLC0415  needs Arrow
+
         names = self._layout.names
         if names.date is not None and names.date not in rows.column_names:
             rows = rows.append_column(names.date, rows[names.timestamp].cast(pa.date32()))
         for values, part in split_by_partition(with_periods(rows, self._layout.periods), self._split_by):
-            file = self._open.pop(values, None) or self._start(values)
+            with_nan = leaves_with_nan(part)
+            file = self._open.pop(values, None)
+            if file is not None and not with_nan <= file.with_nan:  # A writer cannot give up its bounds later.
+                self._written.append(file.close())
+                with_nan, file = with_nan | file.with_nan, None
+            file = file or self._start(values, with_nan)
             self._open[values] = file
             file.write(part)
 
@@ -318,7 +326,7 @@ class _Attempt:
             for path in self._started:
                 self._layout.root.child(path).delete()
 
-    def _start(self, values: PartitionValues) -> "_OpenFile":
+    def _start(self, values: PartitionValues, with_nan: AbstractSet[str]) -> "_OpenFile":
         if len(self._open) >= OPEN_FILES_MAX:
             self._close_first()
         partition = dict(zip(self._split_by, values, strict=True))
@@ -327,7 +335,7 @@ class _Attempt:
             Path(self._layout.root.path, *folders).mkdir(parents=True, exist_ok=True)
         path = "/".join([*folders, f"part-{len(self._started):05d}-{self._id}.parquet"])
         self._started.append(path)
-        return _OpenFile(self._layout, path, partition)
+        return _OpenFile(self._layout, path, partition, with_nan)
 
     def _folder(self, column: str, value: str | None) -> str:
         if self._layout.style == "hive":
@@ -339,11 +347,14 @@ class _Attempt:
 
 
 class _OpenFile:
-    """A Parquet file that is being written."""
+    """A Parquet file that is being written. Its footer has no bounds for the leaves `with_nan`."""
 
-    def __init__(self, layout: FileLayout, path: str, partition: dict[str, str | None]) -> None:
+    def __init__(
+        self, layout: FileLayout, path: str, partition: dict[str, str | None], with_nan: AbstractSet[str]
+    ) -> None:
         from exactlog.pipeline.export.table.statistics import ColumnStatistics  # noqa: PLC0415  needs Arrow
 
+        self.with_nan = with_nan
         self._layout = layout
         self._path = path
         self._partition = partition
@@ -360,6 +371,8 @@ class _OpenFile:
 
     def write(self, rows: "pa.Table") -> None:
         import pyarrow.parquet as pq  # noqa: PLC0415  optional dependency
+
+        from exactlog.pipeline.export.table.footer_bounds import leaf_paths  # noqa: PLC0415  needs Arrow
 
         self._count(rows)
         style, schema = self._layout.style, self._layout.schema
@@ -378,7 +391,12 @@ class _OpenFile:
         if self._writer is None:
             codec = self._layout.options.compression or "snappy"
             self._writer = pq.ParquetWriter(
-                self._stream, schema or rows.schema, compression=codec, store_decimal_as_integer=style == "iceberg"
+                self._stream,
+                schema or rows.schema,
+                compression=codec,
+                store_decimal_as_integer=style == "iceberg",
+                write_statistics=not self.with_nan
+                or [each for each in leaf_paths(rows.schema) if each not in self.with_nan],
             )
         self._writer.write_table(rows, row_group_size=group_rows)
 
