@@ -6,6 +6,7 @@ import random
 import shutil
 from collections import Counter
 
+import pyarrow.parquet as pq
 import pytest
 from deltalake import DeltaTable
 from pyspark.sql.types import StructType
@@ -45,20 +46,17 @@ def table_of(path):
 
 
 def latest_of(partitions):
-    """Apply the records to a dict: first those that are corrupt, and each partition in the order of its newest time."""
-    latest, keyless = {}, Counter()
-    for is_good in (False, True):
-        runs = {}
-        for number, records in enumerate(partitions):
-            for record in records:
-                if (record.value != CORRUPT) == is_good:
-                    runs.setdefault((record.key, number), []).append(record)
-        for (key, _), run in sorted(runs.items(), key=lambda item: (max(r.time_ms for r in item[1]), item[0][1])):
-            values = [json.loads(r.value)["n"] if r.value and is_good else r.value for r in run]
-            if key is None:
-                keyless.update((None, value) for value in values if value is not None)
-            else:
-                latest[key] = values[-1]
+    """Apply the records to a dict, each partition in the order of its newest time."""
+    latest, keyless, runs = {}, Counter(), {}
+    for number, records in enumerate(partitions):
+        for record in records:
+            runs.setdefault((record.key, number), []).append(record)
+    for (key, _), run in sorted(runs.items(), key=lambda item: (max(r.time_ms for r in item[1]), item[0][1])):
+        values = [r.value if r.value in {None, CORRUPT} else json.loads(r.value)["n"] for r in run]
+        if key is None:
+            keyless.update((None, value) for value in values if value is not None)
+        else:
+            latest[key] = values[-1]
     return keyless + Counter((key, value) for key, value in latest.items() if value is not None)
 
 
@@ -145,13 +143,35 @@ def test_upsert_replaces_rows_that_were_written_before_a_field_was_added_or_wide
     ]
 
 
-def test_corrupt_value_never_replaces_a_good_one(tmp_path):
+def test_newest_record_replaces_the_row_even_if_it_is_corrupt(tmp_path):
     export = exporter(tmp_path)
     export.commit(good(b"a", 1), good(b"b", 2), Record(b"b", CORRUPT), Record(b"c", CORRUPT), Record(b"d", CORRUPT))
 
     export.commit(Record(b"a", CORRUPT), good(b"d", 4))
 
-    assert table_of(tmp_path) == {(b"a", 1): 1, (b"b", 2): 1, (b"c", CORRUPT): 1, (b"d", 4): 1}
+    assert table_of(tmp_path) == {(b"a", CORRUPT): 1, (b"b", CORRUPT): 1, (b"c", CORRUPT): 1, (b"d", 4): 1}
+
+
+def test_newest_record_with_a_misfit_keeps_its_other_fields_and_is_marked(tmp_path):
+    export, moved = exporter(tmp_path, FLAT), good(b"a", "n/a", shop="south")
+    export.commit(good(b"a", 1, shop="north"))
+
+    export.commit(moved)
+
+    rows = Delta(tmp_path).rows().select(["n", "shop", "_corrupt_record"]).to_pylist()
+    assert rows == [{"n": None, "shop": "south", "_corrupt_record": moved.value}]
+
+
+def test_mark_that_release_1_1_left_for_a_corrupt_record_does_not_outrank_a_newer_one(tmp_path):
+    export = exporter(tmp_path)
+    export.commit(Record(b"a", None, 90))
+    (file,) = (tmp_path / "_exactlog/marks").glob("*.parquet")
+    marks = pq.read_table(file)
+    pq.write_table(marks.set_column(2, "is_good", [[False]]), file)
+
+    exporter(tmp_path).commit(good(b"a", 1, 10), partition=1)
+
+    assert (marks["is_good"].to_pylist(), table_of(tmp_path)) == ([True], {(b"a", 1): 1})
 
 
 @pytest.mark.slow

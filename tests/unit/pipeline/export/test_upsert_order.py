@@ -52,7 +52,7 @@ def test_upsert_follows_the_commit_order_for_any_timestamps_commit_sizes_and_res
         offsets = list(map(export.offset, range(3)))
 
         exported = [(key, value) for partition, offset, key, value in log if offset < offsets[partition]]
-        latest = dict(sorted(exported, key=lambda each: each[1] != CORRUPT))
+        latest = dict(exported)
         assert table_of(tmp_path) == {pair: 1 for pair in latest.items() if pair[1] is not None}
 
 

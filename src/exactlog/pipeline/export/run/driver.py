@@ -388,9 +388,7 @@ class Export:
             )
 
     def _warn_of_corrupt(self, count: int, example: str) -> None:
-        if self._settings.table.upsert and self._settings.options.value_format.unwrap is None:
-            _log.warning("%d value(s) do not fit the schema and replace no good row, such as %s", count, example)
-        elif self._settings.transform is not None:
+        if self._settings.transform is not None:
             _log.warning(
                 "%d value(s) do not fit the schema and reach the transform as NULL, such as %s", count, example
             )

@@ -25,7 +25,7 @@ from exactlog.pipeline.export.table.compaction import similar_sizes
 from exactlog.pipeline.export.table.files import sync_files
 from exactlog.pipeline.export.table.key_search import open_parquet
 from exactlog.pipeline.export.table.target import make_directory, unreadable_state
-from exactlog.pipeline.export.upsert.order import as_ranks, highest_ranks
+from exactlog.pipeline.export.upsert.order import RANKS, as_ranks, highest_ranks
 from exactlog.pipeline.locations import Location
 from exactlog.pipeline.tasks import Tasks
 from exactlog.type_preparation import prepared
@@ -34,6 +34,17 @@ _FOLDER: Final = "_exactlog/marks"
 _FORMAT_VERSION: Final = 2
 _ROWS_PER_GROUP: Final = 16_384
 _MERGED_BYTES_MAX: Final = 8 * 1024 * 1024
+_IS_GOOD: Final = "is_good"
+MARK_COLUMNS: Final = (*RANKS.names, _IS_GOOD)
+
+
+def ranks_in(marks: pa.Table) -> pa.Table:
+    """Return the ranks of stored marks.
+
+    Releases up to 1.1 let any good record replace a corrupt one, so the mark of a corrupt one may be outdated, whatever
+    its timestamp is.
+    """
+    return as_ranks(marks.filter(marks[_IS_GOOD]))
 
 
 class MarkFile(Struct, frozen=True):
@@ -109,14 +120,15 @@ class Marks:
 
     def _read(self, file: MarkFile) -> pa.Table:
         with open_parquet(self.folder.child(file.name)) as parquet:
-            return as_ranks(parquet.read())
+            return ranks_in(parquet.read())
 
     def write(self, ranks: pa.Table) -> MarkFile:
         """Write a file that belongs to no set yet."""
         if self._table.is_local:
             make_directory(Path(self.folder.path))
         content = pa.BufferOutputStream()
-        pq.write_table(ranks.sort_by("key"), content, row_group_size=_ROWS_PER_GROUP, compression="zstd")
+        marks = ranks.sort_by("key").add_column(2, _IS_GOOD, pa.repeat(pa.scalar(value=True), len(ranks)))
+        pq.write_table(marks, content, row_group_size=_ROWS_PER_GROUP, compression="zstd")
         file = MarkFile(f"{uuid.uuid4().hex}.parquet", content.tell())
         self._put(file.name, content.getvalue())
         return file

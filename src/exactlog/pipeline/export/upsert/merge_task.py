@@ -19,8 +19,8 @@ from exactlog.pipeline.export.table.key_search import ROW, KeyRange, KeySearch
 from exactlog.pipeline.export.table.periods import with_periods
 from exactlog.pipeline.export.table.rewrite import Rewrite, rows_per_file
 from exactlog.pipeline.export.upsert.key_columns import ColumnsByTopic, columns_by_topic
-from exactlog.pipeline.export.upsert.marks import MarkFile, Marks
-from exactlog.pipeline.export.upsert.order import KEY, RANKS, as_ranks, latest_records, ranks_of
+from exactlog.pipeline.export.upsert.marks import MARK_COLUMNS, MarkFile, Marks, ranks_in
+from exactlog.pipeline.export.upsert.order import KEY, RANKS, latest_records, ranks_of
 from exactlog.pipeline.export.upsert.unknown_rows import changes_of_unknown_rows
 from exactlog.pipeline.export.upsert.unsent_cells import with_unsent_cells
 from exactlog.pipeline.typed.value_schema import CORRUPT
@@ -111,7 +111,7 @@ class Merge(Struct, frozen=True):
         # cannot show: without it, an older record from another partition would bring a deleted key back.
         keys = pc.unique(ranks["key"]).sort()
         stored = _without_topics(_stored_ranks(part, keys, rewrite), "topic", self.truncated)
-        marks = map(as_ranks, part.marks.find(keys, RANKS.names).values())
+        marks = map(ranks_in, part.marks.find(keys, MARK_COLUMNS).values())
         known = pa.concat_tables([stored.select(RANKS.names), *(_by_identity(each, rewrite) for each in marks)])
         latest = latest_records(ranks, known, self.spans)
         winners = new.take(latest.rows)
@@ -206,7 +206,7 @@ class Merge(Struct, frozen=True):
 
 def _stored_ranks(part: MergePart, keys: pa.Array, rewrite: Rewrite) -> pa.Table:
     """Return the ranks of the table's rows with these keys, and the file number and position of each."""
-    found = part.stored.find(keys, (*map(rewrite.columns.name_of, _RANKED), CORRUPT))
+    found = part.stored.find(keys, tuple(map(rewrite.columns.name_of, _RANKED)))
     tables = [pa.schema([*RANKS, ("file", pa.int64()), (ROW, pa.int64())]).empty_table()]
     for number, file in enumerate(part.files):
         if (rows := found.get(file.path)) is not None:
@@ -245,13 +245,8 @@ def _replaced_rows(stored: pa.Table, winners: pa.Table) -> "Iterator[tuple[int, 
 
 
 def _ranks(rows: pa.Table, rewrite: Rewrite, *, is_deleted: "np.typing.NDArray[np.bool_]") -> pa.Table:
-    """Rank rows. A corrupt change event is ranked as a good one, because it must mark the row that it outdates."""
-    is_readable = np.ones(len(rows), np.bool_)
-    if CORRUPT in rows.column_names and rewrite.columns.value_format.unwrap is None:
-        is_readable = np.asarray(rows[CORRUPT].is_null(), np.bool_)
     records = pa.table({name: rows[rewrite.columns.name_of(name)] for name in _RANKED})
-    is_good = pa.array(is_deleted | is_readable, pa.bool_())
-    return ranks_of(_by_identity(records, rewrite), is_good=is_good, is_deleted=pa.array(is_deleted, pa.bool_()))
+    return ranks_of(_by_identity(records, rewrite), is_deleted=pa.array(is_deleted, pa.bool_()))
 
 
 def _by_identity(rows: pa.Table, rewrite: Rewrite) -> pa.Table:

@@ -1,15 +1,15 @@
 """Decides which record of a key is its latest, in a way that does not depend on the order of the export's commits.
 
-Within a partition, the higher offset is the later record. A corrupt record loses against every other record. A key is
-in several partitions if producers use different partitioners, or if the partition count changed. One of two rules then
-applies:
+Within a partition, the higher offset is the later record. That holds for a corrupt record too, because the row that it
+outdates must not look current. A key is in several partitions if producers use different partitioners, or if the
+partition count changed. One of two rules then applies:
 
 - By default, the broker's order decides. Each record has a `CommitSpan`, and the export fails if the spans overlap.
 - If the user orders by timestamp, the partition with the key's newest timestamp wins, and the higher one wins a tie.
 
-Both rules store their result as a rank, `(is_good, timestamp, partition, offset)`. The highest rank of a key names its
-latest record, so an export has to remember only that one. To keep that true, the latest record inherits the highest
-timestamp of its key if its own is older.
+Both rules store their result as a rank, `(timestamp, partition, offset)`. The highest rank of a key names its latest
+record, so an export has to remember only that one. To keep that true, the latest record inherits the highest timestamp
+of its key if its own is older.
 """
 
 from typing import Final
@@ -28,7 +28,6 @@ RANKS: Final = pa.schema(
     [
         ("topic", pa.string()),
         ("key", pa.binary()),
-        ("is_good", pa.bool_()),
         ("timestamp", pa.int64()),
         ("partition", pa.int32()),
         ("offset", pa.int64()),
@@ -41,7 +40,7 @@ RANKS: Final = pa.schema(
 """A key, a rank, and the record that has it. docs/formats/export_state.md describes the columns."""
 
 KEY: Final = ["topic", "key"]
-_SAME_SOURCE: Final = [*KEY, "is_good", "partition"]
+_SAME_SOURCE: Final = [*KEY, "partition"]
 _NO_TIMESTAMP: Final = -(2**63)
 _DEFAULTS: Final = {"offset": -1, "is_deleted": False, **UNKNOWN_SPAN._asdict(), "is_tied": False}
 
@@ -60,12 +59,11 @@ class Latest(Struct, frozen=True):
     is_outranked: pa.ChunkedArray
 
 
-def ranks_of(records: pa.Table, *, is_good: pa.Array, is_deleted: pa.Array) -> pa.Table:
+def ranks_of(records: pa.Table, *, is_deleted: pa.Array) -> pa.Table:
     """Rank records, which have the log's columns topic, key, partition, offset, timestamp and timestamp_type."""
     micros = records["timestamp"].cast(pa.timestamp("us", "UTC")).cast(pa.int64())
     appended_ms = kept(pc.divide(micros, 1000), pc.equal(records["timestamp_type"], "LogAppendTime"))
     columns = {name: records[name] for name in (*KEY, "partition", "offset")} | {
-        "is_good": is_good,
         "is_deleted": is_deleted,
         "timestamp": micros.fill_null(_NO_TIMESTAMP),
         "after_ms": pc.subtract(appended_ms, 1).fill_null(UNKNOWN_SPAN.after_ms),
@@ -84,7 +82,7 @@ def as_ranks(rows: pa.Table) -> pa.Table:
 
 def highest_ranks(ranks: pa.Table) -> pa.Table:
     """Keep the highest rank of each key."""
-    return _last_of_each(ranks, KEY, by=["is_good", "timestamp", "partition", "offset"])
+    return _last_of_each(ranks, KEY, by=["timestamp", "partition", "offset"])
 
 
 def latest_records(new: pa.Table, known: pa.Table, spans: SpanLookup | None) -> Latest:
@@ -131,8 +129,7 @@ def _without_losers(new: pa.Table, known: pa.Table, spans: SpanLookup) -> pa.Tab
     keys = keys.filter((pc.field("partition_min") != pc.field("partition_max")) | pc.field("is_tied_any")).select(KEY)
     if not keys.num_rows:
         return new
-    rivals = _with_totals(both.join(keys, KEY, join_type="left semi"), ("is_good", "any"))
-    rivals = rivals.filter(pc.field("is_good") == pc.field("is_good_any"))
+    rivals = both.join(keys, KEY, join_type="left semi")
     rivals = rivals.append_column("is_new", pc.greater_equal(rivals["row"], 0))
     # A tied mark also stands for deletes in other partitions, so a higher offset does not replace it.
     rivals = _with_spans(_last_of_each(rivals, [*KEY, "partition", "is_tied"], by=["is_new", "offset"]), spans)
