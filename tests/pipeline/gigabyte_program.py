@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyspark.sql import SparkSession
+from pyspark.sql.functions import udf
 
 from exactlog import pipeline
 from exactlog.pipeline.write.recent_batches import SMALL_BATCHES_MIN
@@ -67,6 +68,13 @@ class Jobs:
         records = self._spark.read.format("exactlog").load(bootstrap=self._source, subscribe="source")
         writer = records.select("key", "value").write.format("exactlog").mode("append")
         writer.save(bootstrap=self._target, topic="target", compression="lz4")
+
+    def plain_write(self):
+        """Write two gigabytes that do not shrink much: the rows, each with a header of as many random bytes."""
+        size = self._shape.row_bytes
+        rows = self._records().withColumn("noise", udf(lambda: os.urandom(size), "binary", useArrow=False)())
+        rows = rows.selectExpr("key", "value", "array(named_struct('name', 'noise', 'value', noise)) AS headers")
+        rows.write.format("exactlog").mode("append").save(bootstrap=self._target, topic="target")
 
     def copy(self):
         names = {"topics": ["source"], "target_topic": "target", "txn_app_id": "job", "checkpoint": "checkpoint"}

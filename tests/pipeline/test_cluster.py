@@ -21,7 +21,7 @@ from tests.support.generated_logs import write_log
 from tests.support.naive_reader import naive_rows, whole_rows
 from tests.support.transactions import BrokerWriter
 from tests.support.waiting import wait_until
-from tests.support.written_topics import committed_in, committed_values
+from tests.support.written_topics import committed_in
 
 pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("own_spark")]
 
@@ -235,13 +235,15 @@ for _ in range(2):
 """
 
 
-def test_plain_write_of_sixteen_tasks_is_exact_despite_a_lost_executor_and_lost_responses(cluster, tmp_path):
+@pytest.mark.parametrize("is_encrypted", ["false", "true"], ids=["on disk", "through the driver"])
+def test_plain_write_is_exact_and_ordered_despite_a_lost_executor_and_lost_responses(cluster, tmp_path, is_encrypted):
     (tmp_path / "job.py").write_text(WRITE_JOB)
     home, requests = spark_home(), itertools.count()
     given = ["--master", cluster.url, "--executor-memory", "512m"]
+    given += ["--conf", f"spark.io.encryption.enabled={is_encrypted}"]
     with Broker() as broker:
         broker.create_topic("orders", partitions=2)
-        lost = broker.faults.drop_response("Produce", when=lambda _: next(requests) % 5 == 0)
+        lost = broker.faults.drop_response("Produce", when=lambda _: next(requests) % 2 == 0)
         done = subprocess.run(
             [home / "bin" / "spark-submit", *given, tmp_path / "job.py", broker.bootstrap_servers, tmp_path / "lost"],
             env={
@@ -256,11 +258,12 @@ def test_plain_write_of_sixteen_tasks_is_exact_despite_a_lost_executor_and_lost_
             check=False,
         )
 
-        # The first write fails only if a task of the lost executor had already sent rows.
-        results = re.findall("result: (.*)", done.stdout)
-        assert results in (["retried-task", "written"], ["written", "written"]), done.stdout + done.stderr
-        lost.wait_for_hits(8)
-        assert sorted(map(int, committed_values(broker.bootstrap_servers, "orders"))) == list(range(16_000))
+        assert re.findall("result: (.*)", done.stdout) == ["written", "written"], done.stdout + done.stderr
+        lost.wait_for_hits(1)
+        partitions = committed_in(broker.bootstrap_servers, "orders").values()
+    ids = [[int(each.record.value) for each in records] for records in partitions]
+    assert sorted(itertools.chain(*ids)) == list(range(16_000))
+    assert all(own == sorted(own) for own in ids)
     assert len(cluster.executors_of(0) | cluster.executors_of(1)) == 3
 
 

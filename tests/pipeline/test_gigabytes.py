@@ -117,6 +117,14 @@ def test_exactly_once_write_keeps_the_order_of_its_frame(run, shape, target, job
     assert_rows(ordered_rows(target, sequences=1), shape)
 
 
+def test_plain_write_of_two_gigabytes_keeps_the_order_with_a_heap_of_one(run, shape, target, monkeypatch):
+    monkeypatch.setenv("SPARK_DRIVER_MEMORY", "1g")
+
+    run("plain_write")
+
+    assert_rows(ordered_rows(target, sequences=1), shape)
+
+
 @pytest.mark.parametrize("job", ["stream", "ported_write", "copy"])
 def test_job_between_topics_keeps_the_order_of_each_partition(run, shape, source, target, job):
     run(job, source)

@@ -9,13 +9,14 @@ import uuid
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pytest
 from confluent_kafka import TIMESTAMP_NOT_AVAILABLE, Consumer
 from confluent_kafka import TopicPartition as ConfluentPlace
 from msgspec.structs import replace
 from py4j.protocol import Py4JJavaError
-from pyspark import TaskContext, cloudpickle
+from pyspark import SparkFiles, TaskContext, cloudpickle
 from pyspark.sql import functions as F  # noqa: N812  as everybody calls it
 
 from exactlog.client.ports import ClientSettings
@@ -228,7 +229,23 @@ def test_only_a_version_that_wrote_rows_is_skipped(spark, bootstrap, name):
     assert write_exactly_once(numbered(spark, 50, start=50), **write, txn_version=2)
     assert not write_exactly_once(numbered(spark, 50, start=50), **write, txn_version=2)
     assert committed_values(bootstrap, name) == numbers(100)
-    assert recorded_offsets(bootstrap, name) == {(name, 0): (4, '{"query":null,"v":4,"runs":[2,2]}')}
+    record = '{"query":null,"v":6,"inputs":{"3":"#50","2":"#50"},"runs":[2,2]}'
+    assert recorded_offsets(bootstrap, name) == {(name, 0): (4, record)}
+
+
+@pytest.mark.parametrize("has_topic_column", [False, True])
+def test_version_with_more_rows_is_rejected_but_a_retry_with_new_uuids_is_skipped(
+    spark, broker, name, has_topic_column
+):
+    def write(count):
+        rows = spark.range(count).selectExpr("uuid() AS value", *[f"'{name}' AS topic"] * has_topic_column)
+        target = {"bootstrap": broker.bootstrap_servers, "topic": None if has_topic_column else name}
+        return write_exactly_once(rows, **target, txn_app_id=name, txn_version=20260107)
+
+    assert [write(5), write(5)] == [True, False]
+    with pytest.raises(InputChangedError):
+        write(6)
+    assert len(committed_values(broker.bootstrap_servers, name)) == 5
 
 
 def test_plain_format_skips_a_repeated_version(spark, bootstrap, name):
@@ -269,6 +286,7 @@ def test_failed_task_aborts_the_batch_and_a_rerun_writes_it(spark, bootstrap, na
     assert not is_ongoing(bootstrap, name)
     assert committed_values(bootstrap, name) == []
     assert recorded_offsets(bootstrap, name) == {}
+    assert list(Path(SparkFiles.getRootDirectory()).rglob(".exactlog-rows-*")) == []
     flag.unlink()
     assert write_exactly_once(df, **write)
     assert committed_values(bootstrap, name) == numbers(40_000)
@@ -609,6 +627,35 @@ def test_plain_write_accepts_tasks_that_share_partitions(spark, bootstrap, name)
     assert found == [(value, [], at.timestamp() * 1_000) for value in numbers(1_000)]
 
 
+@pytest.mark.parametrize("is_stream", [False, True])
+def test_plain_write_keeps_the_order_although_its_first_task_finishes_last(spark, broker, name, tmp_path, is_stream):
+    done = tmp_path / "second task"
+
+    def first_task_waits(batches):
+        deadline = time.monotonic() + PATIENCE_S
+        while TaskContext.get().partitionId() == 0 and not done.exists() and time.monotonic() < deadline:
+            time.sleep(0.01)
+        yield from batches
+        if TaskContext.get().partitionId() == 2:  # It has started only after the second one has ended.
+            done.touch()
+
+    broker.create_topic(name, 1)
+    broker.create_topic(f"{name}-in", 3)
+    for number in range(9):
+        broker.produce(f"{name}-in", str(number), partition=number // 3)
+    source = {"bootstrap": broker.bootstrap_servers, "topics": f"{name}-in", "minPartitions": 3}
+    rows = (spark.readStream if is_stream else spark.read).format("exactlog").load(**source).select("value")
+    rows = rows.mapInArrow(first_task_waits, rows.schema)
+
+    if is_stream:
+        run_available(by_format(rows, broker.bootstrap_servers, name, tmp_path / "checkpoint"))
+    else:
+        save(rows, broker.bootstrap_servers, name)
+
+    assert [int(each.record.value) for each in committed_in(broker.bootstrap_servers, name)[0]] == list(range(9))
+    assert list(Path(SparkFiles.getRootDirectory()).rglob(".exactlog-rows-*")) == []
+
+
 def test_plain_stream_accepts_tasks_that_share_partitions(spark, broker, name, tmp_path):
     write_files(tmp_path / "in", 2)
     stream = in_lines(tmp_path / "in", spark).withColumn("key", F.lit("k")).repartition(4)
@@ -677,7 +724,7 @@ def save(df, bootstrap, name, options=()):
         raise explain(error) from error
 
 
-def test_second_job_with_the_same_txn_app_id_fences_a_stalled_one(spark, bootstrap, name, tmp_path):
+def test_stalled_plain_write_is_skipped_after_a_second_run_has_written_its_version(spark, bootstrap, name, tmp_path):
     started, may_go_on = tmp_path / "started", tmp_path / "go"
 
     @F.udf("string")
@@ -699,8 +746,7 @@ def test_second_job_with_the_same_txn_app_id_fences_a_stalled_one(spark, bootstr
     thread = threading.Thread(target=second)
     thread.start()
     try:
-        with pytest.raises(TakenOverError, match=f"txnAppId {name}"):
-            save(numbered(spark, 2, tasks=1).withColumn("value", waits("value")), bootstrap, name)
+        save(numbered(spark, 5, tasks=1).withColumn("value", waits("value")), bootstrap, name)
     finally:
         started.touch()
         thread.join()
@@ -708,33 +754,24 @@ def test_second_job_with_the_same_txn_app_id_fences_a_stalled_one(spark, bootstr
 
 
 def test_slow_batch_reports_the_transaction_timeout(spark, broker, name):
-    @F.udf("binary")
-    def slow(number):
-        time.sleep(4 if number == 7 else 0)
-        return b"x" * 400_000
+    rows = spark.range(0, 8, 1, 1).selectExpr("repeat('x', 400000) AS value", "0 AS partition")
 
-    spark.conf.set("spark.sql.execution.arrow.maxRecordsPerBatch", "1")
-    try:
-        with pytest.raises(TransactionTimedOutError, match=r"transactionTimeoutMs \(1000\)"):
-            save(
-                spark.range(0, 8, 1, 1).select(slow("id").alias("value"), F.lit(0).alias("partition")),
-                broker.bootstrap_servers,
-                name,
-                {"transactionTimeoutMs": 1_000},
-            )
-    finally:
-        spark.conf.unset("spark.sql.execution.arrow.maxRecordsPerBatch")
+    with broker.faults.delay("Produce", 1_000), pytest.raises(TransactionTimedOutError, match=r"Ms \(1000\)"):
+        save(rows, broker.bootstrap_servers, name, {"transactionTimeoutMs": 1_000})
+
     assert committed_values(broker.bootstrap_servers, name) == []
 
 
-def test_speculation_is_rejected(spark, broker, name):
+def test_speculation_is_rejected_only_where_tasks_send_rows(spark, broker, name):
+    target = {"bootstrap": broker.bootstrap_servers, "topic": name, "txn_app_id": name, "txn_version": 0}
     spark.sparkContext.setLocalProperty("spark.speculation", "true")
     try:
         with pytest.raises(ConfigError, match=r"spark\.speculation"):
-            save(numbered(spark, 5).coalesce(1), broker.bootstrap_servers, name)
+            write_exactly_once(numbered(spark, 5), **target)
+        save(numbered(spark, 5), broker.bootstrap_servers, name, {"txnAppId": None, "txnVersion": None})
     finally:
         spark.sparkContext.setLocalProperty("spark.speculation", None)
-    assert committed_values(broker.bootstrap_servers, name) == []
+    assert committed_values(broker.bootstrap_servers, name) == numbers(5)
 
 
 # --- bad input --------------------------------------------------------------------------------------------------------

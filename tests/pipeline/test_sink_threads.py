@@ -7,7 +7,7 @@ import pytest
 
 from exactlog.pipeline import write_exactly_once
 from exactlog.pipeline.write import calling_stream
-from exactlog.pipeline.write.batch_record import InputChangedError, TwoQueriesError
+from exactlog.pipeline.write.batch_record import BatchId, InputChangedError, TwoQueriesError
 from exactlog.testing import Broker
 from tests.pipeline.test_sink import forget_last_commit, in_lines, numbers, run_available, write_files
 from tests.support.written_topics import committed_values, recorded_offsets
@@ -59,16 +59,56 @@ def test_second_frame_from_another_thread_is_rejected(run):
         run(lambda rows: [("sales", rows.where("int(value) < 5")), ("sales", rows.where("int(value) >= 5"))])
 
 
-def test_frame_of_the_outer_session_is_a_batch_job_beside_a_running_stream(spark, run, address):
-    run(lambda _: [("sales", spark.sql("SELECT 'tea' AS value"))])
+def test_join_that_starts_from_the_outer_session_skips_a_replay_and_rejects_a_lost_checkpoint(
+    spark, run, address, tmp_path
+):
+    def joined(rows):
+        return [("sales", spark.range(1).crossJoin(rows).selectExpr("uuid() AS key", "value"))]
 
-    assert json.loads(recorded_offsets(address, "shop")["sales", 0][1])["query"] is None
+    run(joined)
+    forget_last_commit(tmp_path / "checkpoint")
+    run(joined)
+    with pytest.raises(TwoQueriesError):
+        run(joined, checkpoint="new")
+
+    assert committed_values(address, "sales") == numbers(20)
+
+
+def test_frame_of_collected_rows_is_skipped_only_if_its_rows_are_the_same(spark, run, address, tmp_path):
+    def item(name):
+        return lambda _: [("sales", spark.sql(f"SELECT '{name}' AS value"))]
+
+    run(item("tea"))
+    forget_last_commit(tmp_path / "checkpoint")
+    run(item("tea"))
+    with pytest.raises(InputChangedError):
+        run(item("cup"), checkpoint="new")
+
+    assert committed_values(address, "sales") == [b"tea"]
+
+
+def test_batch_job_beside_a_running_micro_batch_of_another_number_skips_its_retry(spark, address, tmp_path):
+    results = []
+
+    def nightly():
+        rows = spark.sql("SELECT uuid() AS value")
+        return write_exactly_once(rows, bootstrap=address, topic="sales", txn_app_id="nightly", txn_version=7)
+
+    def beside(*_):
+        with ThreadPoolExecutor(1) as pool:
+            results.extend(pool.submit(nightly).result() for _ in range(2))
+
+    write_files(tmp_path / "in", 1)
+    run_available(in_lines(tmp_path / "in", spark).writeStream.foreachBatch(beside))
+
+    assert results == [True, False]
 
 
 def test_upgraded_stream_skips_only_a_replay_that_follows_a_commit(run, address, tmp_path, monkeypatch, caplog):
     def run_earlier_release():
         with monkeypatch.context() as patch:
-            patch.setattr(calling_stream, "_caller_by_session", lambda _: None)
+            patch.setattr(calling_stream, "_caller_in_other_thread", lambda *_, **__: None)
+            patch.setattr(BatchId, "fingerprints", lambda *_: [])
             run()
 
     run_earlier_release()

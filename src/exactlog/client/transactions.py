@@ -55,15 +55,10 @@ class ProducerFencedError(KafkaError, errors.FencedError):
 
 
 class SequenceConflictError(KafkaError):
-    """A batch does not have the next sequence of its partition.
+    """A batch does not have the next sequence of its partition."""
 
-    Attributes:
-        was_resent: whether the client had sent the batch before, so that an earlier attempt may have appended it.
-    """
-
-    def __init__(self, message: str, *, was_resent: bool, hint: str = "") -> None:
+    def __init__(self, message: str, *, hint: str = "") -> None:
         super().__init__(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, message, hint=hint)
-        self.was_resent = was_resent
 
 
 class TransactionFailedError(ExactlogError):

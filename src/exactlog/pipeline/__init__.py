@@ -14,7 +14,13 @@ if TYPE_CHECKING:
     from exactlog.pipeline.arrow_reader import read_arrow
     from exactlog.pipeline.connection import Connection
     from exactlog.pipeline.data_source import ExactlogDataSource
-    from exactlog.pipeline.errors import InvalidOptionError, OpenTransactionError, SourcesChangedError, explain
+    from exactlog.pipeline.errors import (
+        InvalidOptionError,
+        OpenTransactionError,
+        SourcesChangedError,
+        WriteTooLargeError,
+        explain,
+    )
     from exactlog.pipeline.event_journal.checkpoint import OtherQueryError
     from exactlog.pipeline.event_journal.compact import compact_store
     from exactlog.pipeline.event_journal.driver import ReplicationSettings
@@ -54,7 +60,6 @@ if TYPE_CHECKING:
     from exactlog.pipeline.read.stream_offsets import OtherLogError
     from exactlog.pipeline.spark.spark_session import register, session
     from exactlog.pipeline.write.batch_record import InputChangedError, TargetChangedError, TwoQueriesError
-    from exactlog.pipeline.write.late_batches import SurplusCommittedError
 
 __all__ = [
     "ChangeNotAppliedError",
@@ -85,13 +90,13 @@ __all__ = [
     "SourcesChangedError",
     "StorageError",
     "StoreUrlError",
-    "SurplusCommittedError",
     "TableRuleError",
     "TargetChangedError",
     "TargetError",
     "TargetRestoredError",
     "TwoQueriesError",
     "UnavailableError",
+    "WriteTooLargeError",
     "clean_regions",
     "compact_log",
     "compact_store",
@@ -123,7 +128,13 @@ _NAMES_BY_MODULE = {
     "exactlog.pipeline.arrow_reader": ["read_arrow"],
     "exactlog.pipeline.connection": ["Connection"],
     "exactlog.pipeline.data_source": ["ExactlogDataSource"],
-    "exactlog.pipeline.errors": ["InvalidOptionError", "OpenTransactionError", "SourcesChangedError", "explain"],
+    "exactlog.pipeline.errors": [
+        "InvalidOptionError",
+        "OpenTransactionError",
+        "SourcesChangedError",
+        "WriteTooLargeError",
+        "explain",
+    ],
     "exactlog.pipeline.event_journal.checkpoint": ["OtherQueryError"],
     "exactlog.pipeline.event_journal.compact": ["compact_store"],
     "exactlog.pipeline.event_journal.driver": ["ReplicationSettings"],
@@ -163,6 +174,5 @@ _NAMES_BY_MODULE = {
     "exactlog.pipeline.read.stream_offsets": ["OtherLogError"],
     "exactlog.pipeline.spark.spark_session": ["register", "session"],
     "exactlog.pipeline.write.batch_record": ["InputChangedError", "TargetChangedError", "TwoQueriesError"],
-    "exactlog.pipeline.write.late_batches": ["SurplusCommittedError"],
 }
 __getattr__, __dir__ = lazy_exports(globals(), _NAMES_BY_MODULE)

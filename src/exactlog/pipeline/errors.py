@@ -38,7 +38,7 @@ _SPARK_LIMITS: Final = {
 _CHANGED_STATE_HINT: Final = (
     "The checkpoint holds the state of a query with another grouping, aggregate, join or deduplication. Undo the "
     "change, or start the new query with a new checkpoint, a new txnAppId (txn_app_id) and a new target topic, because "
-    "it computes all results again."
+    "it computes all results again. If only an inferred type has changed, give valueSchema as DDL with the old type."
 )
 _MESSAGE_LENGTH_MAX: Final = 500
 _NOISE_PREFIXES: Final = (
@@ -97,6 +97,12 @@ class SourcesChangedError(ExactlogError):
     """A stream's sources have changed places or topics, so its next batch would repeat or lose records."""
 
     code = "sources-changed"
+
+
+class WriteTooLargeError(ExactlogError):
+    """A plain write has more rows than may pass through Spark's driver. Nothing was committed."""
+
+    code = "write-too-large"
 
 
 class SparkFailedError(ExactlogError):

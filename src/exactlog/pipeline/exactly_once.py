@@ -134,7 +134,8 @@ def write_exactly_once(
 
     Raises:
         InputChangedError: a streaming query replanned a written micro-batch over other, or unknown, input, or
-            wrote a second DataFrame to the topic in one micro-batch.
+            wrote a second DataFrame to the topic in one micro-batch. Or a batch job has written this version with
+            another number of rows, or so long ago that the sink has forgotten it.
         TwoQueriesError: `txn_app_id` belongs to another streaming query.
         SourcesChangedError: the sources of a streaming query have exchanged topics.
         TargetChangedError: the target of a streaming query, or of consecutive versions, has lost earlier batches.
@@ -251,7 +252,7 @@ class _Writer(Struct, frozen=True):
         is_micro_batch: bool,
         gets_every_batch: bool = False,
     ) -> bool:
-        """Write one batch. `is_micro_batch` matters only on Spark Connect, which cannot detect it."""
+        """Write one batch. See `identify_batch` for `is_micro_batch`."""
         import pyspark  # noqa: PLC0415  optional dependency
 
         from exactlog.pipeline.write.routing import Routing  # noqa: PLC0415  needs Spark
@@ -449,13 +450,13 @@ def _write_task(
     routing: "Routing | None",
 ) -> _WriterReport:
     """Write a task's rows. `routing` is None if they were routed before a shuffle."""
-    from exactlog.pipeline.write.batch_writer import running_task  # noqa: PLC0415  these need Spark
     from exactlog.pipeline.write.computations import Stamps  # noqa: PLC0415
     from exactlog.pipeline.write.routing import records_of  # noqa: PLC0415
+    from exactlog.pipeline.write.running_task import first_attempt  # noqa: PLC0415  these need Spark
 
     stamps = Stamps()
     records = records_of(rows, stamps) if routing is None else routing.unshuffled(rows)
-    end = run_task(options, transaction, batch, records, spread_from=running_task(owns_partitions=True).number)
+    end = run_task(options, transaction, batch, records, spread_from=first_attempt().number)
     return _WriterReport(end, stamps.digests())
 
 
@@ -473,7 +474,11 @@ def _skip_if_written(df: "DataFrame", options: WriteOptions, batch: BatchId, pro
     meets_stream = not batch.is_streamed and any(recorded.is_of_stream for recorded in progress.values())
     if not meets_stream and all(recorded.version < (batch.version or 0) for recorded in progress.values()):
         return False
-    topics = {options.topic} if options.topic else {row[0] for row in df.select("topic").distinct().collect()}
+    if options.topic is None:
+        batch = replace(batch, row_counts={topic: count for topic, count in df.groupBy("topic").count().collect()})  # noqa: C416  rows
+    elif not batch.is_streamed and options.topic in progress and progress[options.topic].has_count_of(batch.version):
+        batch = replace(batch, row_counts={options.topic: df.count()})
+    topics = {options.topic} if options.topic else set(batch.row_counts)
     check_not_of_stream(options, batch, progress, topics)
     skipped = {topic for topic in topics if is_recorded(options, batch, progress.get(topic))}
     check_input(options, batch, progress, skipped)

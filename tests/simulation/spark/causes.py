@@ -10,12 +10,12 @@ def is_true_cause(error, plan, *, has_struck):
     if plan.overlap and _is_of_overlap(error, plan):
         return True
     if plan.fault == "outage":  # Its run has a short timeout, which a busy machine can also reach before the fault.
-        return error.code in {"unavailable", "outcome-unknown"} or (has_struck and _is_of_retry(error, plan))
+        return error.code in {"unavailable", "outcome-unknown"}
     if not has_struck or plan.fault == "restart":
         return False
     if plan.fault == "source-down":
         return SOURCE_FAILURE in str(error)
-    return _is_of_retry(error, plan) or _is_of_changed_shuffle(error, plan)
+    return _is_of_changed_shuffle(error, plan)
 
 
 def is_of_expiry(error):
@@ -31,11 +31,6 @@ def _is_of_overlap(error, plan):
     if plan.table_format is not None:
         return error.code in {"export-conflict", "directory-locked"}
     return plan.job in {"plain", "load"} and error.code == "fenced"
-
-
-def _is_of_retry(error, plan):
-    """Spark does not let a data source repeat a batch, so a plain write fails if a task has sent rows twice."""
-    return plan.job in _PLAIN and error.code in {"retried-task", "surplus-committed"}
 
 
 def _is_of_changed_shuffle(error, plan):

@@ -127,8 +127,7 @@ class _IntoTopic(Job):
         """Return a value that is equal for the rows whose order the job must keep."""
         plan = self._plan
         is_sorted = plan.sorted_input or (plan.ordered and not plan.ties)
-        may_interleave = plan.job in {"plain", "plain-stream"} and not plan.ported
-        if may_interleave or (plan.user_shuffle and not is_sorted):
+        if plan.user_shuffle and not is_sorted:
             return number
         run = number % 2 if plan.overlap == "other" else None
         # Each of several micro-batches takes rows from all partitions, and is sorted by itself.
@@ -243,9 +242,7 @@ class PatternSink(Sink):
 
 
 class PatternPlainStream(PatternSink, PlainStream):
-    def _sequence_of(self, number):
-        """Check no order, because the tasks of a plain write interleave."""
-        return number
+    pass
 
 
 class LookupSum(Sink):

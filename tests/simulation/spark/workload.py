@@ -16,8 +16,6 @@ from tests.simulation.spark.faults import Fault
 from tests.simulation.spark.jobs import JOB_CLASSES
 
 _OUTAGE_TIMEOUT_MS = 1500
-_PLAIN_OVERLAP_S = 5
-"""A second plain write runs no task while it waits for its turn."""
 _SMALL_BATCH_ROWS = 15
 _STARTS_MAX = 10
 
@@ -60,10 +58,6 @@ class Scenario:
             self._outcomes.add(f"failed with {error.code}")
             is_true = causes.is_true_cause(error, self._plan, has_struck=self._fault.has_struck)
             assert is_true, f"the fault does not explain the error {error.code}: {error}"
-        if "failed with surplus-committed" in self._outcomes:  # Guarantees allows these reported duplicates.
-            self._job.settle()
-            assert set(self._job.stored_ids()) == self._job.expected_ids(), "rows are lost"
-            return
         if failures:
             self._recover([half for half, _ in failures])
         self._check_exact()
@@ -107,7 +101,7 @@ class Scenario:
         def meet_first(arrival):
             if first_task.acquire(blocking=False):
                 first_is_running.set()
-                second_is_running.wait(_PLAIN_OVERLAP_S if self._plan.job == "plain" else HANG_S)
+                second_is_running.wait(HANG_S)
             return not only_second_caches and self._fault.meet(arrival)
 
         def meet_second(arrival):

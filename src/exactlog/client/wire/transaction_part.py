@@ -252,11 +252,8 @@ class WireTransactionPart:
     async def _send(self, topic_partition: TopicPartition, batch: Buffer, compression: Compression) -> Offset | None:
         first_capable = FIRST_VERSION_WITH_ZSTD if compression is Compression.ZSTD else _FIRST_PRODUCE
         first_adding = _NEEDED_FOR_ADDING_BY_WRITING[ApiKey.PRODUCE]
-        attempts = 0
 
         async def attempt() -> Offset | None:
-            nonlocal attempts
-            attempts += 1
             leader_id = await self._cluster.leader_of(topic_partition)
             connection = await self._cluster.connection_to(leader_id)
             topic = await self._cluster.topic(topic_partition.topic)
@@ -288,7 +285,7 @@ class WireTransactionPart:
                 )
                 error = transaction_error(response.error_code, what, detail_of(response), needs=needs)
                 if code is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
-                    raise SequenceConflictError(str(error), was_resent=attempts > 1, hint=error.hint)
+                    raise SequenceConflictError(str(error), hint=error.hint)
                 raise error
             return Offset(response.base_offset)
 

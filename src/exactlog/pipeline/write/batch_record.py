@@ -6,7 +6,8 @@ transaction as the rows, and the invariant is that a topic has a batch's rows ex
 Skipping is safe only if the number still means the same rows. Suppose that a stream writes micro-batch 7, and its
 checkpoint is then restored to micro-batch 5. Spark plans a new micro-batch 6 over all input that has arrived since, and
 a skip would lose the part that is new. So the progress also has the query's id and a fingerprint of each recent input,
-and a batch that differs in either is rejected.
+and a batch that differs in either is rejected. A batch job has no offsets to compare, so its fingerprint is its number
+of rows. A hash of the rows would reject a retry whose rows have a new time or UUID.
 
 The progress is a committed offset of the group `exactlog-sink-<txnAppId>`, for partition 0 of each target topic. The
 offset is the newest batch number plus one, and its metadata has the rest. docs/formats/spark_sink_state.md has the
@@ -34,6 +35,9 @@ INPUTS_MAX: Final = 64
 OF_ROWS: Final = "r"
 """Starts the fingerprint of a batch's rows in a classic session, which cannot be compared with that of its offsets."""
 
+_OF_COUNT: Final = "#"
+"""Starts the number of rows that a batch job has written to a topic."""
+
 TARGET_CHANGED_HINT: Final = (
     "To write them again, restore a checkpoint from before the lost batches, or repeat their versions. To continue "
     "without them, use a new txnAppId."
@@ -41,6 +45,10 @@ TARGET_CHANGED_HINT: Final = (
 _OLDER_CHECKPOINT_HINT: Final = (
     "The checkpoint was probably deleted, or is older than the output. Restore the newest checkpoint, or use a new "
     "txnAppId, which writes the rows after this checkpoint again."
+)
+_OTHER_COUNT_HINT: Final = (
+    "Write only the missing rows, under a new number. If the job is a retry whose input has grown, bound its read, for "
+    "example with until, or set txnInput to a text that identifies the input."
 )
 _BATCH_JOB_HINT: Final = "Give the stream a txnAppId of its own, and restart it with its checkpoint."
 _UNVERIFIED_HINT: Final = (
@@ -79,6 +87,7 @@ class BatchId(msgspec.Struct, frozen=True):
         running_batch: the number of the micro-batch that the query is running, if known.
         is_in_other_thread: whether the `foreachBatch` function writes from a thread without the query's properties.
         follows_commit: whether the checkpoint has committed the batch before. It is read only in such a thread.
+        row_counts: its number of rows for each topic, if they were counted.
     """
 
     version: int | None
@@ -89,11 +98,22 @@ class BatchId(msgspec.Struct, frozen=True):
     running_batch: str | None = None
     is_in_other_thread: bool = False
     follows_commit: bool = False
+    row_counts: Mapping[str, int] = {}
 
     @property
     def is_streamed(self) -> bool:
         """Whether a streaming query writes the batch, under Spark's number or under one of its own."""
         return self.is_micro_batch or self.query is not None
+
+    @property
+    def may_be_micro_batch(self) -> bool:
+        """Whether its number may be Spark's. A thread cannot always tell if it writes for a query."""
+        return self.is_micro_batch or (self.is_in_other_thread and self.query is None)
+
+    def fingerprints(self, topic: str | None) -> list[str]:
+        """Return what identifies its input in a topic, the best first. A run without rows can lose none."""
+        count = 0 if self.is_streamed or topic is None else self.row_counts.get(topic, 0)
+        return [*([self.input] if self.input else ()), *([f"{_OF_COUNT}{count}"] if count else ())]
 
 
 class Recorded(msgspec.Struct, frozen=True):
@@ -121,6 +141,9 @@ class Recorded(msgspec.Struct, frozen=True):
     def has_written(self, version: int) -> bool | None:
         """Return whether a batch was written, or None if the progress does not reach back to it."""
         return is_written(self.runs, newest=self.version, version=version)
+
+    def has_count_of(self, version: int | None) -> bool:
+        return version is not None and self.inputs.get(version, "").startswith(_OF_COUNT)
 
 
 _NO_RECORD: Final = Recorded(-1, None, runs=())
@@ -151,7 +174,12 @@ def parse_records(offsets: Mapping[TopicPartition, CommittedOffset]) -> dict[str
 
 
 def next_record(
-    batch: BatchId, previous: Recorded | None, *, has_rows: bool = True, is_consecutive: bool = False
+    batch: BatchId,
+    previous: Recorded | None,
+    *,
+    topic: str | None = None,
+    has_rows: bool = True,
+    is_consecutive: bool = False,
 ) -> tuple[int, str]:
     """Return the offset and the metadata that record a batch in one topic, in the oldest format that holds it.
 
@@ -161,9 +189,9 @@ def next_record(
     assert batch.version is not None, "only a batch with a number is recorded"
     previous = previous or _NO_RECORD
     inputs = dict(previous.inputs) if previous.query == batch.query else {}
-    if batch.input is not None and (has_rows or batch.is_micro_batch):
-        inputs[batch.version] = batch.input
-    recent = dict(sorted(inputs.items())[-INPUTS_MAX:])
+    if (fingerprints := batch.fingerprints(topic)) and (has_rows or batch.is_micro_batch):
+        inputs[batch.version] = fingerprints[0]
+    recent = dict(list(inputs.items())[-INPUTS_MAX:])  # In the order of writing, so that a backfill is compared too.
     format_version = 3 if is_consecutive else 2 if recent else 1
     metadata = _Metadata(batch.query, format_version, recent, is_consecutive)
     if not batch.is_micro_batch:
@@ -171,6 +199,8 @@ def next_record(
         metadata = replace(metadata, v=4, runs=runs)
     if any(each.startswith(OF_ROWS) for each in recent.values()):
         metadata = replace(metadata, v=5)
+    if any(each.startswith(_OF_COUNT) for each in recent.values()):
+        metadata = replace(metadata, v=6)
     while len(encoded := msgspec.json.encode(metadata)) > METADATA_LENGTH_MAX and len(metadata.runs) > 1:
         metadata = replace(metadata, runs=metadata.runs[:-1])
     return max(previous.version, batch.version) + 1, encoded.decode()
@@ -217,9 +247,9 @@ def check_not_of_stream(
 def is_recorded(options: WriteOptions, batch: BatchId, recorded: Recorded | None) -> bool:
     """Return whether a topic's progress covers the batch's number. `check_input` decides whether skipping is safe.
 
-    A number that the progress has forgotten counts as written. So does every micro-batch below the newest, even one
-    that the sink never got. Spark returns to it only from an older checkpoint, and then plans it over input that the
-    later micro-batches have already written.
+    It covers a number that it has forgotten, and every micro-batch below the newest, even one that the sink never got.
+    Spark returns to that one only from an older checkpoint, and then plans it over input that the later micro-batches
+    have already written.
 
     Raises:
         TwoQueriesError: another query wrote that number.
@@ -251,7 +281,7 @@ def check_input(options: WriteOptions, batch: BatchId, progress: Mapping[str, Re
         skipped: the topics whose rows are skipped because their progress covers the batch.
 
     Raises:
-        InputChangedError: the input differs, or that of a micro-batch cannot be verified.
+        InputChangedError: the input differs, that of a micro-batch cannot be verified, or the number is forgotten.
     """
     if batch.version is None:
         return
@@ -260,19 +290,25 @@ def check_input(options: WriteOptions, batch: BatchId, progress: Mapping[str, Re
         if topic not in skipped and not (batch.is_micro_batch and recorded.query == batch.query):
             continue
         earlier, hint = recorded.inputs.get(batch.version), _OLDER_CHECKPOINT_HINT
-        if (
-            earlier is not None
-            and batch.input is not None
-            and earlier.startswith(OF_ROWS) == batch.input.startswith(OF_ROWS)
-        ):
-            if earlier == batch.input:
+        now = next((each for each in batch.fingerprints(topic) if earlier and _kind(each) == _kind(earlier)), None)
+        if earlier is not None and now is not None:
+            if earlier == now:
                 continue
             problem = "its input was different"
-        elif topic in skipped and batch.is_micro_batch:
+            if _kind(now) == _OF_COUNT:
+                problem, hint = f"it had {earlier[1:]} row(s), but now has {now[1:]}", _OTHER_COUNT_HINT
+        elif topic in skipped and batch.may_be_micro_batch:
             is_trusted = options.trusts_replay and batch.version == recorded.version
             if is_trusted or _is_replay_across_upgrade(batch, recorded):
                 continue
             problem, hint = _why_unverified(batch, recorded)
+        elif topic in skipped and recorded.has_written(batch.version) is None:
+            raise InputChangedError(
+                f"txnAppId {options.txn_app_id} cannot tell whether it has written batch {batch.version} to topic "
+                f"{topic}, because its progress reaches back only to batch "
+                f"{recorded.version + 1 - sum(recorded.runs)}; nothing was written now",
+                hint="If the topic lacks the batch, write it with a txnAppId (txn_app_id) of its own.",
+            )
         else:
             continue
         raise InputChangedError(
@@ -282,21 +318,26 @@ def check_input(options: WriteOptions, batch: BatchId, progress: Mapping[str, Re
         )
 
 
+def _kind(fingerprint: str) -> str:
+    """Return the prefix of a fingerprint. Only those of one kind can be compared."""
+    return fingerprint[0] if fingerprint.startswith((OF_ROWS, _OF_COUNT)) else ""
+
+
 def _why_unverified(batch: BatchId, recorded: Recorded) -> tuple[str, str]:
     """Return the problem and the hint for a written micro-batch whose input cannot be compared."""
     hint = _UNVERIFIED_HINT if batch.version == recorded.version else _OLDER_CHECKPOINT_HINT
     if recorded.query is None and batch.is_in_other_thread:
-        return "that record is from a batch job, or from a stream's thread under 1.0.0rc1 or earlier", hint
+        return "that record is from a batch job, or from a stream's thread under an earlier release", hint
     if recorded.query is None and recorded.runs != ONLY_NEWEST:
         return "that record is a batch job's", _BATCH_JOB_HINT
     return "the sink cannot verify that its input was the same", hint
 
 
 def _is_replay_across_upgrade(batch: BatchId, recorded: Recorded) -> bool:
-    """Return whether a stream's thread replays the last micro-batch that it wrote under 1.0.0rc1 or earlier.
+    """Return whether a stream's thread replays the last micro-batch that it wrote under an earlier release.
 
-    Those releases took the thread for a batch job, and stored neither the query nor the input. A checkpoint that has
-    committed the batch before is the best evidence left. A new checkpoint has none, and is rejected at its first batch.
+    Releases up to 1.1 took some threads for a batch job, and stored neither the query nor the input. A checkpoint that
+    has committed the batch before is the best evidence left. A new one has none, and is rejected at its first batch.
     """
     return recorded.query is None and not recorded.inputs and batch.version == recorded.version and batch.follows_commit
 
@@ -307,12 +348,6 @@ def describe_skip(options: WriteOptions, batch: BatchId, progress: Mapping[str, 
     if any(_is_replay_across_upgrade(batch, progress[topic]) for topic in topics):
         return (
             f"{skipped}: it is taken for a replay, because the checkpoint has committed the batch before. Its input "
-            "cannot be compared, because 1.0.0rc1 and earlier stored none for a write from another thread."
+            "cannot be compared, because an earlier release stored none for a write from another thread."
         )
-    if batch.is_micro_batch or all(progress[topic].has_written(batch.version or 0) for topic in topics):
-        return f"{skipped}: it was already written"
-    oldest = max(progress[topic].version + 1 - sum(progress[topic].runs) for topic in topics)
-    return (
-        f"{skipped}: the sink cannot tell whether it was written, because its progress reaches back only to batch "
-        f"{oldest}. If it is missing, write it with a txnAppId of its own."
-    )
+    return f"{skipped}: it was already written"

@@ -1,18 +1,13 @@
 """Runs an async client in a background thread, so that blocking code can build batches while others are sent."""
 
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from exactlog.client.ports import Client, ClientSettings
-from exactlog.client.wire.admin import WireAdmin
-from exactlog.client.wire.cluster import Cluster
-from exactlog.client.wire.consumer import FetchLoop
 from exactlog.concurrency.blocking_loop import BlockingLoop
 from exactlog.core.model.errors import InvariantError
-from exactlog.core.model.ids import Offset, TopicPartition
-from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.pipeline.connection import Connection
 
 Result = TypeVar("Result")
@@ -23,15 +18,11 @@ class ClientThread:
 
     Attributes:
         client: for use only by coroutines that are passed to `submit` or `run`.
-        settings: those of the client, with the properties of the connection.
     """
 
     def __init__(self, connection: Connection, settings: ClientSettings) -> None:
         """Create the client without connecting. Raises `ClientUrlError` for a malformed address."""
         self.client: Client = connection.client(settings)
-        self.settings = connection.settings(settings)
-        self._connection = connection
-        self._cluster: Cluster | None = None
         self._loop: BlockingLoop | None = None
 
     def __enter__(self) -> Self:
@@ -45,26 +36,8 @@ class ClientThread:
         try:
             loop.cancel_all()
             loop.wait(self.client.close())
-            if self._cluster is not None:
-                loop.wait(self._cluster.close())
         finally:
             loop.close()
-
-    def uncommitted_reader(
-        self, starts: Mapping[TopicPartition, Offset], *, ends: Mapping[TopicPartition, Offset], include_control: bool
-    ) -> FetchLoop:
-        """Return a reader of whole batches, for use only by coroutines of this thread."""
-        if self._cluster is None:
-            self._cluster = self._connection.cluster(self.settings)
-        return FetchLoop(
-            self._cluster,
-            WireAdmin(self._cluster, self.settings),
-            self.settings,
-            starts,
-            ends=ends,
-            isolation=IsolationLevel.READ_UNCOMMITTED,
-            include_control=include_control,
-        )
 
     def submit(self, work: Coroutine[Any, Any, Result]) -> Future[Result]:
         """Start a coroutine without waiting for it. Coroutines start in submission order."""

@@ -150,16 +150,9 @@ def build_batch_of_rows(
     producer_epoch: ProducerEpoch,
     base_sequence: int,
     level: int | None = None,
-    tag: int = 0,
 ) -> bytearray:
-    """Build a transactional record batch from one or more rows.
-
-    A `tag` moves the base timestamp by that many milliseconds, and each record's delta moves back by as many. Batches
-    with equal rows and different tags therefore have different bytes, but consumers get the same records.
-    """
+    """Build a transactional record batch from one or more rows."""
     base_timestamp_ms = int(rows.timestamps_ms[0])
-    if base_timestamp_ms >= 0:  # A negative base means that there is no timestamp, so the sign must not change.
-        base_timestamp_ms += -tag if tag <= base_timestamp_ms else tag
     content = compress(compression, _encode_records(rows, base_timestamp_ms), level=level)
     header = BatchHeader(
         base_offset=Offset(0),

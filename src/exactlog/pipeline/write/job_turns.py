@@ -17,7 +17,6 @@ from exactlog.client.ports import Client
 from exactlog.client.transactions import EMPTY, ONGOING, TransactionDescription
 from exactlog.core.model.errors import KafkaError, NotFoundError
 from exactlog.core.model.topic_name import is_internal
-from exactlog.pipeline.write.batch_record import parse_records
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.sink_transaction import SinkTransaction, begin, driver_client
 from exactlog.pipeline.write.write_options import WriteOptions
@@ -72,15 +71,10 @@ def wait_for_turn(
 
 
 def begin_in_turn(options: WriteOptions, warn: Callable[[str], None]) -> SinkTransaction:
-    """Begin the transaction of a `df.write`, which cannot be repeated once its tasks have started."""
+    """Begin the transaction of a `df.write`, whose tasks have already stored the rows."""
     group_id = options.group_id
     assert group_id is not None, "only the runs of a txnAppId take turns"
     with driver_client(options) as thread:
-        # A restarted stream must fence its dead predecessor immediately, and not wait for it. This process cannot see
-        # whether it runs in a `foreachBatch`, but the progress shows whether a stream wrote the earlier batches.
-        progress = parse_records(thread.run(lambda client: client.list_committed_offsets(group_id)))
-        if options.txn_query is not None or any(each.query is not None for each in progress.values()):
-            return begin(options, group_id, thread)
         while True:
             wait_for_turn(thread, options, warn)
             transaction = begin(options, group_id, thread)

@@ -13,7 +13,7 @@ still commit whole and once. Three steps ensure that, and their order matters:
 
 import logging
 import time
-from collections import defaultdict
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final, Self, TypeAlias
@@ -51,7 +51,6 @@ from exactlog.pipeline.write.batch_record import (
 )
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.expired_rows import ExpiredRows, warn_of_expired_rows
-from exactlog.pipeline.write.late_batches import checking_late_batches
 from exactlog.pipeline.write.new_topics import create_if_missing
 from exactlog.pipeline.write.write_options import WriteOptions
 
@@ -101,8 +100,7 @@ class SharedPartitionError(ExactlogError):
         super().__init__(
             f"two tasks wrote batches to partition {topic_partition.partition} of topic {topic_partition.topic} that "
             "cannot be told apart, so the broker would drop one as a duplicate; the write was not committed",
-            hint="Use exactlog.pipeline.write_exactly_once or exactly_once_sink, or write df.repartition(1). If the "
-            "topic has a compression.type, setting the option compression to that codec also helps.",
+            hint=_RUN_AGAIN,
         )
 
 
@@ -111,10 +109,6 @@ class UnlikeReportError(ExactlogError):
 
     code = "unlike-report"
     retryable = True
-
-
-class UnreportedRowsError(UnlikeReportError):
-    """A partition holds more records than the tasks reported, so a task that Spark replaced has written to it."""
 
 
 class SinkTransaction(msgspec.Struct, frozen=True):
@@ -136,13 +130,11 @@ class WrittenPartition(msgspec.Struct, frozen=True):
 
     Attributes:
         first_offset: None if the broker did not return it.
-        batch_offsets: where the task found each of its batches, if it shared the partition with other tasks.
     """
 
     topic_partition: TopicPartition
     count: int
     first_offset: int | None
-    batch_offsets: tuple[int, ...] = ()
 
 
 class TaskOutcome(msgspec.Struct, frozen=True):
@@ -150,7 +142,7 @@ class TaskOutcome(msgspec.Struct, frozen=True):
 
     Attributes:
         written: the partitions that it wrote to.
-        skipped: the topics whose rows it skipped because they already have the batch.
+        skipped: the number of rows that it skipped in each topic that already has the batch.
         expired: the written rows that are already past their topic's retention.
         size_bytes: the approximate size of the written records, before compression.
     """
@@ -158,7 +150,7 @@ class TaskOutcome(msgspec.Struct, frozen=True):
     transaction: SinkTransaction
     batch: BatchId
     written: tuple[WrittenPartition, ...]
-    skipped: tuple[str, ...] = ()
+    skipped: dict[str, int] = {}
     expired: tuple[ExpiredRows, ...] = ()
     size_bytes: int = 0
 
@@ -252,12 +244,11 @@ def commit(
         SharedPartitionError: two tasks claim the same records.
         UnlikeReportError: a partition does not hold what its task reported.
         TakenOverError, TransactionTimedOutError, TransactionEndedError: the transaction had already ended.
-        SurplusCommittedError: the batch is committed, with further rows of a lost task.
         OutcomeUnknownError: the batch may or may not be committed. The next attempt finds out from the progress.
     """
     outcomes = _all_written(ends)
-    transaction, batch = outcomes[0].transaction, replace(outcomes[0].batch, input=batch_input)
-    written = require_one_writer_each(outcomes)
+    transaction, written = outcomes[0].transaction, require_one_writer_each(outcomes)
+    batch = replace(outcomes[0].batch, input=batch_input, row_counts=_row_counts(outcomes))
     skipped = {topic for outcome in outcomes for topic in outcome.skipped}
     check_not_of_stream(
         options, batch, transaction.recorded, skipped | {each.topic_partition.topic for each in written}
@@ -280,7 +271,9 @@ def commit(
         if options.group_id is None or batch.version is None:
             return {}
         previous = transaction.recorded.get(topic)
-        progress = next_record(batch, previous, has_rows=bool(written), is_consecutive=options.is_consecutive)
+        progress = next_record(
+            batch, previous, topic=topic, has_rows=bool(written), is_consecutive=options.is_consecutive
+        )
         return {options.group_id: progress}
 
     async def work(client: Client) -> None:
@@ -296,12 +289,7 @@ def commit(
         except KafkaError as error:
             raise await explained(client, options, transaction, error) from error
 
-    parts = (part for outcome in outcomes for part in outcome.written)
-    shared_batches = {(part.topic_partition, offset) for part in parts for offset in part.batch_offsets}
-    with (
-        reusing(thread, options, SINK_SETTINGS) as running,
-        checking_late_batches(running, transaction.shared, shared_batches, warn),
-    ):
+    with reusing(thread, options, SINK_SETTINGS) as running:
         running.run(work)
     expired = [each for outcome in outcomes for each in outcome.expired]
     warn_of_expired_rows(expired, warn, bootstrap=options.bootstrap)
@@ -382,6 +370,16 @@ def _all_written(ends: Sequence[TaskOutcome | TaskFailure]) -> list[TaskOutcome]
     return [end for end in ends if isinstance(end, TaskOutcome)]
 
 
+def _row_counts(outcomes: Iterable[TaskOutcome]) -> Counter[str]:
+    """Count the batch's rows for each topic, whether they were written or skipped."""
+    counts: Counter[str] = Counter()
+    for outcome in outcomes:
+        counts.update(outcome.skipped)
+        for each in outcome.written:
+            counts[each.topic_partition.topic] += each.count
+    return counts
+
+
 def _rank(kind: type[ExactlogError]) -> int:
     """Rank an error higher the more likely it only follows from another task's abort."""
     if issubclass(kind, TransactionEndedError):
@@ -390,38 +388,20 @@ def _rank(kind: type[ExactlogError]) -> int:
 
 
 def require_one_writer_each(outcomes: Iterable[TaskOutcome]) -> tuple[WrittenPartition, ...]:
-    """Sum the reports for each partition, in order. Raise `SharedPartitionError` if two tasks claim one batch.
-
-    The totals alone would not do, because a dropped batch and the surplus of a lost task could have the same size.
-    """
-    reports: defaultdict[TopicPartition, list[WrittenPartition]] = defaultdict(list)
-    for outcome in outcomes:
-        for written in outcome.written:
-            reports[written.topic_partition].append(written)
-    totals = []
-    for topic_partition, parts in sorted(reports.items()):
-        offsets = [offset for part in parts for offset in part.batch_offsets]
-        has_owner = not all(part.batch_offsets for part in parts)  # An owner claims all batches of its partition.
-        if len(set(offsets)) < len(offsets) or (has_owner and len(parts) > 1):
-            raise SharedPartitionError(topic_partition)
-        first_offset = min(offsets, default=parts[0].first_offset)
-        totals.append(WrittenPartition(topic_partition, sum(part.count for part in parts), first_offset))
-    return tuple(totals)
-
-
-async def producer_state(
-    client: Client, topic_partition: TopicPartition, shared: SharedTransaction
-) -> ActiveProducer | None:
-    """Return a partition's state for the transaction's producer and epoch, if it has one."""
-    producers = (await client.describe_producers([topic_partition]))[topic_partition]
-    own = (shared.producer_id, shared.producer_epoch)
-    return next((each for each in producers if (each.producer_id, each.producer_epoch) == own), None)
+    """Return the reports in the order of their partitions. Raise `SharedPartitionError` if two tasks claim one."""
+    reports: dict[TopicPartition, WrittenPartition] = {}
+    for written in (each for outcome in outcomes for each in outcome.written):
+        if written.topic_partition in reports:
+            raise SharedPartitionError(written.topic_partition)
+        reports[written.topic_partition] = written
+    return tuple(reports[name] for name in sorted(reports))
 
 
 async def is_written_to(client: Client, topic_partition: TopicPartition, shared: SharedTransaction) -> bool:
     """Return whether the partition already holds records of the transaction."""
-    state = await producer_state(client, topic_partition, shared)
-    return state is not None and state.last_sequence is not None
+    producers = (await client.describe_producers([topic_partition]))[topic_partition]
+    own = (shared.producer_id, shared.producer_epoch)
+    return any((each.producer_id, each.producer_epoch) == own and each.last_sequence is not None for each in producers)
 
 
 async def explained(
@@ -479,7 +459,7 @@ async def _verify_written_records(
     described = await client.describe_transaction(shared.transactional_id)
     unreported = [each for each in described.partitions if each not in reported and not is_internal(each.topic)]
     if unreported and described.producer_epoch == shared.producer_epoch:
-        raise UnreportedRowsError(f"a lost task has written to {unreported[0]}", hint=_RUN_AGAIN)
+        raise UnlikeReportError(f"a lost task has written to {unreported[0]}", hint=_RUN_AGAIN)
     producers = await client.describe_producers(reported)
     for partition in written:
         found = next(
@@ -494,7 +474,7 @@ def _verify_partition(written: WrittenPartition, found: ActiveProducer | None, s
         raise ProducerFencedError(ErrorCode.PRODUCER_FENCED, f"{name} was written to in a later epoch")
     if found is not None and found.producer_epoch == shared.producer_epoch and found.last_sequence is not None:
         if found.last_sequence > last_sequence:
-            raise UnreportedRowsError(
+            raise UnlikeReportError(
                 f"a lost task has written to {name}, which holds more than the {written.count} records of the reports",
                 hint=_RUN_AGAIN,
             )

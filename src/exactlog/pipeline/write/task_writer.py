@@ -5,15 +5,16 @@ the batches of one partition in order. The amount of unacknowledged data is boun
 
 All tasks share one producer, and a producer numbers its records in each partition from 0. The broker takes a batch
 whose numbers it has already seen for a retry: it acknowledges the batch, and drops it. If two tasks both sent records
-0 to 9 to one partition, ten rows would be lost without an error. So a task either owns a partition, and checks before
-its first batch that no other task has written there, or it competes for each number (`shared_partitions`). Two owners
-can pass that check at the same moment, so the driver also compares their reports before it commits.
+0 to 9 to one partition, ten rows would be lost without an error. So a task owns its partitions, and checks before
+its first batch that no other task has written there. Two tasks can pass that check at the same moment, so the driver
+also compares their reports before it commits.
 """
 
 import asyncio
 import random
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from itertools import chain
@@ -33,7 +34,6 @@ from exactlog.pipeline.write.encode import InvalidRowError, RecordRows, build_ba
 from exactlog.pipeline.write.expired_rows import ExpiredRowCounter
 from exactlog.pipeline.write.partitioner import PartitionedRows
 from exactlog.pipeline.write.pieces import joined
-from exactlog.pipeline.write.shared_partitions import SharedPartitions
 from exactlog.pipeline.write.sink_transaction import (
     SINK_SETTINGS,
     OwnRecords,
@@ -63,7 +63,7 @@ PENDING_BYTES_MAX: Final = 16 * 1024 * 1024
 IN_FLIGHT_BYTES_MAX: Final = 8 * 1024 * 1024
 """The limit on rows in batches that are built but not yet acknowledged."""
 
-RETRIED_HINT: Final = (
+_RETRIED_HINT: Final = (
     "Run the batch again. Spark's log shows why the first attempt failed. write_exactly_once and exactly_once_sink "
     f"repeat a batch a few times themselves. {EXECUTOR_MEMORY_HINT}"
 )
@@ -100,7 +100,7 @@ def check_attempt(*, attempt_number: int, is_speculative: bool) -> None:
         raise RetriedTaskError(
             f"Spark retried a task of the write (attempt {attempt_number + 1}), which could duplicate the rows of the "
             "first attempt; the whole batch is aborted",
-            hint=RETRIED_HINT,
+            hint=_RETRIED_HINT,
         )
 
 
@@ -141,18 +141,16 @@ def run_task(
     rows: Iterable["pa.RecordBatch"],
     *,
     spread_from: int,
-    shares_as: int | None = None,
 ) -> TaskOutcome | TaskFailure:
     """Call `write_rows` and return its outcome or failure. A failure aborts the transaction, to stop other tasks.
 
-    An owner that meets another writer leaves the abort to the driver. The other writer is a copy of the same task, and
+    A task that meets another writer leaves the abort to the driver. The other writer is a copy of the same task, and
     Spark keeps the result of only one. If it dropped this one, the driver would find an abort without a cause.
     """
     try:
-        return write_rows(options, transaction, batch, rows, spread_from=spread_from, shares_as=shares_as)
+        return write_rows(options, transaction, batch, rows, spread_from=spread_from)
     except ExactlogError as error:
-        has_met_copy = shares_as is None and isinstance(error, SharedPartitionError)
-        if not has_met_copy and not isinstance(error, UnavailableError):
+        if not isinstance(error, SharedPartitionError | UnavailableError):
             abort(options, transaction)
         return TaskFailure.of(error, transaction)
 
@@ -164,14 +162,12 @@ def write_rows(
     rows: Iterable["pa.RecordBatch"],
     *,
     spread_from: int,
-    shares_as: int | None = None,
 ) -> TaskOutcome:
     """Write a task's rows in the batch's transaction. Skip the rows of topics that already have the batch.
 
     Args:
         rows: Arrow batches whose columns have passed `check_columns`.
         spread_from: the first partition for rows without a key.
-        shares_as: the number of this task, if others may write to the same partitions. None if it owns them.
 
     Raises:
         InvalidRowError: a row is not a valid record, or is too large for its topic.
@@ -181,11 +177,9 @@ def write_rows(
         UnavailableError: a broker was unreachable until the deadline.
     """
     if options.topic is not None and is_recorded(options, batch, transaction.recorded.get(options.topic)):
-        if batch.query is not None:
-            for _ in rows:  # A stateful operator commits its state only when its output is consumed.
-                pass
-        return TaskOutcome(transaction, batch, (), (options.topic,))
-    skipped: set[str] = set()
+        # This also consumes the rows, without which a stateful operator would not commit its state.
+        return TaskOutcome(transaction, batch, (), {options.topic: sum(map(len, rows))})
+    skipped: Counter[str] = Counter()
     with ClientThread(options.connection, SINK_SETTINGS) as thread:
         partitioned = PartitionedRows(
             options.topic,
@@ -197,17 +191,17 @@ def write_rows(
             lambda topic: thread.run(lambda client: client.describe_topic(topic, configs="optional")),
             now_ms=time.time_ns() // 1_000_000,
         )
-        writer = _TransactionWriter(thread, options, transaction, shares_as)
+        writer = _TransactionWriter(thread, options, transaction)
         for arrow_batch in joined(rows, writer.partition_count):
             for topic_partition, partition_rows in partitioned.cut(arrow_batch):
                 if is_recorded(options, batch, transaction.recorded.get(topic_partition.topic)):
-                    skipped.add(topic_partition.topic)
+                    skipped[topic_partition.topic] += len(partition_rows)
                 else:
                     expired.add(topic_partition.topic, partition_rows.timestamps_ms)
                     writer.add(topic_partition, partition_rows)
         written = writer.finish()
     freeze_modules()
-    return TaskOutcome(transaction, batch, written, tuple(sorted(skipped)), expired.result(), writer.added_bytes)
+    return TaskOutcome(transaction, batch, written, dict(skipped), expired.result(), writer.added_bytes)
 
 
 class _PartitionBuffer:
@@ -222,26 +216,21 @@ class _PartitionBuffer:
         self.is_owned = False
         self.has_offset = False
         self.first_offset: int | None = None
-        self.batch_offsets: list[int] = []
 
     def report(self) -> WrittenPartition:
-        return WrittenPartition(self.topic_partition, self.count, self.first_offset, tuple(self.batch_offsets))
+        return WrittenPartition(self.topic_partition, self.count, self.first_offset)
 
 
 class _TransactionWriter:
     """Sends a task's rows. One thread calls its methods, and the client's thread sends the batches."""
 
-    def __init__(
-        self, thread: ClientThread, options: WriteOptions, transaction: SinkTransaction, shares_as: int | None
-    ) -> None:
+    def __init__(self, thread: ClientThread, options: WriteOptions, transaction: SinkTransaction) -> None:
         self.added_bytes = 0
         self._thread = thread
         self._options = options
         self._transaction = transaction
         self._shared: SharedTransaction = transaction.shared
         self._part = thread.client.join_transaction(self._shared)
-        self._competing = None if shares_as is None else SharedPartitions(thread, self._shared)
-        self._tag = 0 if shares_as is None else shares_as + 1
         self._buffers: dict[TopicPartition, _PartitionBuffer] = {}
         self._pending_bytes = 0
         self._in_flight_bytes = 0
@@ -335,7 +324,6 @@ class _TransactionWriter:
             producer_id=self._shared.producer_id,
             producer_epoch=self._shared.producer_epoch,
             base_sequence=sequence,
-            tag=self._tag,
         )
 
     # --- These methods run in the client's thread ---------------------------------------------------------------------
@@ -343,7 +331,7 @@ class _TransactionWriter:
     async def _deliver(self, buffer: _PartitionBuffer, rows: RecordRows, sequence: int, batch: bytearray) -> None:
         async with buffer.turn:
             try:
-                if self._competing is None and not buffer.is_owned:
+                if not buffer.is_owned:
                     await self._own(buffer)
                 await self._append(buffer, rows, sequence, batch)
             except SequenceConflictError as error:
@@ -360,11 +348,7 @@ class _TransactionWriter:
     async def _append(self, buffer: _PartitionBuffer, rows: RecordRows, sequence: int, batch: bytearray) -> None:
         """Send a batch. If the broker rejects it as too large, send its two halves."""
         try:
-            if self._competing is None:
-                offset = await self._part.send_batch(buffer.topic_partition, batch)
-            else:
-                offset = await self._competing.append(buffer.topic_partition, batch)
-                buffer.batch_offsets.append(offset)
+            offset = await self._part.send_batch(buffer.topic_partition, batch)
         except KafkaError as error:
             if error.kafka_error not in TOO_LARGE:
                 raise

@@ -80,11 +80,25 @@ def test_micro_batch_is_not_skipped_unless_its_input_is_known_to_match(query, wr
     check_input(OPTIONS, BatchId(0, query, True, "a"), {"t": Recorded(0, query, {0: "a"})}, {"t"})
 
 
-def test_skip_below_a_record_without_runs_says_that_it_cannot_tell():
+def test_number_below_the_progress_is_rejected_and_a_known_one_without_a_count_is_skipped():
     records = {"t": Recorded(3, None)}
 
-    assert describe_skip(OPTIONS, BatchId(3, None), records, {"t"}).endswith("topic t: it was already written")
-    assert "cannot tell" in describe_skip(OPTIONS, BatchId(1, None), records, {"t"})
+    check_input(OPTIONS, BatchId(3, None, row_counts={"t": 9}), records, {"t"})
+    with pytest.raises(InputChangedError):
+        check_input(OPTIONS, BatchId(1, None, row_counts={"t": 9}), records, {"t"})
+
+
+def test_backfill_of_an_old_number_keeps_its_count():
+    recorded = None
+    for version in (*range(100, 100 + INPUTS_MAX), 5):
+        recorded = parsed(*next_record(BatchId(version, None, row_counts={"t": 3}), recorded, topic="t"))["t"]
+
+    with pytest.raises(InputChangedError):
+        check_input(OPTIONS, BatchId(5, None, row_counts={"t": 4}), {"t": recorded}, {"t"})
+
+
+def test_stream_with_its_own_numbers_is_not_compared_by_its_count():
+    assert parsed(*next_record(BatchId(5, "q", row_counts={"t": 3}), None, topic="t"))["t"].inputs == {}
 
 
 def test_record_keeps_the_newest_inputs_within_the_metadata_limit():
@@ -132,7 +146,7 @@ def test_record_without_runs_learns_only_the_later_numbers():
     assert [recorded.has_written(each) for each in range(4, 10)] == [None, True, False, False, True, False]
 
 
-def test_full_record_forgets_the_oldest_numbers_and_still_skips_them():
+def test_full_record_forgets_the_oldest_numbers_and_never_writes_them_again():
     recorded = None
     hours = range(1_700_000_000, 1_700_000_000 + 700 * 3600, 3600)
     for hour in hours:
@@ -172,3 +186,11 @@ def test_thread_rejects_any_other_replay_without_a_stored_input(batch, progress,
         check_input(OPTIONS, batch, progress, {"t"})
 
     assert way_on in caught.value.hint
+
+
+def test_thread_that_may_belong_to_a_query_skips_only_what_it_can_compare():
+    batch = BatchId(0, None, input="rabc", is_in_other_thread=True)
+
+    check_input(OPTIONS, batch, {"t": Recorded(2, None, {0: "rabc"}, runs=(3,))}, {"t"})
+    with pytest.raises(InputChangedError):
+        check_input(OPTIONS, batch, THREAD_PROGRESS, {"t"})

@@ -25,7 +25,7 @@ def broker(request):
 @pytest.fixture
 def options(broker):
     name = new_name()
-    broker.create_topic(name)
+    broker.create_topic(name, partitions=6)
     return WriteOptions(bootstrap=broker.bootstrap_servers, topic=name, txn_app_id=name, txn_version=0)
 
 
@@ -50,9 +50,11 @@ class Run:
         self.transaction = begin_in_turn(options, clock.warnings.append) if clock else begin(options, options.group_id)
 
     def send(self):
-        rows = [pa.record_batch({"value": [b"%d" % self.batch.version]})]
-        end = write_rows(self.options, self.transaction, self.batch, rows, spread_from=0, shares_as=len(self.ends))
-        self.ends.append(end)
+        """Send a row to the next partition, as one more task would."""
+        columns = {"value": [b"%d" % self.batch.version], "partition": pa.array([len(self.ends)], pa.int32())}
+        self.ends.append(
+            write_rows(self.options, self.transaction, self.batch, [pa.record_batch(columns)], spread_from=0)
+        )
 
     def finish(self):
         self.send()
@@ -60,7 +62,7 @@ class Run:
 
 
 def values_of(options):
-    return committed_values(options.bootstrap, options.topic)
+    return sorted(committed_values(options.bootstrap, options.topic))
 
 
 def test_run_waits_as_long_as_another_makes_progress(options, clock):
@@ -97,15 +99,6 @@ def test_run_does_not_wait_for_a_failed_or_skipped_one(options, clock):
         Run(options, version, clock=clock).finish()
 
     assert (values_of(options), clock.warnings) == ([b"1", b"2"], [])
-
-
-def test_micro_batch_does_not_wait(options, clock):
-    Run(options, 0, query="q").finish()
-    Run(options, 1, query="q").send()
-
-    Run(options, 1, query="q", clock=clock).finish()
-
-    assert (values_of(options), clock.now_s) == ([b"0", b"1"], 0)
 
 
 @pytest.mark.parametrize("version", [0, 20260105])

@@ -106,7 +106,7 @@ def test_rows_are_invisible_until_the_commit(options):
     commit(options, outcomes)
     assert values_of(options) == [b"0"] * 5 + [b"1"] * 5 + [b"2"] * 5
     assert recorded_offsets(options.bootstrap, options.txn_app_id) == {
-        (options.topic, 0): (1, '{"query":null,"v":4,"runs":[1]}')
+        (options.topic, 0): (1, '{"query":null,"v":6,"inputs":{"0":"#15"},"runs":[1]}')
     }
 
 
@@ -186,12 +186,12 @@ def test_write_to_several_topics_records_the_batch_in_each(broker, options):
     assert not write_batch(spread, batch)
     assert [committed_values(options.bootstrap, name) for name in others] == [[b"a"], [b"b"]]
     assert recorded_offsets(options.bootstrap, options.txn_app_id) == {
-        (name, 0): (1, '{"query":null,"v":4,"runs":[1]}') for name in others
+        (name, 0): (1, '{"query":null,"v":6,"inputs":{"0":"#1"},"runs":[1]}') for name in others
     }
     assert write_batch(spread, rows([b"c"], partition=1, topic=pa.array(others[:1])), version=1)
     assert begin(spread, spread.group_id).recorded == {
-        others[0]: Recorded(1, None, runs=(2,)),
-        others[1]: Recorded(0, None),
+        others[0]: Recorded(1, None, {0: "#1", 1: "#1"}, runs=(2,)),
+        others[1]: Recorded(0, None, {0: "#1"}),
     }
 
 
@@ -273,7 +273,7 @@ def test_task_rejects_a_partition_that_another_task_wrote(options):
     second = run_task(options, transaction, BatchId(0, None), [rows([b"y"])], spread_from=1)
     with pytest.raises(SharedPartitionError, match=f"partition 0 of topic {options.topic}") as caught:
         commit(options, [first, second])
-    assert "exactlog.pipeline.write_exactly_once" in caught.value.hint
+    assert "not committed" in caught.value.hint
     abort(options, transaction)
     assert values_of(options) == []
 

@@ -1,5 +1,6 @@
 """The writers without Spark, created, pickled, run and committed as Spark does it across processes."""
 
+import sys
 import uuid
 
 import pyarrow as pa
@@ -7,17 +8,20 @@ import pytest
 from pyspark import SparkFiles, TaskContext, cloudpickle
 from pyspark.sql.types import BinaryType, IntegerType, StringType, StructField, StructType
 
-from exactlog.core.model.errors import ConfigError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline import write_exactly_once
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.spark.spark_requirements import SparkMissingError
+from exactlog.pipeline.write import job_turns
+from exactlog.pipeline.write import stream_writer as stream_writer_module
 from exactlog.pipeline.write.batch_record import InputChangedError, TargetChangedError, TwoQueriesError
 from exactlog.pipeline.write.batch_writer import BatchWriter
-from exactlog.pipeline.write.sink_transaction import TaskFailure, driver_client
+from exactlog.pipeline.write.encode import InvalidRowError
+from exactlog.pipeline.write.sink_transaction import begin, driver_client
+from exactlog.pipeline.write.staged_write import StagedWrite
 from exactlog.pipeline.write.stream_writer import StreamWriter
-from exactlog.pipeline.write.task_writer import RetriedTaskError, TaskContextMissingError
-from exactlog.pipeline.write.write_options import InvalidColumnsError, WriteOptions
+from exactlog.pipeline.write.task_writer import TaskContextMissingError
+from exactlog.pipeline.write.write_options import InvalidColumnsError, WriteOptions, parse_write_options
 from exactlog.testing import Broker
 from tests.simulation.spark.sources import with_client
 from tests.support.written_topics import committed_in, committed_values, is_ongoing, recorded_offsets
@@ -83,7 +87,7 @@ def values_of(options, **how):
     return committed_values(options["bootstrap"], options["topic"], **how)
 
 
-def test_micro_batch_begins_when_pickled_and_commits_in_a_new_writer(options, task):
+def test_micro_batch_commits_in_a_new_writer(options, task):
     copies = [sent(stream_writer(options))] * 2
     messages = []
     for number, copy in enumerate(copies):
@@ -97,37 +101,67 @@ def test_micro_batch_begins_when_pickled_and_commits_in_a_new_writer(options, ta
     }
 
 
-def test_new_writer_fences_nothing_and_repeated_pickling_begins_once(options, task):
-    writer = stream_writer(options)
-    first, second = sent(writer), sent(writer)
-    assert first._transaction == second._transaction
-    task()
-    message = first.write(iter(rows(b"x")))
-    stream_writer(options)
-    stream_writer(options).commit([message], 0)
-    assert values_of(options) == [b"x"]
+def values_in_order(options):
+    return [each.record.value for each in committed_in(options["bootstrap"], options["topic"])[0]]
 
 
-def test_abort_without_task_results_uses_the_transaction_file(options, task):
+def stored_files(folder):
+    return [path for path in folder.rglob("*") if path.is_file()]
+
+
+@pytest.mark.parametrize("is_stream", [False, True])
+def test_commit_sends_the_rows_of_the_reported_attempts_in_the_order_of_the_tasks(
+    options, task, driver_files, is_stream
+):
+    writer = stream_writer(options) if is_stream else BatchWriter(SCHEMA, options | {"txnversion": "0"}, False)
+    copy, messages = sent(writer), {}
+    for number, attempt, values in [(2, 0, [b"a"]), (0, 0, [b"lost"]), (1, 0, []), (0, 1, [b"d", b"b", b"c"])]:
+        task(number=number, attempt=attempt, **{"spark.speculation": "true"})
+        messages[number] = sent(copy.write(iter(rows(*values))))
+
+    (stream_writer(options) if is_stream else copy).commit([messages[0], messages[1], messages[2]], *[0] * is_stream)
+    copy.write(iter(rows(b"late")))
+
+    assert values_in_order(options) == [b"d", b"b", b"c", b"a"]
+    assert [path for path in stored_files(driver_files) if "writes" not in path.name] == []
+
+
+def test_abort_without_task_results_deletes_the_rows_of_its_own_stream(options, task, driver_files):
     task()
     sent(stream_writer(options)).write(iter(rows(b"x")))
-    assert is_ongoing(options["bootstrap"], options["topic"])
+
     stream_writer(options | {"checkpointlocation": "of another query"}).abort([None], 0)
-    assert is_ongoing(options["bootstrap"], options["topic"])
+    assert len(stored_files(driver_files)) == 1
     stream_writer(options).abort([None], 0)
-    assert not is_ongoing(options["bootstrap"], options["topic"])
-    assert values_of(options) == []
+
+    assert (list(driver_files.iterdir()), values_of(options)) == ([], [])
 
 
-def test_stale_transaction_file_does_not_abort_a_newer_transaction(options, task):
+def test_abort_ends_the_transaction_of_a_killed_commit(options, task, driver_files, monkeypatch):
     task()
-    sent(stream_writer(options)).write(iter(rows(b"x")))
-    other = sent(stream_writer(options | {"compression": "zstd"}))
-    message = other.write(iter(rows(b"y")))
-    stream_writer(options).abort([None], 0)
+    message = sent(stream_writer(options)).write(iter(rows(b"x")))
+    with monkeypatch.context() as killed:
+        killed.setattr(stream_writer_module, "commit", lambda *_, **__: sys.exit())
+        killed.setattr(StagedWrite, "abort", lambda *_: None)
+        with pytest.raises(SystemExit):
+            stream_writer(options).commit([message], 0)
     assert is_ongoing(options["bootstrap"], options["topic"])
-    other.commit([message], 0)
-    assert values_of(options) == [b"y"]
+
+    stream_writer(options).abort([message], 0)
+
+    assert not is_ongoing(options["bootstrap"], options["topic"])
+    assert (list(driver_files.iterdir()), values_of(options)) == ([], [])
+
+
+def test_failed_commit_aborts_its_transaction_and_deletes_the_rows(options, task, driver_files):
+    task()
+    messages = [sent(stream_writer(options)).write(iter([*rows(b"x"), *rows(b"y", partition=9)]))]
+
+    with pytest.raises(InvalidRowError):
+        stream_writer(options).commit(messages, 0)
+
+    assert not is_ongoing(options["bootstrap"], options["topic"])
+    assert (list(driver_files.iterdir()), values_of(options)) == ([], [])
 
 
 def test_replayed_micro_batch_is_consumed_logged_and_not_written(options, task, capsys):
@@ -264,43 +298,21 @@ def test_other_query_with_the_same_txn_app_id_fails_on_the_driver(options, task)
     stream_writer(options).commit([sent(stream_writer(options)).write(iter(rows(b"x")))], 3)
     task(batch=2, query="another")
     message = sent(stream_writer(options)).write(iter(rows(b"x")))
-    assert isinstance(message.outcome, TaskFailure)
     with pytest.raises(TwoQueriesError) as caught:
         stream_writer(options).commit([sent(message)], 2)
     assert caught.value.__notes__[0] == f"hint: {caught.value.hint}"
 
 
-@pytest.mark.parametrize("is_stream", [False, True])
-@pytest.mark.parametrize("partition", [0, 1])
-@pytest.mark.parametrize("attempt", [pytest.param(1, id="retried task"), pytest.param(0, id="rerun stage")])
-def test_retried_task_commits_unless_an_earlier_attempt_has_sent_rows(options, task, is_stream, partition, attempt):
-    def write(*first_attempt):
-        copy = sent(stream_writer(options) if is_stream else BatchWriter(SCHEMA, options | {"txnversion": "0"}, False))
-        task()
-        copy.write(iter(rows(*first_attempt, partition=partition)))
-        task(attempt=attempt)
-        copy.commit([sent(copy.write(iter(rows(b"x"))))], *[0] * is_stream)
-
-    with pytest.raises(RetriedTaskError):
-        write(b"x")
-    write()
-
-    assert values_of(options) == [b"x"]
-
-
-def test_micro_batch_task_needs_a_batch_number_and_no_speculation(options, task):
+def test_micro_batch_task_needs_a_batch_number(options, task):
     copy = sent(stream_writer(options))
     with pytest.raises(TaskContextMissingError):
         copy.write(iter(rows(b"x")))
     task(batch=None)
     with pytest.raises(TaskContextMissingError):
         copy.write(iter(rows(b"x")))
-    task(**{"spark.speculation": "TRUE"})
-    with pytest.raises(ConfigError, match=r"spark\.speculation"):
-        copy.write(iter(rows(b"x")))
 
 
-def test_batch_writer_carries_its_transaction_through_pickling(options, task):
+def test_batch_writer_records_only_a_committed_batch(options, task):
     named = options | {"txnversion": "4"}
     copy = sent(BatchWriter(SCHEMA, named, False))
     task(batch=None, query=None)
@@ -310,8 +322,43 @@ def test_batch_writer_carries_its_transaction_through_pickling(options, task):
     failed.abort([None])
     assert values_of(options) == [b"x"]
     assert recorded_offsets(options["bootstrap"], options["topic"]) == {
-        (options["topic"], 0): (5, '{"query":null,"v":4,"runs":[1,4]}')
+        (options["topic"], 0): (5, '{"query":null,"v":6,"inputs":{"4":"#1"},"runs":[1,4]}')
     }
+
+
+@pytest.mark.parametrize("has_topic_column", [False, True])
+def test_batch_write_with_another_number_of_rows_is_rejected(options, task, has_topic_column):
+    task(batch=None, query=None)
+    own, schema = options | {"txnversion": "7"}, SCHEMA
+    if has_topic_column:
+        schema = StructType([*SCHEMA, StructField("topic", StringType())])
+        del own["topic"]
+
+    def write(*values, **more):
+        batches = [each.append_column("topic", pa.repeat(options["topic"], len(each))) for each in rows(*values)]
+        write_batch(own | more, batches if has_topic_column else rows(*values), schema)
+
+    write(b"a", b"b")
+    write(b"a at another time", b"b at another time")
+    write()
+    for values in ([b"a"], [b"a", b"b", b"c"]):
+        with pytest.raises(InputChangedError):
+            write(*values)
+    write(b"c", txnversion="8", txninput="one file")
+    write(b"c", b"sampled", txnversion="8", txninput="one file")
+
+    assert values_of(options) == [b"a", b"b", b"c"]
+
+
+def test_micro_batch_of_a_batch_write_fences_its_predecessor_without_a_wait(options, task, monkeypatch):
+    monkeypatch.setattr(job_turns, "pause", pytest.fail)
+    named = options | {"txnversion": "0"}
+    begin(parse_write_options(named), f"exactlog-sink-{options['txnappid']}")
+    task()
+
+    write_batch(named, rows(b"x"))
+
+    assert values_of(options) == [b"x"]
 
 
 def test_stream_with_one_task_spreads_rows_without_a_key(options, task):
