@@ -232,6 +232,7 @@ def test_export_reports_records_deleted_under_its_tasks_once(spark, broker, tmp_
 
 @pytest.mark.parametrize("order_by", [(), ["id"]])
 def test_timestamp_column_lets_a_read_select_by_event_time(spark, broker, caplog, order_by):
+    assert main(["topic", "alter", "orders", "-c", "retention.ms=7d", "-b", broker.bootstrap_servers]) == 0
     rows = spark.sql("SELECT id, date_add(DATE'2024-01-01', int(id * 2 % 5)) AS day FROM range(5)")
     where = {"bootstrap": broker.bootstrap_servers, "topic": "orders"}
 
