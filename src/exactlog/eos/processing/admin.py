@@ -16,6 +16,7 @@ from exactlog.client.denials import SkippedCheck, warn_of_hidden_settings
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.protocol.messages.list_offsets import DELETED_RECORDS_END
 from exactlog.eos.consumer_state import PartitionKey
+from exactlog.eos.errors import FatalError, code_of
 from exactlog.eos.processing.certificates import TlsFiles
 from exactlog.eos.processing.interruptions import RestartNeededError
 from exactlog.eos.processing.membership import GroupPhase
@@ -31,6 +32,8 @@ _TIMEOUT_S_MAX: Final = 3600.0
 _KEEP_EVERYTHING: Final = {"retention.ms": "-1", "retention.bytes": "-1", "cleanup.policy": "delete"}
 _BEING_CREATED: Final = frozenset({"UNKNOWN_TOPIC_OR_PART", "LEADER_NOT_AVAILABLE"})
 _REJECTED_SETTING: Final = frozenset({"INVALID_CONFIG", "INVALID_REQUEST", "POLICY_VIOLATION"})
+_REJECTED_TOPIC: Final = _REJECTED_SETTING | {"TOPIC_AUTHORIZATION_FAILED", "TOPIC_EXCEPTION"}
+_INVISIBLE: Final = frozenset({"UNKNOWN_TOPIC_OR_PART", "TOPIC_AUTHORIZATION_FAILED"})
 
 
 class TopicAdmin:
@@ -46,7 +49,7 @@ class TopicAdmin:
         """Create the topic with unlimited retention, or warn if its letters can expire."""
         if not self._may_exist(topic):
             try:
-                self._create_dead_letter_topic(topic)
+                self._create_for_failures(topic)
             except KafkaException as error:
                 if error.args[0].name() != "TOPIC_ALREADY_EXISTS":
                     _logger.warning(
@@ -71,6 +74,49 @@ class TopicAdmin:
                 *(topic, ", ".join(f"{key}={configs[key]}" for key in limits)),
                 *(topic, " ".join(f"-c {key}={_KEEP_EVERYTHING[key]}" for key in limits)),
             )
+
+    def prepare_retry_topic(self, topic: str) -> None:
+        """Create the topic if it is missing. Its retention is unlimited, because a refill needs its records."""
+        if self.is_visible(topic):
+            return
+        try:
+            self._create_for_failures(topic)
+        except KafkaException as failure:
+            error = failure.args[0]
+            if error.name() in _REJECTED_TOPIC:
+                raise FatalError(
+                    f"cannot create the retry topic {topic}: {error.str()}",
+                    kafka_error=code_of(error.code()),
+                    hint="Create it with retention.ms=-1, or allow the user to. The user needs read and write on it.",
+                ) from failure
+            if error.name() != "TOPIC_ALREADY_EXISTS":
+                raise
+        else:
+            _logger.info("The processor created the retry topic %s with unlimited retention.", topic)
+
+    def is_visible(self, topic: str) -> bool:
+        """Return whether a topic exists and the user may describe it. This never creates it."""
+        try:
+            self.describe(topic)
+        except KafkaException as error:
+            if error.args[0].name() not in _INVISIBLE:
+                raise
+            return False
+        return True
+
+    def topic_names(self) -> list[str]:
+        return list(self._connected().list_topics(timeout=TIMEOUT_S).topics)
+
+    def high_watermarks(self, topics: Collection[str]) -> dict[PartitionKey, int]:
+        """Return the end of each partition, including open transactions. A missing topic has no partitions."""
+        partitions = []
+        for topic in topics:
+            try:
+                partitions += [(topic, each.id) for each in self.describe(topic).partitions]
+            except KafkaException as error:
+                if error.args[0].name() != "UNKNOWN_TOPIC_OR_PART":
+                    raise
+        return self._offsets(partitions, OffsetSpec.latest()) if partitions else {}  # type: ignore[no-untyped-call]
 
     def configs(self, topic: str, *, purpose: str) -> dict[str, str]:
         """Return a topic's settings, or none if they cannot be read. The warning of a denial names the purpose."""
@@ -173,14 +219,14 @@ class TopicAdmin:
         is_mixed = not found.members or (hasattr(found, "type") and found.type.name == "CONSUMER")
         return None if is_mixed else found
 
-    def _create_dead_letter_topic(self, topic: str) -> None:
-        """Lift the size limit if the broker allows it, because a letter is larger than its record."""
+    def _create_for_failures(self, topic: str) -> None:
+        """Lift the size limit if the broker allows it, because a letter or a retry is larger than its record."""
         try:
             self._create(topic, _KEEP_EVERYTHING | {"max.message.bytes": str(RECORD_BYTES_MAX)})
         except KafkaException as error:
             if error.args[0].name() not in _REJECTED_SETTING:
                 raise
-            _logger.info("The dead-letter topic %s gets the default size limit: %s", topic, error.args[0].str())
+            _logger.info("The topic %s gets the default size limit: %s", topic, error.args[0].str())
             self._create(topic, _KEEP_EVERYTHING)
 
     def _create(self, topic: str, configs: Mapping[str, str]) -> None:

@@ -1,10 +1,18 @@
 """Checks the arguments of `Processor`. Each function raises `ConfigError`."""
 
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from typing import Final
 
+from exactlog.core.model.arguments import ArgumentChecks
+from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ConfigError, ExactlogError
+from exactlog.eos.processing.delays import Delays
+from exactlog.eos.processing.settings import NAME, selects
+
+_CHECKS: Final = ArgumentChecks(ConfigError, ConfigError)
+_DELAY_S_MAX: Final = 20 * 365 * 86_400  # a larger number is a point in time
 
 
 def check_handler(handle: Callable[..., object]) -> None:
@@ -50,6 +58,44 @@ def check_concurrency(concurrency: object, *, has_database: bool) -> None:
             hint="Make the slow calls in an earlier processor without a database. Let it send the results to a topic, "
             "and write the rows from that topic.",
         )
+
+
+def checked_delays(
+    group: str,
+    topics: Sequence[str],
+    delays_s: Mapping[str, float] | None,
+    steps_s: Iterable[float],
+    clock: Clock | None,
+) -> Delays:
+    if not isinstance(delays_s, Mapping | None):
+        raise ConfigError(f'delays_s must be a dict such as {{"timeouts": 1800}}, not {type(delays_s).__name__}')
+    for topic in delays_s or ():
+        if not NAME.fullmatch(_CHECKS.text("a key of delays_s", topic)) or not any(selects(t, topic) for t in topics):
+            raise ConfigError(
+                f"delays_s names {topic}, which is not a topic that topics={topics} selects",
+                hint="Give the topic's full name in delays_s, and add it to topics.",
+            )
+    if clock is not None and not callable(getattr(clock, "now_ms", None)):
+        raise ConfigError(f"clock must be the clock of a test broker, not {type(clock).__name__}")
+    _CHECKS.ordered_items("retry_delays_s", steps_s)
+    delays = Delays(
+        group,
+        {topic: _delay_s(f"delays_s[{topic!r}]", each) for topic, each in (delays_s or {}).items()},
+        [_delay_s("each of retry_delays_s", each) for each in steps_s],
+        clock,
+    )
+    if delays.steps_ms and not NAME.fullmatch(last := delays.retry_topic(len(delays.steps_ms))):
+        raise ConfigError(
+            f"retry_delays_s needs the topic {last!r}, which is not a valid name",
+            hint="Use a group whose name has at most 200 letters, digits, dots, dashes or underscores.",
+        )
+    return delays
+
+
+def _delay_s(name: str, value: object) -> float:
+    if (seconds := _CHECKS.number(name, value, lowest=0)) > _DELAY_S_MAX:
+        raise ConfigError(f"{name} must be a duration in seconds of at most 20 years, not {value!r}")
+    return seconds
 
 
 def check_connect_timeout(seconds: object) -> None:

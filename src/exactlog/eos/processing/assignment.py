@@ -15,24 +15,30 @@ from confluent_kafka import TopicPartition
 
 from exactlog.eos.blocks import retry_pause_s
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.batch import Handled, Output
+from exactlog.eos.processing.batch import Handled, Output, memory_bytes
 from exactlog.eos.processing.partition import PartitionState, PendingRecord
 from exactlog.eos.processing.status import WaitReasons
 
 # ruff: noqa: ANN401  a Message's accessors are typed as optional
 
 _RANK: Final = attrgetter("rank")
+# A worker's delayed partitions share the total equally, but each gets at least the minimum.
+WAITING_BYTES_TOTAL: Final = 8 * 2**20
+WAITING_BYTES_MIN: Final = 2**19
+_ADMITTED_RECORDS_MAX: Final = 1_000
 
 
 class Assignment:
     """The partitions of one consumer. `on_event` receives each polled message that is not a record.
 
     Attributes:
+        delayed: the partitions that have a delay. Their records wait until `admit` makes them ready.
         is_caught_up: whether the last poll took every message that the consumer had.
     """
 
     def __init__(self, consumer: Any, waits: WaitReasons, on_event: Callable[[Any], None]) -> None:
         self.partitions: dict[PartitionKey, PartitionState] = {}
+        self.delayed: list[PartitionState] = []
         self.is_caught_up = False
         self._consumer = consumer
         self._waits = waits
@@ -42,15 +48,22 @@ class Assignment:
     def __iter__(self) -> Iterator[PartitionState]:
         return iter(self.partitions.values())
 
-    def begin(self, key: PartitionKey, unsent: Iterable[Handled] = ()) -> PartitionState:
+    def begin(
+        self, key: PartitionKey, unsent: Iterable[Handled] = (), *, delay_ms: int | None = None
+    ) -> PartitionState:
         """Create a partition's state. `unsent` is output that an earlier owner has left in the database."""
-        partition = self.partitions[key] = PartitionState(key)
+        partition = self.partitions[key] = PartitionState(key, delay_ms)
+        if delay_ms is not None:
+            self.delayed.append(partition)
         for record, outputs in unsent:
             partition.handled.append(PendingRecord(record, partition, next(self._ranks), outputs))
         return partition
 
     def end(self, partition: PartitionState) -> None:
         del self.partitions[partition.key]
+        if partition.delay_ms is not None:
+            self.delayed.remove(partition)
+            partition.waiting_bytes = 0
         self._waits.end(partition.key)
         self.resume(partition)  # librdkafka would keep the pause for the next assignment
 
@@ -80,6 +93,9 @@ class Assignment:
                 if (offset := record.offset()) <= partition.last_polled_offset:
                     continue
                 partition.last_polled_offset = offset
+                if partition.delay_ms is not None:
+                    self._keep_waiting(partition, record)
+                    continue
                 pending = PendingRecord(record, partition, next(ranks))
                 partition.unhandled.append(pending)
                 if partition.is_held:
@@ -87,12 +103,36 @@ class Assignment:
                 else:
                     yield pending
 
+    def admit(self, partition: PartitionState, until_ms: float) -> list[PendingRecord]:
+        """Make a delayed partition's first records ready if they were due by a time, and return them."""
+        admitted: list[PendingRecord] = []
+        waiting = partition.waiting
+        newest_ms = until_ms - (partition.delay_ms or 0)
+        room = 0 if partition.is_held else _ADMITTED_RECORDS_MAX - len(partition.unhandled)
+        while waiting and len(admitted) < room and waiting[0].timestamp()[1] <= newest_ms:
+            partition.waiting_bytes -= memory_bytes(waiting[0])
+            admitted.append(PendingRecord(waiting.popleft(), partition, next(self._ranks)))
+        partition.unhandled += admitted
+        return admitted
+
+    def _keep_waiting(self, partition: PartitionState, record: Any) -> None:
+        partition.waiting.append(record)
+        partition.waiting_bytes += memory_bytes(record)
+        if partition.waiting_bytes >= self._waiting_bytes_max():
+            self.pause(partition)
+
+    def _waiting_bytes_max(self) -> int:
+        return max(WAITING_BYTES_TOTAL // len(self.delayed), WAITING_BYTES_MIN)
+
     def pause(self, partition: PartitionState) -> None:
         if not partition.is_paused:
             partition.is_paused = True
             self._consumer.pause([TopicPartition(*partition.key)])
 
     def resume(self, partition: PartitionState) -> None:
+        """Fetch again. A delayed partition first uses half of its records, because each pause repeats a fetch."""
+        if partition.waiting_bytes and 2 * partition.waiting_bytes > self._waiting_bytes_max():
+            return
         if partition.is_paused:
             partition.is_paused = False
             self._consumer.resume([TopicPartition(*partition.key)])

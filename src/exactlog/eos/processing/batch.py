@@ -19,6 +19,7 @@ BATCH_BYTES_MAX: Final = 8 * 2**20
 BATCH_DURATION_S_MAX: Final = 0.1
 ANY_PARTITION: Final = -1
 CURRENT_TIME: Final = 0
+_RECORD_OVERHEAD_BYTES: Final = 350
 _DATA_TYPES: Final[tuple[type, ...]] = (bytes, str, type(None))
 
 
@@ -26,8 +27,12 @@ class DeadLetterOutput(list[Output]):
     """The output of a record that failed."""
 
 
+class RetryOutput(DeadLetterOutput):
+    """The output of a record that failed, and has another step of `retry_delays_s`."""
+
+
 class SkippedOutput(list[Output]):
-    """The empty output of a record that was redriven for another group."""
+    """The empty output of a record that is redriven or retried for another group."""
 
 
 class ProcessorTransaction:
@@ -138,6 +143,10 @@ def headers_of(record: Any) -> Any:
 
 def input_bytes(record: Any) -> int:
     return len(record) + _size_of([record.key()], headers_of(record))
+
+
+def memory_bytes(record: Any) -> int:
+    return input_bytes(record) + _RECORD_OVERHEAD_BYTES
 
 
 def output_bytes(output: Output) -> int:

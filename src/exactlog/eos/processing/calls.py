@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from time import monotonic
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
+from exactlog.core.group.retry_format import retry_step_of
 from exactlog.core.group.share.dead_letter_format import is_redriven_for_another_group
 from exactlog.core.model.awaitables import DONE
 from exactlog.core.model.errors import ConfigError
@@ -82,7 +83,7 @@ class HandlerCaller:
     async def handle_async(self, record: object) -> CallResults:
         """Handle one record in the current task. The handler must be async."""
         job = self._job
-        if (headers := headers_of(record)) and self._is_for_another_group(record, headers):
+        if (shown := self._to_show(record, headers) if (headers := headers_of(record)) else record) is None:
             return CallResults([(record, SkippedOutput())])
         transaction = ProcessorTransaction()
         outputs = transaction._outputs
@@ -91,7 +92,7 @@ class HandlerCaller:
         span = None if self._tracer is None else self._tracer.begin(record, headers)
         job.running_calls[id(record)] = (record, began, None)
         try:
-            result = cast("Awaitable[object]", job.handle(record, transaction))
+            result = cast("Awaitable[object]", job.handle(shown, transaction))
             job.running_calls[id(record)] = (record, began, result)
             del transaction  # from here on, only the user's code keeps it alive
             with self._closing(result, reference):
@@ -119,8 +120,14 @@ class HandlerCaller:
             for each in durations_s:
                 histogram.observe(each)
 
-    def _is_for_another_group(self, record: Any, headers: Any) -> bool:  # noqa: ANN401  a Message and its headers
-        return is_redriven_for_another_group(headers, group_id=self._job.group, topic=record.topic())
+    def _to_show(self, record: Any, headers: Any) -> Any:  # noqa: ANN401  a Message and its headers
+        """Return what the handler gets for a record with headers, or None if it is a copy for another group."""
+        job, topic = self._job, record.topic()
+        if retry_step_of(topic) is None:
+            return None if is_redriven_for_another_group(headers, group_id=job.group, topic=topic) else record
+        if job.delays.step_of(topic):
+            return job.delays.original(record)
+        return record if topic in job.topics else None  # a pattern has matched it, perhaps with the original's topic
 
     def _handle(  # noqa: C901  a further call would slow down each record
         self,
@@ -141,7 +148,7 @@ class HandlerCaller:
         size_bytes = 0
         transaction: ProcessorTransaction | None
         for record in records:
-            if (headers := headers_of(record)) and self._is_for_another_group(record, headers):
+            if (shown := self._to_show(record, headers) if (headers := headers_of(record)) else record) is None:
                 handled.append((record, SkippedOutput()))
                 continue
             transaction = ProcessorTransaction(db)
@@ -149,7 +156,7 @@ class HandlerCaller:
             running_calls[call_id] = (record, now, thread_id)
             span = None if tracer is None else tracer.begin(record, headers)
             try:
-                result = job.handle(record, transaction)
+                result = job.handle(shown, transaction)
                 if result is None or result is DONE or not inspect.isawaitable(result):
                     size_bytes += transaction._size_bytes
                     transaction._late_sends = self.late_sends

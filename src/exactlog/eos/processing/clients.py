@@ -105,7 +105,6 @@ class ClientPair:
         if "oauth_cb" in settings.consumer:  # an old confluent-kafka gets its first token only in a poll
             self.consumer.poll(0)
         self.membership = self._new_guard()
-        self.unassigned = UnassignedTopics(admin, job.group, job.topics if self.is_classic else ())
         self._first_input: dict[str, int] | None = None
 
     def _new_guard(self) -> MembershipGuard:
@@ -114,6 +113,7 @@ class ClientPair:
         return EagerGuard(self.consumer) if self.is_eager else CooperativeGuard(self.consumer, self)
 
     def subscribe(self, **callbacks: Callable[..., None]) -> None:
+        self.unassigned = UnassignedTopics(self._admin, self._job.group, self._job.topics if self.is_classic else ())
         if isinstance(self.membership, CooperativeGuard):
             self._first_input = self._partition_counts()
         self.consumer.subscribe(list(self._job.topics), **callbacks)

@@ -66,7 +66,7 @@ class BatchCommitter:
 
     def _commit_part(self, part: list[PendingRecord]) -> None:
         positions = self._positions.after(self._assignment, part)
-        outputs = [output for each in part for output in each.outputs or ()]
+        outputs = self._job.delays.stamped([output for each in part for output in each.outputs or ()])
         timeout_ms = self._job.settings.producer["transaction.timeout.ms"]
         metrics = self._job.metrics
         began = monotonic()
@@ -81,7 +81,7 @@ class BatchCommitter:
             raise
         metrics.committed.observe(monotonic() - began)
         if part and self._run.sql is None:  # with a database, the records have counted at their SQL commit
-            metrics.count_batch(part[0].record, [each.outputs for each in part])
+            metrics.count_batch(self._job.delays.age_s(part[0].record), [each.outputs for each in part])
         self._positions.note_committed(self._assignment, positions)
         for each in part:
             each.partition.handled.popleft()

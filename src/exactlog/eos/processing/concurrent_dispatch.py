@@ -25,7 +25,7 @@ from exactlog.eos.processing.call_pool import CallPool, RecordCall
 from exactlog.eos.processing.clients import POLL_S
 from exactlog.eos.processing.failures import describe
 from exactlog.eos.processing.input_kinds import warn_of_library_topics
-from exactlog.eos.processing.partition import PartitionState
+from exactlog.eos.processing.partition import PartitionState, PendingRecord
 from exactlog.eos.processing.retries import give_up, retry_later
 from exactlog.eos.processing.run_state import RunState
 from exactlog.eos.processing.status import LOG_INTERVAL_S
@@ -53,21 +53,26 @@ class ConcurrentDispatcher:
         self._turns = count(1)
         self._commit_at = 0.0
 
-    def poll(self) -> None:
+    def poll(self, released: list[PendingRecord]) -> None:
         """Fill the windows. A partition resumes only at half of its window, because each pause repeats a fetch."""
         assignment = self._assignment
+        for pending in released:
+            self._add_call(pending)
         for partition in assignment:
             if partition.is_paused and not partition.is_held and 2 * self._fill_level(partition) <= 1:
                 assignment.resume(partition)
         deadline = monotonic() + _SLICE_S
-        for pending in assignment.poll(0 if self._pool.running else POLL_S, WINDOW_RECORDS_MIN):
-            partition = pending.partition
-            partition.calls.add(Call(pending, pending.rank, pending.record.key(), input_bytes(pending.record)))
-            if self._fill_level(partition) >= 1:
-                assignment.pause(partition)
+        for pending in assignment.poll(0 if self._pool.running or released else POLL_S, WINDOW_RECORDS_MIN):
+            self._add_call(pending)
             if self._pool.running and monotonic() >= deadline:
                 break
         warn_of_library_topics(self._run.sampler, self._assignment)
+
+    def _add_call(self, pending: PendingRecord) -> None:
+        partition = pending.partition
+        partition.calls.add(Call(pending, pending.rank, pending.record.key(), input_bytes(pending.record)))
+        if self._fill_level(partition) >= 1:
+            self._assignment.pause(partition)
 
     def dispatch(self, *, is_after_abort: bool) -> bool:
         """Start and collect calls for a moment, and return whether a commit is due. Raises `RecordFailedError`."""
@@ -155,7 +160,7 @@ class ConcurrentDispatcher:
 
     def _handle_failure(self, call: RecordCall, error: BaseException) -> None:
         if not retry_later(self._job, self._assignment, call.item, error):
-            if self._job.dead_letter_topic is not None:
+            if self._job.dead_letter_topic is not None or self._job.delays.next_retry_topic(call.item.record):
                 self._give_up(call, error)
                 return
             call.final_error = error

@@ -1,28 +1,34 @@
-"""Describes a record's failure: in the log, in an error, or in a dead letter."""
+"""Describes a record's failure: in the log, in an error, in a retry topic or in a dead letter."""
 
 from typing import Any, Final
 
+from exactlog.core.group.retry_format import RetrySource, encode_retry_headers
 from exactlog.core.group.share.dead_letter_format import processor_letter_headers
 from exactlog.eos.errors import RecordFailedError
-from exactlog.eos.processing.batch import ANY_PARTITION, CURRENT_TIME, DeadLetterOutput
+from exactlog.eos.processing.batch import ANY_PARTITION, CURRENT_TIME, DeadLetterOutput, RetryOutput
 from exactlog.eos.processing.settings import ProcessorJob
 
 # ruff: noqa: ANN401  a Message's accessors are typed as optional
 
 _REASON_CHARACTERS_MAX: Final = 1_000
-LETTER_HINT: Final = "Make the dead-letter topic accept it."
+LETTER_HINT: Final = "Make that topic accept it."
 
 
-def dead_letter(job: ProcessorJob, record: Any, error: BaseException) -> DeadLetterOutput:
-    """Return a failed record's letter. Raises `RecordFailedError` if the processor has no dead-letter topic."""
+def failure_output(job: ProcessorJob, record: Any, error: BaseException) -> DeadLetterOutput:
+    """Return a failed record's copy for its next step, or its letter. Raises `RecordFailedError` if it has neither."""
+    original = job.delays.original(record)
+    if (topic := job.delays.next_retry_topic(record)) is not None:
+        source = RetrySource(original.topic(), original.partition(), original.offset(), *original.timestamp())
+        headers = encode_retry_headers(original.headers() or (), source, reason_of(error))
+        return RetryOutput([(topic, record.value(), record.key(), ANY_PARTITION, CURRENT_TIME, [*headers])])
     if job.dead_letter_topic is None:
         raise record_failed(record, error, "Fix the handler, or pass dead_letter_topic= to continue.") from error
     headers = processor_letter_headers(
-        record.headers() or (),
+        original.headers() or (),
         group_id=job.group,
-        topic=record.topic(),
-        partition=record.partition(),
-        offset=record.offset(),
+        topic=original.topic(),
+        partition=original.partition(),
+        offset=original.offset(),
         message=reason_of(error),
     )
     return DeadLetterOutput(

@@ -23,7 +23,8 @@ def poll_batch(assignment: Assignment, records_max: int) -> None:
     release_due(assignment)
     ready = assignment.ready()
     size_bytes = sum(len(each.record) for each in ready)
-    for pending in assignment.poll(0 if ready else POLL_S, max(records_max - len(ready), 1)):
+    room = records_max - len(ready) if size_bytes < BATCH_BYTES_MAX else 0
+    for pending in assignment.poll(0 if ready else POLL_S, max(room, 1)):
         size_bytes += len(pending.record)
         if size_bytes >= BATCH_BYTES_MAX:
             return

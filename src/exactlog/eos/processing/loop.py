@@ -29,12 +29,14 @@ from confluent_kafka import OFFSET_END, TopicPartition
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.errors import RecordFailedError
+from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import partition_of
 from exactlog.eos.processing.certificates import RENEWED
 from exactlog.eos.processing.clients import ClientPair, is_missing_group
 from exactlog.eos.processing.committer import BatchCommitter
 from exactlog.eos.processing.concurrent_dispatch import ConcurrentDispatcher
+from exactlog.eos.processing.delay_gate import DelayGate
 from exactlog.eos.processing.interruptions import DatabaseOutageError, RestartNeededError
 from exactlog.eos.processing.partition import PartitionState
 from exactlog.eos.processing.positions import StartPoint
@@ -67,13 +69,14 @@ class LoopState(Enum):
 class ProcessingLoop:
     """Processes records with one pair of clients. `RestartNeededError` or a client's error has them replaced."""
 
-    def __init__(self, run: RunState, clients: ClientPair) -> None:
+    def __init__(self, run: RunState, clients: ClientPair, admin: TopicAdmin) -> None:
         self._run = run
         self._job = run.job
         self._positions = run.positions
         self._sql = run.sql
         self._clients = clients
         self._assignment = Assignment(clients.consumer, run.job.waits, self._handle_event)
+        self._gate = DelayGate(run.job, admin, self._assignment)
         self._dispatcher = (
             SerialDispatcher(run, self._assignment)
             if run.pool is None
@@ -107,7 +110,7 @@ class ProcessingLoop:
 
     def _step(self) -> None:
         self._clients.serve_callbacks()
-        self._dispatcher.poll()
+        self._dispatcher.poll(self._gate.release())
         self._clients.note_polled()
         self._note_if_idle()
         if self._job.certificates.is_renewal_needed():
@@ -171,8 +174,7 @@ class ProcessingLoop:
             return False
         if self._unstarted() or any(each.unsaved is not None for each in self._assignment):
             return False
-        is_idle = self._assignment.is_caught_up and self._assignment.is_idle()
-        return backlog.is_consumed(self._clients.consumer, is_idle=is_idle)
+        return backlog.is_consumed(self._clients.consumer, self._assignment)
 
     # --- rebalances ---------------------------------------------------------------------------------------------------
 
@@ -198,15 +200,17 @@ class ProcessingLoop:
         if self._clients.is_eager:
             self._end(list(self._assignment))
         keys = [(each.topic, each.partition) for each in assigned]
+        self._gate.check_retention([topic for topic, _ in keys])
         starts = self._find_starts(keys)
         self._clients.assign(
             [TopicPartition(*key, starts[key].offset if key in starts else OFFSET_END) for key in keys]
         )
         for key in keys:
+            delay_ms = self._job.delays.delay_ms(key[0])
             if (start := starts.get(key)) is None:
-                self._assignment.begin(key).is_held = True
+                self._assignment.begin(key, delay_ms=delay_ms).is_held = True
             else:
-                partition = self._assignment.begin(key, start.unsent)
+                partition = self._assignment.begin(key, start.unsent, delay_ms=delay_ms)
                 partition.history = start.history
                 partition.unsaved = start.unsaved
         self._clients.unassigned.note_assignment({each.key[0] for each in self._assignment})

@@ -9,11 +9,10 @@ because a pattern can select more topics than a `Registry` holds.
 """
 
 from collections.abc import Iterable
-from time import time
-from typing import Any, Final
+from typing import Final
 
 from exactlog.core.model.metrics import Counter, Histogram, Registry
-from exactlog.eos.processing.batch import DeadLetterOutput, SkippedOutput
+from exactlog.eos.processing.batch import DeadLetterOutput, RetryOutput, SkippedOutput
 from exactlog.eos.processing.status import WaitReasons
 
 _DURATION_BOUNDS_S: Final = (0.0001, 0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 300)
@@ -47,32 +46,35 @@ class ProcessorMetrics:
             return registry.histogram("exactlog_processor_commit_seconds", text, _DURATION_BOUNDS_S, own)
 
         self._handled, self._dead_letters, self._refilled = map(records, ("handled", "dead_letter", "refilled"))
+        self._postponed = records("postponed")
         self.returned, self.raised = map(calls, ("returned", "raised"))
         self.committed, self.aborted, self.unknown = map(commits, ("committed", "aborted", "unknown"))
-        text = "The time from the timestamp of a batch's first record to its commit."
+        text = "The time from the timestamp of a batch's first record, plus any delay, to its commit."
         self._latency = registry.histogram("exactlog_processor_latency_seconds", text, _LATENCY_BOUNDS_S, labels)
         text = "1 during an outage or a retry, and after a failure."
         registry.gauge("exactlog_processor_failing", text, labels, read=self._is_failing)
         text = "The length of this worker's stall, or 0."
         registry.gauge("exactlog_processor_stalled_seconds", text, labels, read=waits.stall.stalled_s)
+        text = "How long this worker's most overdue delayed record has waited since it became due, or 0."
+        registry.gauge("exactlog_processor_overdue_seconds", text, labels, read=waits.overdue_s)
 
     def snapshot(self) -> dict[str, float]:
         """Return the value of every series by name."""
         return self.registry.snapshot()
 
-    def count_batch(self, first: Any, outputs: Iterable[object], *, is_refill: bool = False) -> None:  # noqa: ANN401  a Message
-        """Count a committed batch, given its first record and the output of each record."""
+    def count_batch(self, age_s: float | None, outputs: Iterable[object], *, is_refill: bool = False) -> None:
+        """Count a committed batch, given the age of its first record and the output of each record."""
         kinds = list(map(type, outputs))
-        letters = kinds.count(DeadLetterOutput)
-        handled = len(kinds) - letters - kinds.count(SkippedOutput)
+        letters, postponed = kinds.count(DeadLetterOutput), kinds.count(RetryOutput)
+        handled = len(kinds) - letters - postponed - kinds.count(SkippedOutput)
         if is_refill:  # the age of its records says nothing about the service's delay
             self._refilled.inc(handled)
             return
         self._handled.inc(handled)
         self._dead_letters.inc(letters)
-        _, timestamp_ms = first.timestamp()
-        if timestamp_ms > 0:  # a record may have none, and its producer's clock may be ahead
-            self._latency.observe(max(time() - timestamp_ms / 1000, 0))
+        self._postponed.inc(postponed)
+        if age_s is not None:
+            self._latency.observe(max(age_s, 0))  # the producer's clock may be ahead
 
     def _is_failing(self) -> int:
         return int(self.has_failed or self._waits.oldest() is not None)

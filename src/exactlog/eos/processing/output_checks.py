@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from functools import partial
 from operator import index
-from time import monotonic, time
+from time import monotonic
 from typing import Any, Final, NamedTuple, cast
 
 from confluent_kafka import KafkaException
@@ -37,6 +37,7 @@ class OutputValidator:
     def __init__(self, job: ProcessorJob, admin: TopicAdmin, blocking: Callable[[Callable[[], Any]], Any]) -> None:
         producer = job.settings.producer
         self._admin = admin
+        self._now_ms = job.delays.now_ms
         self._blocking = blocking
         self._client_bytes_max = int(producer["message.max.bytes"]) - _CLIENT_FRAMING_BYTES
         self._is_compressed = producer.get("compression.type", producer.get("compression.codec", "none")) != "none"
@@ -68,7 +69,7 @@ class OutputValidator:
             return f"it has no partition {partition}"
         if key is None and rules.needs_key:
             return "it is compacted, and the record has no key"
-        if timestamp_ms and not -rules.past_ms_max <= index(timestamp_ms) - time() * 1000 <= rules.future_ms_max:
+        if timestamp_ms and not -rules.past_ms_max <= index(timestamp_ms) - self._now_ms() <= rules.future_ms_max:
             return f"it does not accept the timestamp {timestamp_ms}"
         size = len(_encoded(value)) + len(_encoded(key))
         framing = _FRAMING_BYTES_MAX

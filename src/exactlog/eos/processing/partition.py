@@ -3,10 +3,10 @@
 The consumer never seeks, and a record that it repeats is skipped. A partition's state therefore holds every record
 between the group's offset and the consumer's position once, in the order of their offsets:
 
-    group's offset                                  consumer's position
-          |  handled: has its output  |  unhandled  |
+    group's offset                                                       consumer's position
+          |  handled: has its output  |  unhandled  |  waiting: is delayed  |
 
-A record moves only from the front of `unhandled` to the back of `handled`, and leaves the front of `handled` only when
+A record moves only from the front of one queue to the back of the next, and leaves the front of `handled` only when
 its transaction commits. A commit stores the offset after its last record. If a record could overtake another, that
 offset would pass a record without output, and a crash would lose it.
 """
@@ -55,6 +55,8 @@ class PartitionState:
     """Everything that a worker keeps about a partition for the duration of one assignment.
 
     Attributes:
+        delay_ms: the delay of its topic, or None.
+        waiting: with a delay, the consumed messages that may not be handled yet.
         retries: the unhandled records that have failed.
         history: the log at the last check. It is None if the partition could not be started, because its broker or
             the database was unavailable.
@@ -69,6 +71,9 @@ class PartitionState:
     """
 
     key: PartitionKey
+    delay_ms: int | None = None
+    waiting: deque[Any] = field(default_factory=deque)
+    waiting_bytes: int = 0
     unhandled: deque[PendingRecord] = field(default_factory=deque)
     handled: deque[PendingRecord] = field(default_factory=deque)
     retries: dict[PendingRecord, Retry] = field(default_factory=dict)
@@ -87,9 +92,14 @@ class PartitionState:
         return bool(self.unhandled or self.handled)
 
     @property
+    def stop_offset(self) -> int | None:
+        """The offset of the first waiting record, or else the end. A position that passed it would lose a record."""
+        return self.waiting[0].offset() if self.waiting else self.end_offset
+
+    @property
     def is_at_end(self) -> bool:
-        """Whether it has started, has once reached the end of the log, and has committed all that it has received."""
-        return self.history is not None and self.end_offset is not None and not self.has_pending
+        """Whether it has started, has once reached a `stop_offset`, and has committed all that it may handle."""
+        return self.history is not None and self.stop_offset is not None and not self.has_pending
 
     def retry_of(self, pending: PendingRecord) -> Retry:
         return self.retries.setdefault(pending, Retry())

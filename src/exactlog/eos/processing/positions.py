@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from confluent_kafka import KafkaException, TopicPartition
 
-from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_tombstones
+from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_continuity, check_tombstones
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.admin import TIMEOUT_S, TopicAdmin
 from exactlog.eos.processing.assignment import Assignment
@@ -163,9 +163,9 @@ class PositionTracker:
         if not is_idle:
             return age_s >= max(CHECK_INTERVAL_S, rest_s)
         has_new_end = any(
-            each.end_offset > max(self._reached[each.key].offset, each.history.end_offset)
+            each.stop_offset > max(self._reached[each.key].offset, each.history.end_offset)
             for each in assignment
-            if each.end_offset is not None and each.history is not None
+            if each.stop_offset is not None and each.history is not None
         )
         return age_s >= (self._check_duration_s if has_new_end else max(IDLE_CHECK_INTERVAL_S, rest_s))
 
@@ -197,6 +197,10 @@ class PositionTracker:
                 raise RestartNeededError("the log has changed")
             if self._job.needs_tombstones and check_tombstones(self._reached[key], history):
                 raise RestartNeededError("compaction has removed tombstones")  # the next assignment reports the loss
+            if partition.waiting and check_continuity(
+                position_after(partition.waiting[-1], self._reached[key]), history
+            ):
+                raise RestartNeededError("a restore of the log has removed records that were waiting")
             partition.history = history
         return bool(histories)
 
@@ -213,16 +217,16 @@ class PositionTracker:
         return {each: result for each, result in results.items() if not isinstance(result, str)}
 
     def reach_ends(self, partitions: Collection[PartitionState]) -> None:
-        """Move past the markers and aborted records at the end of each partition, so that the lag becomes zero.
+        """Move past the markers and aborted records before each partition's `stop_offset`, so that they are no lag.
 
         The partitions must have no pending record. A position needs the leader epoch of its offset, so an end that is
         newer than the partition's history waits for the next check.
         """
         moved = {
-            each: each.history.advance(self._reached[each.key], each.end_offset)
+            each: each.history.advance(self._reached[each.key], each.stop_offset)
             for each in partitions
-            if each.end_offset is not None and each.history is not None
-            if self._reached[each.key].offset < each.end_offset <= each.history.end_offset
+            if each.stop_offset is not None and each.history is not None
+            if self._reached[each.key].offset < each.stop_offset <= each.history.end_offset
         }
         if moved and self._sql is not None:
             self._sql.move({each.key: position for each, position in moved.items()})

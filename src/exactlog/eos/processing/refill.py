@@ -10,7 +10,7 @@ gap. If several workers refill at the same time, the comparison of positions in 
 
 The result is right only if the refill handles the same records as the first run. Four things would break that:
 
-- A record became a dead letter, and left no rows. If it succeeded now, its redriven copy would write them again.
+- A record became a dead letter or a retry, and left no rows. If it succeeded now, its copy would write them again.
 - Retention or compaction has removed records, or the topic was recreated. The consumer may silently read whatever is
   there now, so the log is checked at the start, and again between each poll and its batch.
 - The group's topics have changed since the backup. The log has no history of those, so the refill can only warn.
@@ -126,7 +126,8 @@ class DatabaseRefill:
         self, gaps: Mapping[PartitionKey, RowGap], in_database: set[str], in_group: set[str]
     ) -> None:
         group, label = self._job.group, self._progress.label
-        for topic in sorted({topic for (topic, _), gap in gaps.items() if gap.end.offset} - in_database):
+        retry_topics = set(self._job.delays.retry_topics)  # the group has read these from their start
+        for topic in sorted({topic for (topic, _), gap in gaps.items() if gap.end.offset} - in_database - retry_topics):
             _logger.warning(
                 "Group %s refills topic %s from offset 0, because %s has no position in it. If the group joined that "
                 "topic at a later offset, the refill also writes rows for the earlier records. In that case, restore a "
@@ -173,7 +174,7 @@ class DatabaseRefill:
         _logger.info(
             "Group %s refills %s with %d offsets.", job.group, self._progress.label, sum(map(len, ranges.values()))
         )
-        with closing(RangeReader(job, ranges)) as reader:
+        with closing(RangeReader(job, ranges, letters.time_ms)) as reader:
             batches = RefillDispatcher(job, self._sql, reader, letters)
             while reader.unfinished and not job.is_stopping:
                 reader.poll()
@@ -225,21 +226,22 @@ class DatabaseRefill:
     def _read_letters(self, ranges: Mapping[PartitionKey, range]) -> DeadLetterIndex:
         """Read up to the high watermarks, which follow every letter that was committed with the group's offsets."""
         job = self._job
-        if not any(ranges.values()) or not (topics := self._letter_topics(ranges)):
-            return DeadLetterIndex(job.group, ranges, {})
+        if not any(ranges.values()) or not (topics := [*job.delays.retry_topics, *self._letter_topics(ranges)]):
+            return DeadLetterIndex(job, ranges, {})
         histories = self._fetch(
             [(topic, each.id) for topic in topics for each in self._admin.describe(topic).partitions]
         )
         trimmed = {each: start for each, history in histories.items() if (start := self._intact_from(each, history))}
-        letters = DeadLetterIndex(job.group, ranges, trimmed)
-        whole = {each: range(history.start_offset, history.end_offset) for each, history in histories.items()}
-        with closing(RangeReader(job, whole)) as reader:
-            while reader.unfinished and not job.is_stopping:
-                reader.poll()
-                for pending in reader.assignment.ready():
-                    letters.add(pending.record)
-                    reader.assignment.finish(pending, [])
-                reader.take_finished()
+        letters = DeadLetterIndex(job, ranges, trimmed)
+        for topic in topics:
+            whole = {each: range(at.start_offset, at.end_offset) for each, at in histories.items() if each[0] == topic}
+            with closing(RangeReader(job, whole, job.delays.due_ms)) as reader:
+                while any(whole.values()) and reader.unfinished and not job.is_stopping:
+                    reader.poll()
+                    for pending in reader.assignment.ready():
+                        letters.add(pending.record)
+                        reader.assignment.finish(pending, [])
+                    reader.take_finished()
         return letters
 
     def _letter_topics(self, ranges: Mapping[PartitionKey, range]) -> set[str]:

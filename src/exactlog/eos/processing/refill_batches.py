@@ -89,7 +89,7 @@ class RefillDispatcher:
         partition = pending.partition.key
         is_awaited = failures.is_awaited(job, error)
         self._failures[partition] += not is_awaited
-        if self._failures[partition] <= job.retries or self._reader.unfinished - self._failures.keys():
+        if self._failures[partition] <= self._reader.retries or self._reader.unfinished - self._failures.keys():
             reason = f"a retry of {failures.describe(record)}: {failures.reason_of(error)}"
             self._retry_reasons[partition] = reason
             inbox.hold_for_retry(self._assignment, pending, reason)

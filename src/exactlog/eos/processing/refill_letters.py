@@ -1,20 +1,26 @@
-"""Finds the records of a refill that became dead letters, so that the refill skips them.
+"""Finds the records of a refill that became dead letters or retries, so that the refill skips them.
 
 Such a record left no rows, and a redrive appends a copy of it to the input. If a fixed handler got both the record and
-its copy, it would write the rows twice.
+its copy, it would write the rows twice. The same holds for a record and its copy in a retry topic.
 
 The lack of a letter proves a success only if no letter for that record can have been deleted. A partition of letters
 loses its oldest ones first, and the letters of one input partition are written in order. So the deleted letters are
 harmless if a remaining one is for an earlier record, or was written before the refill's first record existed.
+Only the second proof holds after the first step of `retry_delays_s`, because retries overtake each other.
 """
 
+from bisect import bisect
 from collections.abc import Mapping
+from functools import cached_property
+from itertools import accumulate
+from math import inf
 from typing import Any, Final
 
 from exactlog.core.group.share.dead_letter_format import decode_dead_letter
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.batch import headers_of, partition_of
+from exactlog.eos.processing.settings import ProcessorJob
 
 # ruff: noqa: ANN401  a Message's accessors are typed as optional
 
@@ -22,45 +28,83 @@ _CLOCK_SKEW_MS_MAX: Final = 60_000
 
 
 class DeadLetterIndex:
-    """One group's letters for some ranges of its input. Add those of each partition in order.
+    """One group's letters and retries for some ranges of its input.
+
+    Add the retry topics in the order of their steps, then the letters, and the records of each partition in order.
 
     `intact_from` has the letters' partitions that have lost records, each with the offset from which it has all.
     """
 
     def __init__(
-        self, group: str, ranges: Mapping[PartitionKey, range], intact_from: Mapping[PartitionKey, int]
+        self, job: ProcessorJob, ranges: Mapping[PartitionKey, range], intact_from: Mapping[PartitionKey, int]
     ) -> None:
-        self._group = group
+        self._group = job.group
+        self._delays = job.delays
         self._ranges = ranges
         self._intact_from = intact_from
-        self._failed: set[tuple[PartitionKey, int, int]] = set()
+        self._last_steps: dict[tuple[PartitionKey, int, int], float] = {}  # by the original
+        self._retry_times_ms: list[tuple[int, int]] = []  # when an original was due, and when its retry was
         self._first_times_ms: dict[PartitionKey, int] = {}
         self._first_offsets: dict[tuple[PartitionKey, PartitionKey], int] = {}  # by the letter's partition and source
 
     def add(self, message: Any) -> None:
-        letter = decode_dead_letter(NewRecord(None, None, tuple(headers_of(message) or ())))
-        if letter is None:
+        delays = self._delays
+        if (original := delays.original(message)) is not message:
+            group, source, offset = self._group, partition_of(original), original.offset()
+        elif letter := decode_dead_letter(NewRecord(None, None, tuple(headers_of(message) or ()))):
+            group, source, offset = letter.group_id, letter.source, letter.offset
+        else:
             return
         partition = partition_of(message)
         is_intact = message.offset() >= self._intact_from.get(partition, 0)
         if is_intact:
             self._first_times_ms.setdefault(partition, message.timestamp()[1])
-        if letter.group_id != self._group:
+        if group != self._group:
             return
-        if is_intact:
-            self._first_offsets.setdefault((partition, letter.source), letter.offset)
-        if letter.offset in self._ranges.get(letter.source, ()):
-            self._failed.add((letter.source, letter.offset, _content_hash(message)))
+        step = self._step_of(message.topic())
+        if is_intact and (step == 1 or not delays.retry_topics):
+            self._first_offsets.setdefault((partition, source), offset)
+        key = source, offset, _content_hash(message)
+        is_refilled_retry = original is not message and message.offset() in self._ranges.get(partition, ())
+        if is_refilled_retry:  # its original can be older than the backup
+            self._retry_times_ms.append((delays.due_ms(original), delays.due_ms(message)))
+        if is_refilled_retry or key in self._last_steps or offset in self._ranges.get(source, ()):
+            self._last_steps[key] = step
 
     def has_one_for(self, record: Any) -> bool:
-        return bool(self._failed) and (partition_of(record), record.offset(), _content_hash(record)) in self._failed
+        """Return whether an input record or a retry has failed, and has moved on to a later step or a letter."""
+        if not self._last_steps:
+            return False
+        original = self._delays.original(record)
+        last_step = self._last_steps.get((partition_of(original), original.offset(), _content_hash(record)), 0)
+        return last_step > self._delays.step_of(record.topic())
+
+    def time_ms(self, record: Any) -> int:
+        """Return a record's place in the refill. A timeout follows earlier input and its retries, as it did before."""
+        due_ms = self._delays.due_ms(record)
+        if record.topic() not in self._delays.topics_ms:
+            return due_ms
+        originals_ms, latest_ms = self._retry_index
+        return max(due_ms, latest_ms[bisect(originals_ms, due_ms)]) + 1
+
+    @cached_property
+    def _retry_index(self) -> tuple[list[int], list[int]]:
+        """The sorted times of the retried originals, and the time of the last retry among the first N of them."""
+        pairs = sorted(self._retry_times_ms)
+        return [first for first, _ in pairs], list(accumulate((retry for _, retry in pairs), max, initial=0))
 
     def may_lack_one_from(self, record: Any) -> bool:
         """Return whether a deleted letter may have been for this record, or for a later one of its partition."""
-        return not all(self._has_earlier_letter(each, record) for each in self._intact_from)
+        step = self._delays.step_of(record.topic())
+        later = (each for each in self._intact_from if self._step_of(each[0]) > step)
+        return not all(self._has_earlier_letter(each, record) for each in later)
 
     def trimmed_topics(self) -> list[str]:
         return sorted({topic for topic, _ in self._intact_from})
+
+    def _step_of(self, topic: str) -> float:
+        """Return the step of a retry topic. A dead-letter topic comes after all steps."""
+        return self._delays.step_of(topic) or inf
 
     def _has_earlier_letter(self, partition: PartitionKey, record: Any) -> bool:
         """Look for a letter that is for an earlier record, or that was written before this record existed."""

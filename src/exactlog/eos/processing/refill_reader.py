@@ -9,7 +9,7 @@ ones. So the partitions are merged by timestamp. A record is ready only when eve
 record, or its end. The records that wait for this have a limit, of which each partition gets an equal share.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from heapq import merge
 from itertools import islice
 from typing import Any, Final
@@ -19,13 +19,12 @@ from confluent_kafka import KafkaException, TopicPartition
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing import inbox
 from exactlog.eos.processing.assignment import Assignment
-from exactlog.eos.processing.batch import BATCH_BYTES_MAX, input_bytes, partition_of
+from exactlog.eos.processing.batch import BATCH_BYTES_MAX, memory_bytes, partition_of
 from exactlog.eos.processing.clients import POLL_S, new_consumer
 from exactlog.eos.processing.partition import PartitionState, PendingRecord
 from exactlog.eos.processing.settings import ProcessorJob
 
 _WAITING_BYTES_MAX: Final = 64 * 2**20
-_RECORD_OVERHEAD_BYTES: Final = 350
 _FETCH_WAIT_MS: Final = 20
 """A fetch that waits at the end of one partition delays the next fetch of a resumed one."""
 
@@ -33,13 +32,17 @@ _FETCH_WAIT_MS: Final = 20
 class RangeReader:
     """Reads the committed records of the ranges. It waits for a transaction that is open in a range.
 
+    `time_ms` returns the time by which a record is merged.
+
     Attributes:
         assignment: holds the records that were read.
         unfinished: the partitions that `take_finished` has yet to return.
+        retries: how often a failed record is tried again. A step of `retry_delays_s` counts, without its delay.
     """
 
-    def __init__(self, job: ProcessorJob, ranges: Mapping[PartitionKey, range]) -> None:
+    def __init__(self, job: ProcessorJob, ranges: Mapping[PartitionKey, range], time_ms: Callable[[Any], int]) -> None:
         self._ranges = ranges
+        self._time_ms = time_ms
         self._certificates = job.certificates
         settings = job.certificates.watching(job.settings.consumer) | {"fetch.wait.max.ms": _FETCH_WAIT_MS}
         self._consumer = new_consumer(job, {k: v for k, v in settings.items() if k != "group.instance.id"})
@@ -47,7 +50,7 @@ class RangeReader:
         self._fully_read = {each for each, offsets in ranges.items() if not offsets}
         self.unfinished = set(ranges)
         self._records_max = job.batch_records_max
-        self._retries = job.retries
+        self.retries = job.retries + len(job.delays.steps_ms)
         self._share_bytes = _WAITING_BYTES_MAX // max(len(ranges), 1)
         self._waiting_bytes = dict.fromkeys(ranges, 0)
         self.assignment = Assignment(self._consumer, job.waits, self._handle_event)
@@ -62,7 +65,7 @@ class RangeReader:
         inbox.release_due(assignment)
         polled_bytes = 0
         for pending in assignment.poll(POLL_S, self._records_max):
-            size_bytes = _memory_bytes(pending)
+            size_bytes = memory_bytes(pending.record)
             waiting_bytes[pending.partition.key] += size_bytes
             polled_bytes += size_bytes
             if polled_bytes >= BATCH_BYTES_MAX or waiting_bytes[pending.partition.key] > self._share_bytes:
@@ -81,14 +84,14 @@ class RangeReader:
         queues = []
         for partition in self.assignment:
             if partition.is_held:
-                if any(retry.delays <= self._retries for retry in partition.retries.values()):
+                if any(retry.delays <= self.retries for retry in partition.retries.values()):
                     return []
             elif partition.unhandled:
                 queues.append(partition.unhandled)
             elif partition.key not in self._fully_read:
                 return []
         ready = []
-        for pending in islice(merge(*queues, key=_timestamp_ms), self._records_max):
+        for pending in islice(merge(*queues, key=lambda each: self._time_ms(each.record)), self._records_max):
             ready.append(pending)
             if pending is pending.partition.unhandled[-1] and pending.partition.key not in self._fully_read:
                 break
@@ -109,7 +112,7 @@ class RangeReader:
     def _make_room(self, partition: PartitionState) -> None:
         """Drop the handled records, and pause a partition above its share until half of that is free."""
         key = partition.key
-        left_bytes = self._waiting_bytes[key] - sum(map(_memory_bytes, partition.handled))
+        left_bytes = self._waiting_bytes[key] - sum(memory_bytes(each.record) for each in partition.handled)
         self._waiting_bytes[key] = max(left_bytes, 0)  # a record that arrived during a hold was never added
         partition.handled.clear()
         if key in self._fully_read or left_bytes > self._share_bytes:
@@ -127,12 +130,3 @@ class RangeReader:
 
     def _is_at_end(self, message: Any) -> bool:  # noqa: ANN401
         return bool(message.offset() >= self._ranges[partition_of(message)].stop)
-
-
-def _timestamp_ms(pending: PendingRecord) -> int:
-    timestamp_ms: int = pending.record.timestamp()[1]
-    return timestamp_ms
-
-
-def _memory_bytes(pending: PendingRecord) -> int:
-    return input_bytes(pending.record) + _RECORD_OVERHEAD_BYTES

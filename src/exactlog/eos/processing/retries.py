@@ -1,10 +1,10 @@
-"""Decides whether a failed record is tried again, and turns it into a dead letter if it is not."""
+"""Decides whether a failed record is tried again in its partition, and otherwise moves it to another topic."""
 
 import logging
 
 from exactlog.eos.processing import failures
 from exactlog.eos.processing.assignment import Assignment
-from exactlog.eos.processing.batch import Output
+from exactlog.eos.processing.batch import Output, RetryOutput
 from exactlog.eos.processing.interruptions import OutputRejectedError
 from exactlog.eos.processing.partition import PendingRecord
 from exactlog.eos.processing.run_state import RunState
@@ -22,7 +22,8 @@ def retry_later(job: ProcessorJob, assignment: Assignment, pending: PendingRecor
     if not is_outage:
         retry = pending.partition.retry_of(pending)
         retry.failures += 1
-        if retry.failures > job.retries:
+        # In an outage, a retry topic gets every record. Retries in its partition would make it fall behind.
+        if retry.failures > job.retries or job.delays.step_of(pending.record.topic()):
             return False
         _logger.warning("The handler failed on %s, and is called again: %r", described, error)
     assignment.schedule_retry(pending, f"a retry of {described}: {failures.reason_of(error)}", is_logged=is_outage)
@@ -30,9 +31,13 @@ def retry_later(job: ProcessorJob, assignment: Assignment, pending: PendingRecor
 
 
 def give_up(run: RunState, record: object, error: BaseException) -> list[Output]:
-    """Return the dead letter that replaces a record's output. Raises `RecordFailedError` if it cannot have one."""
-    letter = failures.dead_letter(run.job, record, error)
+    """Return the retry or the dead letter that replaces a record's output. Raises `RecordFailedError`."""
+    letter = failures.failure_output(run.job, record, error)
     if run.sql is not None:
         run.sql.commit_letter(record, letter)
-    _logger.error("The processor sends %s to %s.", failures.describe(record), run.job.dead_letter_topic, exc_info=error)
+    described, topic = failures.describe(run.job.delays.original(record)), letter[0][0]
+    if isinstance(letter, RetryOutput):
+        _logger.warning("The handler failed on %s, which now waits in %s: %r", described, topic, error)
+    else:
+        _logger.error("The processor sends %s to %s.", described, topic, exc_info=error)
     return letter

@@ -26,7 +26,7 @@ from exactlog.eos.processing.loop import ProcessingLoop
 from exactlog.eos.processing.positions import PositionTracker
 from exactlog.eos.processing.refill import DatabaseRefill
 from exactlog.eos.processing.run_state import RunState
-from exactlog.eos.processing.settings import ProcessorJob
+from exactlog.eos.processing.settings import NAME, ProcessorJob
 from exactlog.eos.processing.token_file import TokenFile
 
 _logger = logging.getLogger("exactlog.eos")
@@ -71,18 +71,18 @@ def _run_loops(state: RunState, admin: TopicAdmin, refill: DatabaseRefill | None
             try:
                 if not clients.initialize(is_first=not has_connected):
                     return
-                if not has_connected and job.dead_letter_topic is not None:
+                if not has_connected:
                     with closing(admin):
-                        admin.prepare_dead_letter_topic(job.dead_letter_topic)
+                        _prepare_topics(job, admin)
                 claim.note_connected(clients)
                 has_connected = True
                 if not follow and state.backlog is None:
-                    state.backlog = InitialBacklog(clients.consumer, job.topics)
+                    state.backlog = InitialBacklog(clients.consumer, job)
                 job.waits.clear()
                 cluster_id = state.positions.identify_cluster(clients.consumer)
                 if refill is not None:
                     refill.run(cluster_id)
-                ProcessingLoop(state, clients).run()
+                ProcessingLoop(state, clients, admin).run()
             except RestartNeededError as request:
                 _log_restart(job, str(request))
             except (Exception, KafkaError) as error:  # type: ignore[misc]  # its stub lacks the base class
@@ -93,6 +93,24 @@ def _run_loops(state: RunState, admin: TopicAdmin, refill: DatabaseRefill | None
             else:
                 return
         state.back_off()
+
+
+def _prepare_topics(job: ProcessorJob, admin: TopicAdmin) -> None:
+    """Create the topics for failed records, and add the retry topics to the input.
+
+    Records may still wait in the topics of removed steps, so every run reads those too. It asks for one name after
+    another, because a list of all topics is slow on a large cluster.
+    """
+    if job.dead_letter_topic is not None:
+        admin.prepare_dead_letter_topic(job.dead_letter_topic)
+    delays = job.delays
+    found = [delays.retry_topic(step + 1) for step in range(len(delays.steps_ms))]
+    for topic in found:
+        admin.prepare_retry_topic(topic)
+    while NAME.fullmatch(topic := delays.retry_topic(len(found) + 1)) and admin.is_visible(topic):
+        found.append(topic)
+    job.topics = [*(each for each in job.topics if each not in {*delays.retry_topics, *found}), *found]
+    delays.retry_topics = found
 
 
 def _new_clients(state: RunState, admin: TopicAdmin, *, is_first: bool) -> ClientPair | None:

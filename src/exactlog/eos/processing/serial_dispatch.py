@@ -20,7 +20,7 @@ class SerialDispatcher:
         self._job = run.job
         self._assignment = assignment
 
-    def poll(self) -> None:
+    def poll(self, _released: object) -> None:
         inbox.poll_batch(self._assignment, self._job.batch_records_max)
         warn_of_library_topics(self._run.sampler, self._assignment)
 

@@ -11,6 +11,7 @@ from exactlog.client.adapters import ClientUrlError, broker_addresses
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.processing.batch import ProcessorTransaction
 from exactlog.eos.processing.certificates import CertificateWatch
+from exactlog.eos.processing.delays import Delays
 from exactlog.eos.processing.metrics import ProcessorMetrics
 from exactlog.eos.processing.status import WaitReasons
 from exactlog.eos.processing.token_file import with_token_file
@@ -84,10 +85,12 @@ class ProcessorJob:
     settings: ClientSettings
     group: str
     topics: Sequence[str]
+    """The subscriptions. A run adds the group's retry topics."""
     handle: Callable[[Any, ProcessorTransaction], object]
     is_named: bool
     dead_letter_topic: str | None
     retries: int
+    delays: Delays
     batch_records_max: int
     wait_on: tuple[type[BaseException], ...]
     database: object

@@ -94,7 +94,7 @@ class SqlHandlerCaller:
         except OutputRejectedError as error:
             raise record_failed(record, error, LETTER_HINT) from error
         self.progress.save(self.progress.after([(record, letter)]))
-        self._job.metrics.count_batch(record, [letter])
+        self._job.metrics.count_batch(self._job.delays.age_s(record), [letter])
 
     def _outlast_conflicts(self, records: Sequence[Any], seconds: float) -> CallResults:
         """Commit the first records. Halve them after a conflict, because a shorter transaction meets fewer writers."""
@@ -115,7 +115,8 @@ class SqlHandlerCaller:
                 self._records_max = min(2 * self._records_max, self._job.batch_records_max)
                 if outcome.handled:
                     outputs = [each for _, each in outcome.handled]
-                    self._job.metrics.count_batch(records[0], outputs, is_refill=self._job.discards_output)
+                    age_s = self._job.delays.age_s(records[0])
+                    self._job.metrics.count_batch(age_s, outputs, is_refill=self._job.discards_output)
                 return outcome
 
     def _commit(self, records: Sequence[Any], seconds: float) -> CallResults:

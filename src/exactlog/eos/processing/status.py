@@ -4,7 +4,7 @@ import logging
 from collections.abc import Hashable
 from dataclasses import dataclass
 from time import monotonic
-from typing import Final
+from typing import Final, NamedTuple
 
 from exactlog.concurrency.stalls import StallWatch
 
@@ -12,6 +12,8 @@ _logger = logging.getLogger("exactlog.eos")
 
 LOG_INTERVAL_S: Final = 30.0
 _RECOVERY_S: Final = 2.0
+OVERDUE_S: Final = 5.0
+"""A healthy worker can be this late for a delayed record."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -20,8 +22,8 @@ class ProcessorStatus:
 
     Attributes:
         is_running: whether a run is in progress. A processor that waits is still running.
-        waiting_for: describes the outage, the retry or the handler call of over five seconds that delays it,
-            or is None.
+        waiting_for: describes the outage, the retry or the handler call of over five seconds that delays it, or the
+            cause for which a delayed record is over five seconds late. Otherwise it is None.
         error: the exception that ended the last run, or None.
         is_stuck: whether the oldest running call of the handler has outlasted `max.poll.interval.ms`.
         stalled_s: how long it has had work and committed none. It is 0 until that has lasted for five minutes, or for
@@ -40,15 +42,24 @@ class ProcessorStatus:
         return self.is_running and not self.is_stuck
 
 
+class Overdue(NamedTuple):
+    """The monotonic time from which a delayed record is late, which may be in the future, and what it waits for."""
+
+    since: float
+    reason: str
+
+
 class WaitReasons:
     """The current reasons for delay, each under a key. Only the run changes them, and any thread may read them.
 
     Attributes:
         stall: reports a delay for which the run logs no reason.
+        overdue: the first delayed record. It is not among the reasons, because its wait is not a failure.
     """
 
     def __init__(self, group: str) -> None:
         self.stall = StallWatch()
+        self.overdue: Overdue | None = None
         self._group = group
         self._reasons: dict[Hashable, str] = {}
         self._ended_at = 0.0
@@ -82,7 +93,17 @@ class WaitReasons:
 
     def clear(self) -> None:
         self._reasons.clear()
+        self.overdue = None
         self._next_log = 0.0
+
+    def overdue_s(self) -> float:
+        overdue = self.overdue
+        late_s = 0.0 if overdue is None else monotonic() - overdue.since
+        return late_s if late_s >= OVERDUE_S else 0.0
+
+    def overdue_reason(self) -> str | None:
+        overdue = self.overdue
+        return overdue.reason if overdue is not None and self.overdue_s() else None
 
     def oldest(self) -> str | None:
         return next(iter(self._reasons.copy().values()), None)

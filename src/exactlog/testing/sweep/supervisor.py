@@ -7,9 +7,11 @@ without expelling a healthy one, and every request belongs to a known process.
 import signal
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from itertools import count, takewhile
 from time import sleep
 from typing import Final
 
+from exactlog.core.group.retry_format import RetryStep
 from exactlog.testing.broker import Broker
 from exactlog.testing.group_progress import GroupProgress
 from exactlog.testing.sweep.cases import CaseFailedError
@@ -145,13 +147,19 @@ class Supervisor(ExitStack):
             self._timeline.add_step(f"the broker's clock advances {advanced_ms // 1000} s, past the worker's timeouts")
 
     def _observe(self) -> GroupProgress:
-        progress = self._broker._group_progress(self._group, self._topics)  # noqa: SLF001  not for tests
+        progress = self._broker._group_progress(self._group, self._with_retry_topics())  # noqa: SLF001  not for tests
         self._has_had_members |= bool(progress.members)
         if progress.committed_total > self._committed_max:
             self._committed_max = progress.committed_total
             self._deadline_s = now_s() + self._timeout_s
             self._exits = 0
         return progress
+
+    def _with_retry_topics(self) -> list[str]:
+        """A record that waits in a `Processor`'s retry topic is not finished, although its offset is committed."""
+        topics = self._broker._running_node().services.topics  # noqa: SLF001
+        names = (RetryStep(self._group, number).topic for number in count(1))
+        return list(dict.fromkeys([*self._topics, *takewhile(topics.by_name, names)]))
 
     def _is_consumed(self) -> bool:
         if (progress := self._observe()) != self._checked:

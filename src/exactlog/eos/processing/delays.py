@@ -1,0 +1,115 @@
+"""The rules of `delays_s` and `retry_delays_s`: when a record is due, and where it goes if it fails.
+
+There is no store of timers. A timeout is an ordinary record of a delayed topic. A retry is a copy of the failed record
+in the topic of its next step, and commits with that record's offset. Both wait in the log, and are then handled exactly
+once like any other input.
+"""
+
+from collections.abc import Mapping, Sequence
+from math import ceil
+from time import time
+from typing import Any
+
+from exactlog.core.group.retry_format import Header, RetrySource, RetryStep, decode_retry_headers, retry_step_of
+from exactlog.core.model.clock import Clock
+from exactlog.eos.processing.batch import CURRENT_TIME, Output, headers_of
+
+# ruff: noqa: ANN401  a Message's accessors are typed as optional
+
+
+class Delays:
+    """A processor's delays, and the clock that measures them.
+
+    Attributes:
+        topics_ms: the delay of each topic in `delays_s`.
+        steps_ms: the delay of each step in `retry_delays_s`.
+        retry_topics: the group's retry topics in order, as of the run's start. They include those of removed steps.
+    """
+
+    def __init__(
+        self, group: str, delays_s: Mapping[str, float], steps_s: Sequence[float], clock: Clock | None
+    ) -> None:
+        self.topics_ms = {topic: ceil(seconds * 1000) for topic, seconds in delays_s.items()}
+        self.steps_ms = [ceil(seconds * 1000) for seconds in steps_s]
+        self.retry_topics: list[str] = []
+        self._group = str(group)
+        self._clock = clock
+
+    def now_ms(self) -> int:
+        return int(time() * 1000) if self._clock is None else self._clock.now_ms()
+
+    def stamped(self, outputs: list[Output]) -> list[Output]:
+        """Give output the time of a test's clock. With the real time, a timeout could be due when it is sent."""
+        if self._clock is None:
+            return outputs
+        now_ms = self._clock.now_ms()
+        return [(*each[:4], now_ms, each[5]) if each[4] == CURRENT_TIME else each for each in outputs]
+
+    def step_of(self, topic: str) -> int:
+        """Return the step of one of the group's retry topics, or 0 for any other topic."""
+        step = retry_step_of(topic)
+        return step.number if step is not None and step.group == self._group else 0
+
+    def retry_topic(self, step: int) -> str:
+        return RetryStep(self._group, step).topic
+
+    def delay_ms(self, topic: str) -> int | None:
+        """Return a topic's delay, or None if it has none. A removed step has the delay of the last remaining one."""
+        if step := self.step_of(topic):
+            return [0, *self.steps_ms[:step]][-1]
+        return self.topics_ms.get(topic)
+
+    def due_ms(self, record: Any) -> int:
+        timestamp_ms: int = record.timestamp()[1]
+        return timestamp_ms + (self.delay_ms(record.topic()) or 0)
+
+    def age_s(self, record: Any) -> float | None:
+        """Return the time since a record became due, or None if it has no timestamp."""
+        return (self.now_ms() - self.due_ms(record)) / 1000 if record.timestamp()[1] > 0 else None
+
+    def next_retry_topic(self, record: Any) -> str | None:
+        """Return the topic in which a failed record waits, or None if it has used all steps."""
+        step = self.step_of(record.topic()) + 1
+        return self.retry_topic(step) if step <= len(self.steps_ms) else None
+
+    def original(self, record: Any) -> Any:
+        """Return the record that the handler sees and a dead letter names. Raises `DecodeError`."""
+        if self.step_of(record.topic()) and (found := decode_retry_headers(headers_of(record) or ())):
+            return OriginalRecord(record, *found)
+        return record
+
+
+class OriginalRecord:
+    """Presents a retry record as the message of the first call. An offset to commit must never come from it."""
+
+    def __init__(self, copy: Any, source: RetrySource, headers: list[Header]) -> None:
+        self._copy = copy
+        self._source = source
+        self._headers = headers or None
+
+    def topic(self) -> str:
+        return self._source.topic
+
+    def partition(self) -> int:
+        return self._source.partition
+
+    def offset(self) -> int:
+        return self._source.offset
+
+    def timestamp(self) -> tuple[int, int]:
+        return self._source.timestamp_type, self._source.timestamp_ms
+
+    def leader_epoch(self) -> None:
+        return None
+
+    def headers(self) -> list[Header] | None:
+        return self._headers
+
+    def set_headers(self, headers: list[Header] | None) -> None:
+        self._headers = headers
+
+    def __len__(self) -> int:
+        return len(self._copy)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "_copy"), name)  # `copy` and `pickle` ask before `__init__`
