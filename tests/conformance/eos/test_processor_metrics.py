@@ -41,21 +41,22 @@ def records(worker):
 def test_every_series_exists_before_the_first_run(broker):
     billing = processor(broker, fail_at_two, retries=0, dead_letter_topic="failed")
     before = billing.metrics.snapshot()
+    outcomes = ("handled", "postponed", "dead_letter", "refilled")
 
     billing.run(follow=False)
 
     assert set(before.values()) == {0}
     assert billing.metrics.snapshot().keys() == before.keys()
     assert {name.removeprefix("exactlog_processor_") for name in before if "_bucket" not in name} == {
-        *(f'records_total{{group="billing",outcome="{each}"}}' for each in ("handled", "dead_letter", "refilled")),
+        *(f'records_total{{group="billing",outcome="{each}"}}' for each in outcomes),
         *(
             f'{name}_seconds_{part}{{group="billing",outcome="{outcome}"}}'
-            for name, outcomes in [("handler", "returned raised"), ("commit", "committed aborted unknown")]
-            for outcome in outcomes.split()
+            for name, results in [("handler", "returned raised"), ("commit", "committed aborted unknown")]
+            for outcome in results.split()
             for part in ("sum", "count")
         ),
         *(f'{name}{{group="billing"}}' for name in ("latency_seconds_sum", "latency_seconds_count")),
-        *(f'{name}{{group="billing"}}' for name in ("failing", "stalled_seconds")),
+        *(f'{name}{{group="billing"}}' for name in ("failing", "stalled_seconds", "overdue_seconds")),
     }
 
 
