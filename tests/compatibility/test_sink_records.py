@@ -71,7 +71,17 @@ def test_loaded_file_stays_loaded_with_new_options(load, is_new):
 
 
 def test_file_of_another_day_is_loaded_if_it_differs_or_by_path(load):
-    assert [load("tue", "1\n"), load("tue", "1\n", by_path=True), load("wed", "2\n")] == [0, 1, 1]
+    with pytest.raises(InputChangedError):
+        load("tue", "1\n")
+    assert [load("tue", "1\n", by_path=True), load("wed", "2\n")] == [1, 1]
+
+
+def test_file_that_was_moved_into_a_subdirectory_is_recognized(load, number):
+    name = "fees.jsonl" if number == 1 else "done/fees.jsonl"  # The first records have no addresses.
+
+    with pytest.raises(InputChangedError):
+        load("mon/done", "1\n", name=name)
+    assert [load("mon/done", "1\n", name=name, is_moved=is_moved) for is_moved in (True, False)] == [0, 0]
 
 
 def test_gap_is_written_only_if_the_record_knows_it(broker, number):

@@ -1,16 +1,18 @@
 """The groups that record sinks and loads have no lag, and the console and the command line say what they are."""
 
 import json
+from io import BytesIO
 
 import pytest
 import requests
 
 from exactlog.cli.main import main
 from exactlog.core.group.limits import SINK_RECORD_NOTE
-from exactlog.pipeline.load.file_records import name_group
+from exactlog.pipeline.load.file_records import namesake_group
+from exactlog.pipeline.load.fingerprints import Fingerprints
 from exactlog.testing import Broker
 
-GROUP = name_group("sales", "a.jsonl")
+GROUP = namesake_group("sales", "a.jsonl", Fingerprints(BytesIO(b"1\n2\n3\n"), ""))
 
 
 @pytest.fixture(scope="module")

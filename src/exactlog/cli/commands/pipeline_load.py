@@ -60,6 +60,12 @@ _log = logging.getLogger("exactlog.pipeline")
     help="Know files by their full addresses alone, so that an equal file in another directory is loaded too.",
 )
 @click.option(
+    "--moved",
+    "is_moved",
+    is_flag=True,
+    help="Skip a file that has the name and the contents of a loaded one, and record its new address.",
+)
+@click.option(
     "-z",
     "--compression",
     type=click.Choice([codec.name.lower() for codec in Compression]),
@@ -93,6 +99,7 @@ def load(
     text: InputOptions,
     is_new: bool,
     by_path: bool,
+    is_moved: bool,
     compression: str,
     transaction_timeout_ms: int | None,
     registry: str | None,
@@ -136,6 +143,7 @@ def load(
         avro=avro_target(registry, topic, value_schema, timeout_ms=settings.timeout_ms),
         is_new=is_new,
         by_path=by_path,
+        is_moved=is_moved,
         compression=Compression[compression.upper()],
         transaction_timeout_ms=transaction_timeout_ms,
     )
@@ -155,7 +163,7 @@ def load(
 
 
 def _load_in_order(settings: Settings, files: "list[FileLoad]") -> "list[FileOutcome]":
-    """Stop at an unreadable file, so that a repeat keeps the order. A changed file has had its turn, so continue."""
+    """Stop at an unreadable file, so that a repeat keeps the order. Continue after one that may repeat rows."""
     from exactlog.pipeline.load.job import first_failure  # noqa: PLC0415  these need Arrow
     from exactlog.pipeline.write.batch_record import InputChangedError  # noqa: PLC0415
 

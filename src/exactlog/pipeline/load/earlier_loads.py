@@ -1,6 +1,7 @@
 """Reads the records of the earlier loads that concern a file."""
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.client.groups import CommittedOffset
 from exactlog.client.ports import Client
@@ -15,7 +16,7 @@ from exactlog.pipeline.load.file_records import (
     legacy_history,
     link_target,
     name_group,
-    namesakes,
+    namesake_group,
 )
 from exactlog.pipeline.load.fingerprints import Fingerprints
 from exactlog.pipeline.load.loaded_rows import have_expired
@@ -42,7 +43,8 @@ class EarlierLoads(Struct, frozen=True):
             return ". --new reloads an unchanged file only after all its rows have expired"
         known = self.load_of(hashes)
         has_other_options = known is not None and known.contents != hashes.contents
-        return ". Its records keep the options of the earlier load" if has_other_options else ""
+        advice = ". Its records keep the options of the earlier load. To apply the new ones, load it into a new topic"
+        return advice if has_other_options else ""
 
 
 async def earlier_loads(
@@ -74,23 +76,25 @@ async def _history(client: Client, *, topic: str, file: FileIdentity, hashes: Fi
     here = await read_loads(client, address_group(topic, file.address), topic)
     if any(each.covers(hashes) for each in here):
         return History(here)
+    elsewhere = [] if by_path else await read_loads(client, namesake_group(topic, file.address, hashes), topic)
     for address in () if here else file.former_addresses:
         former = await read_loads(client, address_group(topic, address), topic)
-        if by_path and link_target(former, address) not in {None, file.address}:
-            continue  # A directory moves only once, so the link has been pointed elsewhere since.
+        if not by_path:
+            elsewhere += [replace(each, address=address) for each in former]
+        # A directory moves only once, so a link with another recorded target has been pointed elsewhere since.
         # Other contents prove nothing, because a directory may have become a link to each night's new one.
-        if any(each.covers(hashes) for each in former):
+        elif link_target(former, address) in {None, file.address} and any(each.covers(hashes) for each in former):
             return History(former, former_address=address)
-    current: dict[str, list[Loaded]] = {}
     legacy: dict[str, list[str]] = {}
     for name in (*sorted(file.aliases), file.name):
-        if not by_path and name not in file.shared_aliases:
-            current[name] = await read_loads(client, name_group(topic, name), topic)
+        if not by_path:  # Releases up to 1.1.0 listed the recent files of each name.
+            elsewhere += await read_loads(client, name_group(topic, name), topic)
         if recorded := parse_records(await _offsets_in(client, legacy_group(topic, name), topic)).get(topic):
             legacy[name] = list(recorded.inputs.values())
     old = legacy_history(file, hashes, legacy, by_path=by_path)
     by_contents = {each.contents: each for each in (*old.here, *here)}
-    return History(list(by_contents.values()), [*old.elsewhere, *namesakes(file, current)])
+    others = [each for each in elsewhere if each.address != file.address]
+    return History(list(by_contents.values()), [*old.elsewhere, *others])
 
 
 async def read_loads(client: Client, group_id: str, topic: str) -> list[Loaded]:

@@ -1,13 +1,15 @@
 """The records of loaded files, and the decision to load, skip or reject a file.
 
 A file has two records, each the offset metadata of a group. The record of its address lists the contents that were
-loaded from there, and decides whether the file is loaded. The record of its name lists the recent files with that name
-at any address, and only serves to recognize a moved directory. Releases up to 0.3.0 kept one record for each name,
-which is still read. docs/formats/spark_sink_state.md describes all three.
+loaded from there, and decides whether the file is loaded. The record of its base name and bytes says where such a file
+was loaded from. A file that finds another address there may have moved, or may be new with the same rows, and only the
+user knows which. Earlier releases kept records for each name, which are still read.
+docs/formats/spark_sink_state.md describes them all.
 """
 
 import hashlib
 import json
+import posixpath
 from base64 import urlsafe_b64encode
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -26,7 +28,6 @@ FOLDERS_MAX: Final = 8
 """The number of directories above a file whose hashes 0.3.0 recorded."""
 _FOLDER_HASH_LENGTH: Final = 4
 _FORMAT_VERSION: Final = 1
-_BY_PATH: Final = "--by-path (by_path=True)"
 
 
 class FileIdentity(Struct, frozen=True):
@@ -72,7 +73,7 @@ class Loaded(Struct, frozen=True, omit_defaults=True):
 
 
 class History(Struct, frozen=True):
-    """The earlier loads that concern a file, oldest first: from its address, and under its name from other ones.
+    """The earlier loads that concern a file, oldest first: from its address, and under its base name from other ones.
 
     Attributes:
         former_address: the address whose record is `here`, if the file seems to have moved behind a link.
@@ -88,12 +89,10 @@ class Decision(Struct, frozen=True):
 
     Attributes:
         at_address: the new record of its address.
-        under_name: the entry to add to the record of its name.
     """
 
     is_skipped: bool
     at_address: list[Loaded]
-    under_name: Loaded
     warning: str | None = None
 
 
@@ -108,6 +107,11 @@ def address_group(topic: str, address: str) -> str:
 
 def name_group(topic: str, name: str) -> str:
     return f"{LOAD_PREFIX}{topic}-name-{_digest(name).hex()[:16]}"
+
+
+def namesake_group(topic: str, address: str, hashes: Fingerprints) -> str:
+    """Return the group that records where a file with this base name and these bytes was loaded from."""
+    return name_group(topic, f"{posixpath.basename(address)}//{hashes.data}")
 
 
 def legacy_group(topic: str, name: str) -> str:
@@ -140,16 +144,6 @@ def decode_loads(metadata: str, *, group_id: str) -> list[Loaded]:
     return decoded.files
 
 
-def namesakes(file: FileIdentity, records: Mapping[str, Sequence[Loaded]]) -> list[Loaded]:
-    """Select the loads from other addresses that end with the file's name, from the records of its names."""
-    return [
-        loaded
-        for name, loads in records.items()
-        for loaded in loads
-        if loaded.address != file.address and (name == file.name or (loaded.address or "").endswith(f"/{file.name}"))
-    ]
-
-
 def link_target(loads: Sequence[Loaded], address: str) -> str | None:
     """Return the first address to which a link has led from this one, according to this one's record."""
     return loads[-1].address if loads and loads[-1].address != address else None
@@ -179,26 +173,25 @@ def legacy_history(
 
 
 def decide(
-    file: Loaded, hashes: Fingerprints, history: History, *, topic: str, is_new: bool, by_path: bool
+    file: Loaded, hashes: Fingerprints, history: History, *, topic: str, is_new: bool, by_path: bool, is_moved: bool
 ) -> Decision:
     """Decide whether a file is loaded now.
 
     Raises:
-        InputChangedError: rows of other contents were loaded from its address, and `is_new` is not set.
+        InputChangedError: rows of other contents were loaded from its address, and `is_new` is not set. Or a file
+            with its base name and bytes was loaded from another address, and neither `by_path` nor `is_moved` is set.
     """
     others = [each for each in history.here if not each.covers(hashes)]
     if same := [each for each in history.here if each.covers(hashes)]:
         kept = replace(same[-1], address=file.address, data=file.data)
         warning = None
-        if by_path and history.former_address is not None and not kept.is_empty:
+        if history.former_address is not None and not kept.is_empty:
             warning = (
                 f"skipped {file.address}, because it has the contents that were loaded from {history.former_address}, "
                 "which now leads to it through a link, so its directory may have moved. If it is another file, load a "
                 "copy of it from a new directory."
             )
-        under_name = replace(kept, ends=None)
-        return Decision(is_skipped=True, at_address=[*others, kept], under_name=under_name, warning=warning)
-    at_address = [*others, file]
+        return Decision(is_skipped=True, at_address=[*others, kept], warning=warning)
     if (with_rows := [each for each in others if not each.is_empty]) and not is_new:
         difference = "contents"
         hint = "To add all its records to those loaded earlier, load this file by itself with --new."
@@ -210,28 +203,17 @@ def decide(
             "written now",
             hint=hint,
         )
-    elsewhere = [each for each in history.elsewhere if not each.is_empty]
-    if by_path or not elsewhere:
-        return Decision(is_skipped=False, at_address=at_address, under_name=file)
-    if equal := [each for each in elsewhere if each.covers(hashes)]:
-        warning = (
-            f"skipped {file.address}, because it has the name and the contents of {_described(equal[-1])}, which is "
-            f"loaded, so its directory may have moved. If it is another file, repeat the load with {_BY_PATH}."
-        )
-        # The address stays unrecorded, so that the advice of the warning works.
-        return Decision(is_skipped=True, at_address=others, under_name=equal[-1], warning=warning)
-    if with_rows:  # `--new` adds to this address's own earlier load, so the file is no moved one.
-        return Decision(is_skipped=False, at_address=at_address, under_name=file)
-    warning = (
-        f"loaded {file.address}, although {_described(elsewhere[-1])} was loaded under the same name with other "
-        f"contents. If it is that file after a move, the rows that both have are now in topic {topic} "
-        f"twice. If it is another file, pass {_BY_PATH}, which goes by the address alone."
+    equal = [each for each in history.elsewhere if not each.is_empty and each.covers(hashes)]
+    if by_path or not equal:
+        return Decision(is_skipped=False, at_address=[*others, file])
+    if is_moved:
+        return Decision(is_skipped=True, at_address=[*others, replace(equal[-1], address=file.address, data=file.data)])
+    raise InputChangedError(
+        f"{file.address} has the name and the contents of {equal[-1].address or 'another file'}, which is loaded into "
+        f"topic {topic}; none of its rows were written now",
+        hint="If it is another file with the same rows, pass --by-path (by_path=True). If it is that file after a move "
+        "or a copy of it, pass --moved (moved=True) once.",
     )
-    return Decision(is_skipped=False, at_address=at_address, under_name=file, warning=warning)
-
-
-def _described(loaded: Loaded) -> str:
-    return loaded.address or "a file whose address is not recorded"
 
 
 def _encoded(files: list[Loaded]) -> str:

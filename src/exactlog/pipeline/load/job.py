@@ -62,6 +62,7 @@ def load_files(
     allow_duplicate_columns: bool = False,
     new: bool = False,
     by_path: bool = False,
+    moved: bool = False,
     compression: str = "none",
     transaction_timeout_ms: int | None = None,
     avro_schema: str | None = None,
@@ -95,8 +96,9 @@ def load_files(
         allow_duplicate_columns: whether a CSV header may repeat a name. The second `name` then becomes `name_2`.
         new: whether to load a file although other contents were loaded from its address before. If `sources` is one
             file, it is also loaded again after its rows have expired.
-        by_path: whether to know files by their addresses alone. Otherwise a file that has the name and the contents of
-            a loaded one is skipped with a warning, because its directory may have moved.
+        by_path: whether a file at a new address is always another file. Without this or `moved`, one that has the base
+            name and the contents of a loaded file is rejected.
+        moved: whether such a file is the loaded one. It is then skipped, and later loads know its new address.
         compression: none, gzip, snappy, lz4 or zstd.
         transaction_timeout_ms: the time limit for one file. The default is 15 minutes.
         avro_schema: the schema to register with `registry`. None uses the subject's latest.
@@ -105,11 +107,11 @@ def load_files(
             which say how CSV cells are written. `registry`, the URL of a schema registry, writes the values as Avro.
 
     Raises:
-        InputChangedError: a file was loaded before with other contents.
+        InputChangedError: a file was loaded before with other contents, or may repeat a loaded one.
         ExactlogError: the arguments or a file are invalid, or Spark or the broker failed. Nothing of a bad file is
             committed, and the other files are loaded.
     """
-    check_flags(infer_numbers=infer_numbers, infer_types=infer_types, new=new, by_path=by_path)
+    check_flags(infer_numbers=infer_numbers, infer_types=infer_types, new=new, by_path=by_path, moved=moved)
     check_flags(allow_short_rows=allow_short_rows, allow_duplicate_columns=allow_duplicate_columns)
     stated = ValueFormat(**value_format)
     if stated.unwrap is not None or stated.key_schema is not None:
@@ -148,6 +150,7 @@ def load_files(
         avro=avro_target(stated.registry, topic, avro_schema, timeout_ms=None),
         is_new=new,
         by_path=by_path,
+        is_moved=moved,
         compression=checked.compression,
         transaction_timeout_ms=transaction_timeout_ms,
     )

@@ -49,35 +49,28 @@ class PartDirectory(Struct, frozen=True):
         return cls(frozenset(filter(None, map(write_id, paths))))
 
     def revise(
-        self, decision: Decision, file: Loaded, hashes: Fingerprints, earlier: Sequence[Loaded], *, by_path: bool
+        self, decision: Decision, file: Loaded, hashes: Fingerprints, earlier: Sequence[Loaded], *, skips_equal: bool
     ) -> Decision:
         """Revise the decision to load a part file, if it replaces loaded ones.
 
         Raises:
-            InputChangedError: it does, its contents are new, and `by_path` is set.
+            InputChangedError: it does, unless `skips_equal` is set and its contents are loaded.
         """
         missing = next(filter(self._is_missing, earlier), None)
         if missing is None or decision.is_skipped or file.is_empty:
             return decision
         problem = f"Spark seems to have overwritten its directory, because the loaded file {missing.address} is missing"
-        if not by_path:  # Earlier releases load every new name, and jobs that move their loaded files away rely on it.
-            warning = (
-                f"loaded {file.address}, although {problem}. The rows that both writes have are now in the topic "
-                "twice. --by-path (by_path=True) prevents that. If the rows are new, --new omits this warning."
-            )
-            return replace(decision, warning=warning)
+        hint = "To add all records of the new files to those loaded earlier, pass --new (new=True)."
         if any(each.covers(hashes) for each in earlier):
-            return replace(decision, is_skipped=True)
-        raise InputChangedError(
-            f"{file.address} may repeat loaded rows: {problem}; nothing was written now",
-            hint="To add all records of the new files to those loaded earlier, pass --new.",
-        )
+            if skips_equal:
+                return replace(decision, is_skipped=True)
+            hint = f"It equals a loaded file. If the job was retried, pass --moved (moved=True) once. {hint}"
+        raise InputChangedError(f"{file.address} may repeat loaded rows: {problem}; nothing was written now", hint=hint)
 
     def next_record(self, earlier: Sequence[Loaded], file: Loaded, decision: Decision) -> list[Loaded]:
         """Return the directory's record after a file. Loading its rows accepts that the earlier files are missing."""
-        # A loaded file in a directory without this record has moved behind a link, so it starts the record.
-        has_moved = not earlier and bool(decision.at_address)
-        if (decision.is_skipped and not has_moved) or file.is_empty:
+        # A skipped file in a directory without this record has moved there, so it starts the record.
+        if (decision.is_skipped and earlier) or file.is_empty:
             return list(earlier)
         return [*(each for each in earlier if not self._is_missing(each)), file]
 

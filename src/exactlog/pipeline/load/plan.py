@@ -47,6 +47,7 @@ class LoadOptions(Struct, frozen=True, kw_only=True):
     avro: AvroTarget | None = None
     is_new: bool = False
     by_path: bool = False
+    is_moved: bool = False
     compression: Compression = Compression.NONE
     transaction_timeout_ms: int | None = None
 
@@ -99,6 +100,7 @@ class FileLoad(Struct, frozen=True):
                 warn=warn,
                 directory=self.directory,
                 by_path=options.by_path,
+                is_moved=options.is_moved,
                 is_new=options.is_new,
                 is_named_alone=self.source.is_named_alone,
                 compression=options.compression,
@@ -119,6 +121,8 @@ class FileLoad(Struct, frozen=True):
 
 def plan_load(addresses: Sequence[str], options: LoadOptions) -> list[FileLoad]:
     """Find the files and check the options against their formats. Raises `InputError`, or as `find_files`."""
+    if options.by_path and options.is_moved:
+        raise InputError("--moved cannot be used with --by-path", hint="Load the moved files by themselves first.")
     files = find_files(addresses)
     if not files:
         return []

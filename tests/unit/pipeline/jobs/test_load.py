@@ -196,20 +196,42 @@ def test_repeated_load_skips_a_file_after_a_pause_beyond_the_retention_of_offset
         assert committed_values(broker.bootstrap_servers, "t") == [b"1"]
 
 
-def test_equal_files_in_one_directory_tree_are_both_loaded(broker, topic, load, tmp_path):
-    write_tree(tmp_path, {"a.jsonl": "1", "copy/a.jsonl": "1"})
+def test_equal_files_in_one_directory_tree_are_both_loaded_only_by_path(broker, topic, load, tmp_path):
+    write_tree(tmp_path, {"a.jsonl": "1", "copy/a.jsonl": "1", "other.jsonl": "1"})
 
-    assert [load(tmp_path)["records"] for _ in range(2)] == [2, 0]
-    assert committed_values(broker.bootstrap_servers, topic) == [b"1", b"1"]
+    assert load(tmp_path)["code"] == "input-changed"
+    assert [load(tmp_path, *more)["records"] for more in (["--by-path"], [])] == [1, 0]
+    assert committed_values(broker.bootstrap_servers, topic) == [b"1"] * 3
 
 
-def test_equal_file_in_another_directory_is_not_taken_for_a_loaded_one(broker, topic, load, tmp_path):
-    write_tree(tmp_path, {"in/day=1/p.jsonl": "{}", "in/day=2/p.jsonl": "{}"})
-    load(tmp_path / "in/day=1")
-    (tmp_path / "in").rename(tmp_path / "moved")
+@pytest.mark.parametrize("target", ["in/done/a.jsonl", "in/b/a.jsonl.gz", "archive/2026/a.jsonl"])
+def test_moved_file_is_rejected_until_one_load_says_so(broker, topic, load, tmp_path, target):
+    write_tree(tmp_path, {"in/mon/a.jsonl": "1"})
+    load(tmp_path / "in")
+    (tmp_path / "in/mon/a.jsonl").unlink()
+    write_tree(tmp_path, {target: "1", "in/z.jsonl": "2"})
 
-    assert [load(tmp_path / "moved")["records"] for _ in range(2)] == [1, 0]
-    assert committed_values(broker.bootstrap_servers, topic) == [b'{"day":"2"}', b"{}"]
+    assert "--moved" in load(tmp_path)["hint"]
+    assert committed_values(broker.bootstrap_servers, topic) == [b"1", b"2"]
+    assert load(tmp_path, "--moved", "--by-path")["code"] == "usage"
+    assert [load(tmp_path, *more)["is_skipped"] for more in (["--moved"], [], ["--by-path"])] == [True] * 3
+
+
+def test_moved_file_is_recognized_after_more_namesakes_than_a_record_holds(load, tmp_path):
+    write_tree(tmp_path, {f"in/{night:02}/a.jsonl": str(night) for night in range(INPUTS_MAX + 1)})
+    load(tmp_path / "in/00")
+    load(tmp_path / "in")
+    (tmp_path / "in/00").rename(tmp_path / "archive")
+
+    assert load(tmp_path / "archive")["code"] == "input-changed"
+
+
+def test_skip_after_a_corrected_option_names_the_way_out(load, tmp_path):
+    write_tree(tmp_path, {"a.csv": "name\nZoë\n"})
+    assert load(tmp_path, "--encoding", "windows-1252")["columns"] == ["name"]
+
+    assert load(tmp_path)["is_skipped"]
+    assert "new topic" in load.messages
 
 
 def test_hint_for_one_column_of_decimal_commas_loads_it(broker, topic, load, tmp_path):
@@ -298,25 +320,22 @@ def test_objects_of_a_bucket_are_loaded_once(broker, topic, load, monkeypatch):
     assert committed_values(broker.bootstrap_servers, topic) == [b'{"id":"1"}', b'{"id":"2","day":"2"}']
 
 
-def test_equal_file_under_a_known_name_is_skipped_with_a_warning_and_loaded_by_path(load, tmp_path, caplog):
+def test_equal_file_under_a_known_name_is_rejected_and_loaded_by_path(load, tmp_path):
     write_tree(tmp_path, {"mon/fees.jsonl": "1", "tue/fees.jsonl": "1"})
     load(tmp_path / "mon")
 
-    assert load(tmp_path / "tue")["is_skipped"]
-    for named in (tmp_path / "mon/fees.jsonl", tmp_path / "tue/fees.jsonl", "--by-path"):
-        assert str(named) in caplog.text
-    caplog.clear()
+    error = load(tmp_path / "tue")
+
+    assert all(str(tmp_path / day / "fees.jsonl") in error["message"] for day in ("mon", "tue"))
+    assert "--by-path" in error["hint"]
     assert [load(tmp_path / "tue", *more)["records"] for more in (["--by-path"], ["--by-path"], [])] == [1, 0, 0]
-    assert not caplog.text
 
 
-def test_other_file_under_a_known_name_is_loaded_with_a_warning(load, tmp_path, caplog):
-    write_tree(tmp_path, {"mon/fees.jsonl": "1", "tue/fees.jsonl": "2"})
+def test_nights_with_other_rows_or_none_need_no_flag(load, tmp_path, caplog):
+    write_tree(tmp_path, {"1/fees.csv": "n\n1", "2/fees.csv": "n\n2", "3/fees.csv": "n\n", "4/fees.csv": "n\n"})
 
-    assert [load(tmp_path / source)["records"] for source in ("mon", "tue", "tue", ".")] == [1, 1, 0, 0]
-    (warning,) = caplog.messages
-    for named in (tmp_path / "mon/fees.jsonl", tmp_path / "tue/fees.jsonl", "--by-path"):
-        assert str(named) in warning
+    assert [load(tmp_path / source)["records"] for source in "12234."] == [1, 1, 0, 0, 0, 0]
+    assert not any("fees.csv" in message for message in caplog.messages)
 
 
 @pytest.mark.parametrize("options", [[], ["--by-path"]])
@@ -392,13 +411,13 @@ def test_link_that_was_a_directory_counts_as_a_move_only_for_its_first_target(lo
         assert load(current, "--by-path", *options)["records"] == count
 
 
-@pytest.mark.parametrize("first", ["has other contents", "is loaded without the flag", "is loaded by its own path"])
+@pytest.mark.parametrize("first", ["has other contents", "is loaded as moved", "is loaded by its own path"])
 def test_second_target_of_a_link_is_new_whatever_happened_to_the_first(load, current, first):
     if first == "has other contents":
         (current / "a.jsonl").write_text("2")
     if first == "is loaded by its own path":
         load(current.resolve(), "--by-path")
-    load(current, *([] if first == "is loaded without the flag" else ["--by-path"]))
+    load(current, "--moved" if first == "is loaded as moved" else "--by-path")
     point(current, "tue")
 
     assert load(current, "--by-path")["records"] == 1
@@ -419,11 +438,13 @@ def test_directory_that_moves_twice_behind_links_is_not_loaded_again(load, curre
     assert load(current, "--by-path")["is_skipped"]
 
 
-def test_without_by_path_each_target_of_a_link_that_was_a_directory_is_skipped(load, current, caplog):
-    for day in ("mon", "tue"):
-        point(current, day)
-        assert load(current)["is_skipped"]
-    assert "may have moved" not in caplog.text
+def test_without_by_path_each_target_of_a_link_that_was_a_directory_needs_a_flag(load, current):
+    assert load(current)["code"] == "input-changed"
+    assert load(current, "--moved")["is_skipped"]
+    point(current, "tue")
+
+    assert load(current)["code"] == "input-changed"
+    assert load(current, "--by-path")["records"] == 1
 
 
 @pytest.mark.parametrize("copies", [1, 2])
@@ -448,6 +469,12 @@ def test_overwrite_by_spark_is_noticed_after_the_directory_has_moved_behind_a_li
     [
         ("id,note\nx\n", "--allow-short-rows", {"id": "x", "note": ""}),
         ("id,id\nx,y\nid,id\n", "--allow-duplicate-columns", {"id": "x", "id_2": "y"}),
+        ("x,2025-03-01\n", '--columns=id,"day, UTC"', {"id": "x", "day, UTC": "2025-03-01"}),
+        ("id,n\nx,1\nDraft\n", "--skip-footer=1", {"id": "x", "n": "1"}),
+        ("id,n\nx,1\nTotal,1\n", "--doubtful-rows=skip", {"id": "x", "n": "1"}),
+        ("id,n\n,kg\nx,1\n", "--doubtful-rows=skip", {"id": "x", "n": "1"}),
+        ('id,n\nx,"a\\\\b"\n', "--quoting=backslash", {"id": "x", "n": "a\\b"}),
+        ('id\tn\nx\t"a"\n', "--quoting=none", {"id": "x", "n": '"a"'}),
     ],
 )
 def test_irregular_csv_needs_the_option_that_its_error_names(broker, topic, load, tmp_path, *, content, option, value):
@@ -455,7 +482,7 @@ def test_irregular_csv_needs_the_option_that_its_error_names(broker, topic, load
     file.write_text(content)
     produce = ["-b", broker.bootstrap_servers, "produce", topic, "--format", "csv", "--file", str(file)]
 
-    assert option in load(file)["hint"]
+    assert option.partition("=")[0] in load(file)["hint"]
     assert load(file, option)["records"] == 1
     assert main(produce) != 0
     assert main([*produce, option]) == 0
@@ -541,11 +568,19 @@ def test_directory_that_spark_overwrote_is_skipped_if_equal_and_rejected_otherwi
     assert load(tmp_path, "--by-path")["is_skipped"]
 
 
-def test_directory_that_spark_overwrote_is_loaded_with_one_warning_unless_by_path(load, tmp_path, caplog):
-    for _ in range(2):
-        assert load(write_parts(tmp_path, "12", "3"))["records"] == 3
+@pytest.mark.parametrize(("option", "count"), [("--moved", 0), ("--new", 3)])
+def test_directory_that_spark_overwrote_is_rejected_until_one_load_decides(load, tmp_path, option, count):
+    assert [load(write_parts(tmp_path, "12", "3", mode="append"))["records"] for _ in range(2)] == [3, 3]
+    write_parts(tmp_path, "12", "3")
 
-    assert sum(str(tmp_path) in message for message in caplog.messages) == 1
+    assert option in load(tmp_path)["hint"]
+    assert [load(tmp_path, *more)["records"] for more in ([option], [])] == [count, 0]
+
+
+def test_overwrite_with_other_rows_is_not_skipped_as_moved(load, tmp_path):
+    load(write_parts(tmp_path, "12"))
+
+    assert "--new" in load(write_parts(tmp_path, "1", "2"), "--moved")["hint"]
 
 
 @pytest.mark.parametrize(

@@ -58,15 +58,15 @@ def test_moved_file_is_recognized_after_a_later_file_of_the_same_name(landing):
         landing.load(sources=[day])
     (landing.path / "1").rename(landing.path / "archive")
 
-    assert landing.load(sources=["archive"]) == 0
+    assert landing.load("--moved", sources=["archive"]) == 0
 
 
-def test_equal_file_in_a_subdirectory_with_the_name_of_its_parent_is_loaded(landing):
+def test_equal_file_in_a_subdirectory_with_the_name_of_its_parent_is_loaded_by_path(landing):
     (landing.path / "sales/sales").mkdir(parents=True)
     landing.put("sales/fees.jsonl", "1")
     landing.put("sales/sales/fees.jsonl", "1")
 
-    assert landing.load(sources=["sales"]) == 2
+    assert landing.load("--by-path", sources=["sales"]) == 2
 
 
 @pytest.mark.slow

@@ -17,6 +17,7 @@ from exactlog.pipeline.load import job
 from exactlog.pipeline.load.file_records import FileIdentity
 from exactlog.pipeline.load.fingerprints import Fingerprints
 from exactlog.pipeline.load.loaded_files import load_records
+from exactlog.pipeline.write.batch_record import InputChangedError
 from exactlog.testing import Broker
 from tests.support.local_tasks import LocalTasks
 from tests.support.written_topics import committed_values
@@ -116,11 +117,27 @@ def test_advice_names_the_python_argument(load, caplog):
     assert "infer_types=True" in caplog.text
 
 
-def test_warning_of_a_task_reaches_the_driver_and_by_path_loads_the_file(load, tmp_path, tmp_path_factory, caplog):
+def test_equal_file_elsewhere_fails_its_task_until_an_argument_decides(load, tmp_path, tmp_path_factory):
     load(LocalTasks())
     other = tmp_path_factory.mktemp("other")
     (other / "0.csv").write_bytes((tmp_path / "0.csv").read_bytes())
+    (other / "1.csv").write_bytes((tmp_path / "1.csv").read_bytes())
 
-    assert load(LocalTasks(), sources=other).is_skipped
-    assert str(other / "0.csv") in caplog.text
+    with pytest.raises(InputChangedError):
+        load(LocalTasks(), sources=other)
+    assert load(LocalTasks(), sources=other / "1.csv", moved=True).is_skipped
     assert load(LocalTasks(), sources=other, by_path=True).records == 2
+
+
+def test_csv_arguments_state_the_table_and_the_report_shows_its_columns(broker, load, tmp_path):
+    (tmp_path / "0.csv").write_text('"a",1\nTotal,1\nDraft\n')
+    stated = {"columns": ["id", "n"], "quoting": "none", "skip_footer": 1, "doubtful_rows": "skip"}
+
+    assert load(LocalTasks(), sources=tmp_path / "0.csv", **stated).columns == ("id", "n")
+    assert ids(broker) == ['"a"']
+
+
+@pytest.mark.parametrize("wrong", [{"quoting": "single"}, {"doubtful_rows": "drop"}, {"columns": ["a", "a"]}])
+def test_invalid_csv_argument_is_rejected_before_any_task(load, wrong):
+    with pytest.raises(InputError):
+        load(None, **wrong)
