@@ -5,7 +5,7 @@ microseconds drop digits. So such a file is read in both units, and their differ
 """
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from datetime import date
 from functools import partial
 from typing import BinaryIO, Final
@@ -15,6 +15,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from exactlog.core.text.decoding import InputError
+from exactlog.pipeline.load.parquet_types import Conversion, conversions, named_ranges
 from exactlog.pipeline.typed.json_objects import leaves
 
 BATCH_BYTES: Final = 32 * 1024 * 1024
@@ -38,22 +39,28 @@ class ParquetBatches:
         reader = partial(pq.ParquetFile, file, buffer_size=_BUFFER_BYTES, pre_buffer=False)
         self._in_micros = reader(coerce_int96_timestamp_unit="us")
         self._in_nanos = reader(metadata=self._in_micros.metadata)
-        self.names: list[str] = self._in_micros.schema_arrow.names
+        self._stored_names: list[str] = self._in_micros.schema_arrow.names
+        self._ranges = named_ranges(self._in_micros)
+        self.names = [*self._stored_names, *self._ranges]
         self.row_count: int = self._in_micros.metadata.num_rows
         self._has_int96 = self._in_nanos.schema_arrow != self._in_micros.schema_arrow
         self._notes = self._in_micros.metadata.metadata or {}
         self._is_from_spark = _SPARK_SCHEMA in self._notes
 
     def __iter__(self) -> Iterator[pa.RecordBatch]:
-        """Yield the rows. Raises `InputError` at a date in the Julian calendar, or at a type that only Spark reads."""
+        """Yield the rows. Raises `InputError` at a date in the Julian calendar, or at a type that cannot be read."""
         self._reject_spark_types()
+        in_micros, in_nanos = (conversions(file, self._name) for file in (self._in_micros, self._in_nanos))
+        start = 0
         for steps in self._grouped_steps():
-            micros = _joined([each[0] for each in steps])
-            nanos = _joined([each[1] for each in steps]) if self._has_int96 else micros
+            micros = _joined([each[0] for each in steps], in_micros)
+            nanos = _joined([each[1] for each in steps], in_nanos) if self._has_int96 else micros
             columns = []
-            for name in self.names:
+            for name in self._stored_names:
                 self._reject_julian_dates(name, micros[name], nanos[name])
                 columns.append(self._exact(micros[name], nanos[name]))
+            columns += [pa.array(index[start : start + len(micros)], pa.int64()) for index in self._ranges.values()]
+            start += len(micros)
             yield pa.RecordBatch.from_arrays(columns, names=self.names)
 
     def _grouped_steps(self) -> Iterator[list[tuple[pa.RecordBatch, ...]]]:
@@ -146,9 +153,10 @@ def _steps(file: pq.ParquetFile) -> Iterator[pa.RecordBatch]:
         yield rows
 
 
-def _joined(steps: list[pa.RecordBatch]) -> pa.RecordBatch:
+def _joined(steps: list[pa.RecordBatch], converted: Mapping[str, Conversion]) -> pa.RecordBatch:
     table = pa.Table.from_batches(steps)
-    return pa.RecordBatch.from_arrays([column.combine_chunks() for column in table.columns], schema=table.schema)
+    columns = {name: table[name].combine_chunks() for name in table.column_names}
+    return pa.record_batch(columns | {name: convert(columns[name]) for name, convert in converted.items()})
 
 
 def _scalar_types(node: object) -> Iterator[str]:
