@@ -9,6 +9,7 @@ A path is `bucket/key`.
 
 import io
 import posixpath
+import re
 from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
 from exactlog.pipeline.bucket_waits import waiting_for
@@ -22,6 +23,18 @@ _PROXY: Final = "a proxy may have responded in the bucket's place"
 _FILLERS: Final = b"\xff\xfe\xfd"
 """UTF-8 has none of these bytes, so text is read with one request."""
 _KEYS_PER_PAGE: Final = 1000
+_DENIAL: Final = re.compile(r"ACCESS_DENIED|PERMISSION_DENIED|Permission denied|\[Authorization\w+\]")
+"""How Arrow's clients for S3, Google, local disks and Azure report a missing right."""
+
+
+class ParentListing:
+    """What a directory's recursive listing has shown. All its subdirectories share one, so it is requested once.
+
+    Attributes:
+        filled: the paths of the subdirectories that have files. None until one subdirectory has looked empty.
+    """
+
+    filled: set[str] | None = None
 
 
 def open_object(filesystem: "FileSystem", path: str, *, seekable: bool = True) -> BinaryIO:
@@ -52,27 +65,54 @@ def require_uploaded(filesystem: "FileSystem", path: str, size_bytes: int) -> No
         raise OSError(f"the upload of {path} was accepted, but the bucket lacks its {size_bytes} bytes; {_PROXY}")
 
 
-def list_s3(filesystem: "FileSystem", path: str, *, recursive: bool, is_in_parent: bool) -> "list[FileInfo]":
+def file_info(filesystem: "FileSystem", path: str) -> "FileInfo":
+    """Describe a path. A versioned bucket on SeaweedFS shows a directory as an empty object, so a listing decides."""
+    from pyarrow.fs import FileInfo, FileType  # noqa: PLC0415  optional dependency
+
+    info = filesystem.get_file_info(path)
+    if info.size != 0 or filesystem.type_name != "s3":
+        return info
+    try:
+        has_entries = list_s3(filesystem, path, recursive=False)
+    except OSError as error:
+        if is_denial(error):  # The login may only read objects.
+            return info
+        raise
+    return FileInfo(path, FileType.Directory) if has_entries else info
+
+
+def is_denial(error: Exception) -> bool:
+    return _DENIAL.search(str(error)) is not None
+
+
+def list_s3(
+    filesystem: "FileSystem", path: str, *, recursive: bool, parent: ParentListing | None = None
+) -> "list[FileInfo]":
     """List a directory, which has no entries if it is missing.
 
     Arrow takes a proxy's page for a last page without keys. So a listing is repeated if it has no keys, or ends where
     a page ends. A bare 404 may be a proxy's too, but some stores send it for an empty prefix.
 
     Args:
-        is_in_parent: whether a listing of the parent has named the directory.
+        parent: given if a listing of the parent has named the directory.
     """
     found = _listing(filesystem, path, recursive=recursive)
+    if found is None and parent is not None and parent.filled is not None and path not in parent.filled:
+        return []
     # Arrow leaves out the key that marks the directory itself.
     if len(found or ()) % _KEYS_PER_PAGE in {0, _KEYS_PER_PAGE - 1}:
         found = _listing(filesystem, path, recursive=recursive)
-    if found is not None or not is_in_parent:
+    if found is not None or parent is None:
         return found or []
     # A store with real directories also names the empty ones. A listing with a key proves that the bucket itself
     # responds now, but the pages may have ended just before it. So only a listing after that proof counts.
-    parent = posixpath.dirname(path)
-    around = _listing(filesystem, parent, recursive=True) or _listing(filesystem, parent, recursive=False)
-    found = list_s3(filesystem, path, recursive=recursive, is_in_parent=False)
-    if not found and (around is None or any(each.is_file and each.path.startswith(f"{path}/") for each in around)):
+    above = posixpath.dirname(path)
+    around = _listing(filesystem, above, recursive=True) or _listing(filesystem, above, recursive=False)
+    if around is not None:
+        below = (each.path.removeprefix(f"{above}/") for each in around if each.is_file)
+        parent.filled = {f"{above}/{each.partition('/')[0]}" for each in below if "/" in each}
+    found = list_s3(filesystem, path, recursive=recursive)
+    if not found and (around is None or path in (parent.filled or ())):
         raise OSError(f"its listing is empty, which contradicts the listing of its parent; {_PROXY}")
     return found
 
@@ -111,7 +151,7 @@ def _require_own_headers(filesystem: "FileSystem", path: str, file: "NativeFile"
     try:
         listed = _listing(filesystem, posixpath.dirname(path), recursive=False) or []
     except OSError as error:
-        if "ACCESS_DENIED" in str(error):  # The login may only read objects.
+        if is_denial(error):  # The login may only read objects.
             return
         raise
     if not any(each.path == path and each.size == file.size() for each in listed):

@@ -21,7 +21,15 @@ from exactlog.clouds.addresses import parse_address
 from exactlog.clouds.settings import DELTA_TIMEOUTS, StoreSettings, Timeouts
 from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.core.model.volumes import LOST_AND_FOUND
-from exactlog.pipeline.bucket_responses import lacks_bucket, list_s3, open_object, require_uploaded, upload
+from exactlog.pipeline.bucket_responses import (
+    ParentListing,
+    file_info,
+    lacks_bucket,
+    list_s3,
+    open_object,
+    require_uploaded,
+    upload,
+)
 from exactlog.pipeline.bucket_waits import waiting_for
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.secret_text import first_line, safe_cause
@@ -89,7 +97,7 @@ class Location(Struct, frozen=True):
     def info(self) -> "FileInfo":
         """Return the type, size and time of the file. A missing file has the type `NotFound`."""
         with self.errors("read"):
-            return self.filesystem().get_file_info(self.path)
+            return file_info(self.filesystem(), self.path)
 
     def require_bucket(self) -> None:
         """Raise `StorageError` if the bucket is missing. This needs only the right to list the location."""
@@ -107,10 +115,10 @@ class Location(Struct, frozen=True):
         """List the files in the directory, sorted by path. A missing directory has none."""
         return [each for each in self.list_entries(recursive=recursive) if each.is_file]
 
-    def list_entries(self, *, recursive: bool = False, is_in_parent: bool = False) -> "list[FileInfo]":
+    def list_entries(self, *, recursive: bool = False, parent: ParentListing | None = None) -> "list[FileInfo]":
         """List the files and directories in the directory, sorted by path. A missing directory has none.
 
-        The `lost+found` of a volume's root is left out. Pass `is_in_parent` if a listing has named the directory.
+        The `lost+found` of a volume's root is left out. Pass `parent` if a listing has named the directory.
         """
         from pyarrow.fs import FileSelector, FileType  # noqa: PLC0415  optional dependency
 
@@ -121,7 +129,7 @@ class Location(Struct, frozen=True):
         with self.errors("list"):
             filesystem = self.filesystem()
             if filesystem.type_name == "s3":
-                found = list_s3(filesystem, self.path, recursive=recursive, is_in_parent=is_in_parent)
+                found = list_s3(filesystem, self.path, recursive=recursive, parent=parent)
             else:
                 found = filesystem.get_file_info(selector)
         if is_volume:

@@ -285,6 +285,47 @@ def test_load_accepts_real_empty_directories_for_which_no_listing_has_a_key(link
     assert link.hits
 
 
+@pytest.fixture
+def versioned(link, server):
+    server.client.put_bucket_versioning(Bucket=link.bucket, VersioningConfiguration={"Status": "Enabled"})
+    return link
+
+
+def test_directory_of_a_versioned_bucket_is_not_taken_for_an_empty_file(versioned):
+    versioned.put("day.csv/part-0.csv")
+    versioned.put("empty.csv", b"")
+
+    found = [[file.name for file in find_files([f"{versioned.url}/{name}"])] for name in ("day.csv", "empty.csv")]
+
+    assert found == [["part-0.csv"], ["empty.csv"]]
+
+
+def test_emptied_directories_share_one_recursive_listing(versioned, server):
+    for day in range(6):
+        versioned.put(f"in/{day}/a.csv")
+    for day in range(5):
+        server.client.delete_object(Bucket=versioned.bucket, Key=f"in/{day}/a.csv")
+    listings = []
+    versioned.relay.page = lambda _, target: listings.append(target) if "list-type" in target else None
+
+    assert [file.name for file in find_files([f"{versioned.url}/in/*/*.csv"])] == ["5/a.csv"]
+    assert sum("delimiter" not in target for target in listings) == 1
+
+
+def test_table_above_an_object_is_noticed_unless_listing_it_is_denied(link):
+    link.put("table/_delta_log/0.json")
+    link.put("table/day=1/a.parquet")
+    source = [f"{link.url}/table/day=1/a.parquet"]
+
+    with pytest.raises(InputError, match="Delta"):
+        find_files(source)
+    link.respond("list-type", Page(500))
+    with pytest.raises(StorageError):
+        find_files(source)
+    link.respond("list-type", DENIED)
+    assert len(find_files(source)) == 1
+
+
 @pytest.mark.parametrize("name", JOBS)
 def test_job_on_a_slow_link_is_exact_without_a_warning(link, broker, caplog, name):
     job = new_job(name, link, broker)

@@ -20,7 +20,9 @@ from msgspec.structs import replace
 from pyarrow.fs import FileInfo, FileType
 
 from exactlog.core.text.decoding import InputError
+from exactlog.pipeline.bucket_responses import ParentListing
 from exactlog.pipeline.load.file_records import FOLDERS_MAX, FileIdentity
+from exactlog.pipeline.load.table_folders import TableFolders
 from exactlog.pipeline.locations import Location, parse_location
 
 _log = logging.getLogger("exactlog.pipeline")
@@ -80,11 +82,12 @@ def find_files(addresses: Sequence[str]) -> list[SourceFile]:
     they would be loaded again under their final names, unless all addresses ask for such names.
 
     Raises:
-        InputError: an address is missing, matches none of a directory's files, or names a pipe or a table.
+        InputError: an address is missing, matches none of a directory's files, or names a pipe or files of a table.
         InvalidOptionError, StorageError: an address is unsupported or cannot be read.
     """
     roots = []
     files: dict[str, Location] = {}
+    tables = TableFolders()
     is_named_alone = False
     wants_unfinished = all(is_unfinished(posixpath.basename(address)) for address in addresses)
     for address in addresses:
@@ -92,7 +95,7 @@ def find_files(addresses: Sequence[str]) -> list[SourceFile]:
         if location.is_local:
             location = replace(location, path=posixpath.normpath(location.path))
         broken_links: set[str] = set()
-        root, found = _expand(location, broken_links)
+        root, found = _expand(location, broken_links, tables)
         for link in sorted(broken_links):
             _log.warning("left out the link %s, because its target is missing; mount its disk, or delete it", link)
         roots.append(replace(location, path=root))
@@ -108,7 +111,7 @@ def find_files(addresses: Sequence[str]) -> list[SourceFile]:
     common = posixpath.commonpath([each.path for each in roots])
     return [
         SourceFile(each, _without_gz(each.path.removeprefix(common).lstrip("/")), is_named_alone)
-        for _, each in sorted(files.items())
+        for each in sorted(tables.data_files(list(files.values())), key=str)
     ]
 
 
@@ -190,7 +193,7 @@ def _unpack(packed: BinaryIO, copy: BinaryIO, location: Location) -> None:
         ) from error
 
 
-def _expand(location: Location, broken_links: set[str]) -> tuple[str, list[Location]]:
+def _expand(location: Location, broken_links: set[str], tables: TableFolders) -> tuple[str, list[Location]]:
     """Return the directory below which files are named, and the files. Add the matching broken links to the set."""
     kind = location.info().type
     if kind == FileType.NotFound and not location.is_local:  # The response may be a proxy's.
@@ -203,45 +206,50 @@ def _expand(location: Location, broken_links: set[str]) -> tuple[str, list[Locat
     if kind == FileType.Unknown:
         raise InputError(f"{location} is not a regular file", hint="Write a pipe with `exactlog produce`.")
     if kind == FileType.Directory:
-        return location.path, list(_matches(location, [], broken_links))
+        return location.path, list(_matches(location, [], broken_links, tables))
     parts = location.path.split("/")
     fixed = next((index for index, part in enumerate(parts) if index and _WILDCARD.search(part)), None)
     if fixed is None:
         hint = "" if location.is_local else "In most buckets, a directory exists only while it has an object."
         raise InputError(f"{location} does not exist", hint=location.hint_after_retry(hint))
     root = replace(location, path="/".join(parts[:fixed]) or "/")
-    return root.path, list(_matches(root, parts[fixed:], broken_links))
+    return root.path, list(_matches(root, parts[fixed:], broken_links, tables))
 
 
 def _is_empty_directory(location: Location) -> bool:
-    names = (each.path.removeprefix(location.path) for each in _matches(location, [], set()))
+    names = (each.path.removeprefix(location.path) for each in _matches(location, [], set(), TableFolders()))
     return location.info().type == FileType.Directory and all(map(is_unfinished, names))
 
 
 def _matches(
-    folder: Location, patterns: Sequence[str], broken_links: set[str], *, is_in_parent: bool = False
+    folder: Location,
+    patterns: Sequence[str],
+    broken_links: set[str],
+    tables: TableFolders,
+    parent: ParentListing | None = None,
 ) -> Iterator[Location]:
     """Yield the files that match one pattern for each level, and all files in directories that match."""
-    entries = folder.list_entries(is_in_parent=is_in_parent)
-    _reject_table(folder, {entry.base_name for entry in entries})
-    yield from _matching_entries(folder, entries, patterns, broken_links)
+    entries = folder.list_entries(parent=parent)
+    tables.note_listing(folder, {entry.base_name for entry in entries})
+    yield from _matching_entries(folder, entries, patterns, broken_links, tables)
 
 
 def _matching_entries(
-    folder: Location, entries: Sequence[FileInfo], patterns: Sequence[str], broken_links: set[str]
+    folder: Location, entries: Sequence[FileInfo], patterns: Sequence[str], broken_links: set[str], tables: TableFolders
 ) -> Iterator[Location]:
     """`**` uses one listing twice, because a second one could be a proxy's page."""
     pattern, *rest = patterns or ["*"]
     if pattern == "**" and rest:
-        yield from _matching_entries(folder, entries, rest, broken_links)
+        yield from _matching_entries(folder, entries, rest, broken_links, tables)
         rest = list(patterns)
+    listing = ParentListing()
     for entry in (*entries, *_broken_links(folder)):
         name = entry.base_name
         is_hidden = name.startswith((".", "_")) and name[0] != pattern[0] and (entry.is_file or "=" not in name)
         if is_hidden or _DESKTOP_FILE.fullmatch(name) or not fnmatchcase(name, pattern):
             continue
         if entry.type == FileType.Directory:
-            yield from _matches(folder.child(name), rest, broken_links, is_in_parent=True)
+            yield from _matches(folder.child(name), rest, broken_links, tables, listing)
         elif entry.type == FileType.NotFound:
             broken_links.add(entry.path)
         elif entry.is_file and not rest:
@@ -255,16 +263,6 @@ def _broken_links(folder: Location) -> list[FileInfo]:
     with folder.errors("list"), os.scandir(folder.path) as entries:
         links = [entry.path for entry in entries if entry.is_symlink()]
         return [FileInfo(link, FileType.NotFound) for link in links if not Path(link).exists()]
-
-
-def _reject_table(folder: Location, names: set[str]) -> None:
-    """Reject a Delta or Iceberg table, whose directory also holds the files of deleted and uncommitted rows."""
-    metadata = folder.child("metadata").list_entries(is_in_parent=True) if {"metadata", "data"} <= names else []
-    if "_delta_log" in names or any(each.is_file and each.path.endswith(".metadata.json") for each in metadata):
-        raise InputError(
-            f"{folder} is a Delta or Iceberg table, whose files may include deleted rows",
-            hint="Read it with Spark, and write it with write_exactly_once.",
-        )
 
 
 def _without_gz(name: str) -> str:
