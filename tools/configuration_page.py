@@ -57,8 +57,8 @@ effect immediately and survives a restart.
 
 Set these keys when you create a topic (`exactlog topic create orders -c retention.ms=60000`, or any Kafka client), or
 later with AlterConfigs or IncrementalAlterConfigs. Changes take effect immediately. An unset key takes the value of its
-broker key, if it has one. Names, types, defaults and ranges follow Apache Kafka 4.4, except that `segment.bytes` has
-the lower minimum of Kafka 3.9.
+broker key, if it has one. Names, types, defaults and ranges follow Apache Kafka 4.4, except that `retention.ms` is
+unlimited by default, and `segment.bytes` has the lower minimum of Kafka 3.9.
 
 {topic_table}
 """
