@@ -46,7 +46,6 @@ class AiokafkaClient:
         self._producer = producer
         self._consumer = consumer
         self._deliveries = _Deliveries()
-        self._positions_at_begin: Mapping[PartitionKey, int] = {}
         self.producer_key = id(producer)
         self.has_consumer = consumer is not None
         if self.has_consumer:
@@ -71,7 +70,6 @@ class AiokafkaClient:
         """See `TransactionalClient`."""
         self._deliveries = _Deliveries()
         if self.has_consumer:
-            self._positions_at_begin = self.read_positions()
             if self._consumer not in _with_checked_start:
                 await self._check_start(timeout_s)
         elif (earlier_end := self._earlier_end()) is not None:
@@ -148,18 +146,6 @@ class AiokafkaClient:
         assignment = self._assignment()
         consumed = {} if assignment is None else assignment.all_consumed_offsets()
         return {tuple(topic_partition): position.offset for topic_partition, position in consumed.items()}
-
-    async def positions(self, *, timeout_s: float) -> Mapping[PartitionKey, int]:
-        """Return the next offset of each partition, except those that are already committed."""
-        membership = await self.membership()
-        known = self.consumer_state().committed(membership)
-        if any(position > known.get(partition, position) for partition, position in self._positions_at_begin.items()):
-            self.consumer_state().warn_of_unchecked_positions()  # the consumer read before the block
-        try:
-            positions = {partition: await self._position(partition, timeout_s) for partition in membership.partitions}
-        except self._errors.IllegalStateError as error:
-            raise RebalancedError("the group reassigned this consumer's partitions") from error
-        return {partition: position for partition, position in positions.items() if position != known.get(partition)}
 
     async def committed(self, partitions: Collection[PartitionKey], *, timeout_s: float) -> Mapping[PartitionKey, int]:
         """See `TransactionalClient`."""

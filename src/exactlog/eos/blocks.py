@@ -61,16 +61,16 @@ def transaction(
         records: the consumed records that the block processes, as a list or as the result of aiokafka's `getmany`. The
             block commits their offsets. It raises `RebalancedError` if one is listed twice, is already committed, or
             was read before a rewind or a rebalance, and `InputLostError` if unread records before them were deleted.
-            Without them, it commits the consumer's positions.
+            Without them, call `use_offsets`.
         timeout_ms: the limit for each step, including the wait for a turn. Keep it below the transaction timeout, or
             the coordinator aborts first.
         retries: how often `run` repeats its work. It must be 0 for a `with` block, whose body runs only once.
 
     Raises:
         TypeError: the objects come from an unsupported library, or from two libraries.
-        ConfigError: an aiokafka consumer has no group or has auto-commit enabled, or `records` is given without a
-            consumer or with `retries`. A block raises it if it is nested in another block of its producer, or overlaps
-            one while either has a consumer.
+        ConfigError: an aiokafka consumer has no group, has auto-commit enabled or reads uncommitted records, or
+            `records` is given without a consumer or with `retries`. A block raises it if it is nested in another block
+            of its producer, overlaps one while either has a consumer, or gets no offsets for what its consumer read.
         TransactionError: raised by the block; see `exactlog.eos.errors`.
     """
     client: TransactionalClient
@@ -125,7 +125,7 @@ class _Block:
         self._steps = self._new_steps()
 
     def use_offsets(self, offsets: Mapping[PartitionKey, int]) -> None:
-        """Commit these next offsets, keyed by topic and partition, instead of the consumer's positions.
+        """Commit these next offsets, keyed by topic and partition.
 
         Calls accumulate, and the latest offset of a partition wins. An empty mapping alone commits no offsets.
         """

@@ -57,9 +57,6 @@ class TransactionalClient(Protocol):
     def read_positions(self) -> Mapping[PartitionKey, int]:
         """Return the next offset of each assigned partition in which the consumer has a position."""
 
-    async def positions(self, *, timeout_s: float) -> Mapping[PartitionKey, int]:
-        """Return the offsets to commit for a block that was given neither records nor offsets."""
-
     async def committed(self, partitions: Collection[PartitionKey], *, timeout_s: float) -> Mapping[PartitionKey, int]:
         """Return the group's offsets, after waiting for transactions that commit them. A missing one is negative."""
 

@@ -165,13 +165,6 @@ class ConfluentClient:
         positions = self._consumer.position(self._consumer.assignment())
         return {(each.topic, each.partition): each.offset for each in positions if each.offset >= 0}
 
-    async def positions(self, *, timeout_s: float) -> Mapping[PartitionKey, int]:  # noqa: ARG002  sends no request
-        """See `TransactionalClient`."""
-        positions = self.read_positions()
-        if positions:
-            self.consumer_state().warn_of_unchecked_positions()
-        return positions
-
     async def committed(self, partitions: Collection[PartitionKey], *, timeout_s: float) -> Mapping[PartitionKey, int]:
         """Return the group's offsets. Only a read_committed consumer, which is the default, waits for stable ones."""
         found = await self._query(self._consumer.committed, partitions, timeout_s)

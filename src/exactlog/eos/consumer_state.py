@@ -1,11 +1,8 @@
 """The facts about a consumer that one transaction block leaves for the next."""
 
-import logging
 from collections.abc import Hashable
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
-
-_logger = logging.getLogger("exactlog.eos")
 
 PartitionKey: TypeAlias = tuple[str, int]
 """A topic and a partition."""
@@ -43,7 +40,6 @@ class ConsumerState:
     log_starts: dict[PartitionKey, tuple[object, int]] = field(default_factory=dict)
     _membership: Membership | None = None
     _committed: dict[PartitionKey, int] = field(default_factory=dict)
-    _has_warned: bool = False
 
     def committed(self, membership: Membership) -> dict[PartitionKey, int]:
         """Return the cache of the group's offsets. A rebalance empties it, because other members may have committed."""
@@ -51,12 +47,3 @@ class ConsumerState:
             self._membership = membership
             self._committed = {}
         return self._committed
-
-    def warn_of_unchecked_positions(self) -> None:
-        if not self._has_warned:
-            self._has_warned = True
-            _logger.warning(
-                "A transaction block commits the consumer's positions without knowing which records it processed, "
-                "which can lose or duplicate records. Pass the block records=, call txn.use_offsets(), or use "
-                "exactlog.eos.Processor."
-            )

@@ -52,8 +52,7 @@ class Steps:
     """Runs one transaction from begin to commit or abort.
 
     Attributes:
-        offsets: the consumer offsets to commit. They override those of the records. With neither, the consumer's
-            positions are committed.
+        offsets: the consumer offsets to commit. They override those of the records.
     """
 
     def __init__(self, client: TransactionalClient, *, timeout_s: float, records: Records | None = None) -> None:
@@ -211,7 +210,7 @@ class Steps:
                 if membership.partitions
                 else "it had no partitions; with confluent-kafka, poll before the block",
             )
-        offsets = {**first_offsets, **await self._offsets_to_commit()}
+        offsets = {**first_offsets, **await self._offsets_to_commit(membership)}
         if foreign := offsets.keys() - membership.partitions:
             raise RebalancedError(f"cannot commit offsets of {sorted(foreign)}: not assigned to the consumer")
         if offsets:
@@ -232,13 +231,31 @@ class Steps:
             _logger.warning("A block %s. It notices deleted records only where its group has an offset.", error)
             return {}
 
-    async def _offsets_to_commit(self) -> Mapping[PartitionKey, int]:
+    async def _offsets_to_commit(self, membership: Membership) -> Mapping[PartitionKey, int]:
         if self._records is None and self.offsets is None:
-            reading = self._client.positions(timeout_s=self._timeout_s)
-            return await self._typed("cannot get the consumer's positions", reading)
+            await self._reject_new_input(membership)
+            return {}
         ranges = self._current_ranges()  # again, because the body may have moved the consumer or added records
         await self._check_against_group(ranges)
         return {partition: offsets.stop for partition, offsets in ranges.items()} | (self.offsets or {})
+
+    async def _reject_new_input(self, membership: Membership) -> None:
+        """Fail a block that was given no offsets, if its consumer has read past the group's.
+
+        Its positions are no substitute, because a program may use several blocks for the records of one poll.
+        """
+        known = self._state.committed(membership)
+        ahead = {each: at for each, at in self._client.read_positions().items() if at > known.get(each, 0)}
+        if not ahead:
+            return
+        known |= await self._retry_step("cannot fetch the group's offsets", self._client.committed, ahead.keys())
+        starts = await self._retry_step("cannot fetch the log starts", self._client.log_starts, ahead.keys())
+        if unknown := sorted(each for each, at in ahead.items() if at > max(known[each], starts[each])):
+            raise ConfigError(
+                f"the transaction was aborted, because its consumer has read from {unknown}, and the block was not "
+                "told which records it has processed",
+                hint="pass it records=, or call txn.use_offsets(), with an empty mapping if it has processed none",
+            )
 
     async def _undo(self, error: BaseException) -> None:
         """Abort and rewind where that is safe, and report a failure of either to the caller.

@@ -235,8 +235,12 @@ class Shop:
         records = await self.face.read(consumer, count)
         for record in records:
             await txn.send(self.invoices, record.value, key=b"k", headers=[("offset", b"%d" % record.offset)])
+        self.use_offsets(txn, records)
         await txn._client.deliver(timeout_s=PATIENCE_S)
         return records
+
+    def use_offsets(self, txn, records):
+        txn.use_offsets({(self.orders, record.partition): record.offset + 1 for record in records})
 
     def sent(self, isolation="read_committed"):
         return self.judge.values(self.invoices, isolation=isolation)

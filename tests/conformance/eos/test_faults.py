@@ -103,6 +103,7 @@ async def test_broker_crash_loses_and_duplicates_no_record(face_name, moment):
         async def work(txn):
             for record in await face.read(consumer, 6):
                 await txn.send("invoices", record.value)
+                txn.use_offsets({("orders", record.partition): record.offset + 1})
             await txn._client.deliver(timeout_s=PATIENCE_S)
             if moment == "before the end":
                 await asyncio.to_thread(restart, broker)

@@ -211,21 +211,6 @@ async def test_first_abort_of_a_consumer_that_starts_at_the_end_skips_nothing(sh
     assert shop.sent() == [b"new"]
 
 
-async def test_only_unchecked_positions_cause_a_warning_and_only_one(shop, clients, caplog):
-    await bill(shop, *clients, await read(clients[1], 1))
-    async with transaction(*clients) as txn:
-        txn.use_offsets({})
-    assert "records=" not in caplog.text
-
-    for _ in range(5):
-        await read(clients[1], 1)
-        async with transaction(*clients):
-            pass
-
-    assert caplog.text.count("records=") == 1
-    assert shop.committed() == [3, 3]
-
-
 def begin_committing(shop, bootstrap):
     """Return a producer whose open transaction commits two orders of each partition."""
     producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": f"{shop.name}-previous"})

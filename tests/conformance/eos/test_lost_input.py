@@ -109,8 +109,7 @@ def auto_committing(shop, interval_ms=50):
 @pytest.mark.parametrize("has_records", [True, False])
 async def test_failed_block_reports_the_records_that_auto_commit_has_passed(shop, has_records):
     producer, consumer = await shop.producer(), auto_committing(shop)
-    await read(consumer)
-    async with transaction(producer, consumer):
+    async with transaction(producer, consumer, records=await read(consumer)):
         pass
     shop.judge.fill(shop.orders, [b"late"])
     orders = await read(consumer, 1)

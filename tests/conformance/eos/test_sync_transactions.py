@@ -56,7 +56,7 @@ def read(consumer, count=6):
 def test_records_read_before_the_block_are_committed_with_its_output(shop: Shop, producer, consumer):
     for count in (4, 2):
         messages = read(consumer, count)
-        with transaction_sync(producer, consumer) as txn:
+        with transaction_sync(producer, consumer, records=messages) as txn:
             invoice(shop, txn, messages)
 
     assert shop.sent() == ALL
@@ -67,14 +67,14 @@ def test_interrupt_in_the_block_aborts_and_rewinds(shop, producer, consumer):
     first = read(consumer)
 
     def fail():
-        with transaction_sync(producer, consumer) as txn:
+        with transaction_sync(producer, consumer, records=first) as txn:
             invoice(shop, txn, first)
             raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
         fail()
     second = read(consumer)
-    with transaction_sync(producer, consumer) as txn:
+    with transaction_sync(producer, consumer, records=second) as txn:
         invoice(shop, txn, second)
 
     assert sorted(m.value() for m in second) == ALL
@@ -87,6 +87,7 @@ def test_run_repeats_the_work_after_an_abortable_error(shop, producer, consumer)
     def work(txn):
         attempts.append(read(consumer))
         invoice(shop, txn, attempts[-1])
+        txn.use_offsets({(each.topic(), each.partition()): each.offset() + 1 for each in attempts[-1]})
         if len(attempts) == 1:
             raise AbortableError("once more", kafka_error=ErrorCode.TRANSACTION_ABORTABLE)
         return "done"

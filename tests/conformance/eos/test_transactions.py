@@ -6,6 +6,7 @@ import pytest
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.eos import AbortableError, FatalError, FencedError, RebalancedError, transaction
+from exactlog.errors import ConfigError
 from tests.conformance.eos.client_adapters import ALL, PATIENCE_S
 
 pytestmark = pytest.mark.xdist_group("kafka")
@@ -59,8 +60,9 @@ async def test_abort_right_after_a_commit_rewinds_to_that_commit(shop):
             raise ZeroDivisionError
 
     for _ in range(3):
-        async with transaction(producer, consumer):
+        async with transaction(producer, consumer) as txn:
             read += await shop.face.read(consumer, 2)
+            shop.use_offsets(txn, read)
         with pytest.raises(ZeroDivisionError):
             await fail()
 
@@ -201,7 +203,34 @@ async def test_run_repeats_the_work_after_a_rebalance(shop, expel):
     assert shop.committed() == [3, 3]
 
 
-async def test_explicit_offsets_replace_the_consumer_positions(shop):
+async def test_block_without_offsets_for_new_input_aborts_and_rewinds(shop):
+    producer, consumer = await shop.producer(), await shop.consumer()
+    first, *_ = await shop.face.read(consumer, 6)
+
+    with pytest.raises(ConfigError, match="not told which records"):
+        async with transaction(producer, consumer) as txn:
+            await txn.send(shop.invoices, first.value)
+
+    assert (shop.sent(), shop.committed()) == ([], NOTHING)
+    assert len(await shop.face.read(consumer, 6)) == 6
+
+
+async def test_block_without_offsets_commits_its_output_if_the_consumer_has_read_nothing_new(shop):
+    producer, consumer = await shop.producer(), await shop.consumer()
+    async with transaction(producer, consumer) as txn:
+        await txn.send(shop.invoices, b"before")
+    async with transaction(producer, consumer) as txn:
+        await shop.work(txn, consumer, count=4)
+    committed = shop.committed()
+
+    async with transaction(producer, consumer) as txn:
+        await txn.send(shop.invoices, b"after")
+
+    assert {b"before", b"after"} < set(shop.sent())
+    assert shop.committed() == committed
+
+
+async def test_explicit_offsets_are_committed_as_given(shop):
     producer, consumer = await shop.producer(), await shop.consumer()
 
     async with transaction(producer, consumer) as txn:

@@ -21,7 +21,6 @@ class ScriptedClient:
         self.producer_key = id(self)
         self.asked = []
         self.failures = {}
-        self.offset = 17
         self.has = Membership("generation 1", frozenset({PLACE}))
         self.now_s = 0.0
         self.state = ConsumerState()
@@ -49,9 +48,8 @@ class ScriptedClient:
     def consumer_state(self):
         return self.state
 
-    async def positions(self, *, timeout_s):
-        await self._step("positions")
-        return {PLACE: self.offset}
+    def read_positions(self):
+        return {}
 
     async def send_offsets(self, offsets, membership, *, timeout_s):
         assert membership == self.has

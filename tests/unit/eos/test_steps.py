@@ -21,7 +21,7 @@ from exactlog.eos.steps import RETRY_PAUSE_S, finished
 from tests.unit.eos.scripted_client import PLACE, ScriptedClient
 
 TIMEOUT_MS = 1_000
-COMMITTED = ["begin", ("send", b"v"), "deliver", "positions", ("send_offsets", {PLACE: 17}), "commit"]
+COMMITTED = ["begin", ("send", b"v"), "deliver", ("send_offsets", {PLACE: 17}), "commit"]
 TAKEN_BACK = ["abort", "rewind"]
 
 
@@ -32,7 +32,12 @@ def client(monkeypatch):
     return client
 
 
-def run_block(client, body=lambda txn: txn.send("invoices", b"v")):
+def bill(txn):
+    txn.use_offsets({PLACE: 17})
+    return txn.send("invoices", b"v")
+
+
+def run_block(client, body=bill):
     with SyncTransaction(client, timeout_ms=TIMEOUT_MS, retries=0) as txn:
         body(txn)
 
@@ -46,12 +51,12 @@ def test_block_begins_sends_delivers_adds_offsets_and_commits(client):
 def test_no_offsets_are_sent_without_a_consumer():
     client = ScriptedClient(has_consumer=False)
 
-    run_block(client)
+    run_block(client, lambda txn: txn.send("invoices", b"v"))
 
     assert client.asked == ["begin", ("send", b"v"), "deliver", "commit"]
 
 
-def test_explicit_offsets_replace_positions(client):
+def test_latest_offset_of_a_partition_wins(client):
     run_block(client, lambda txn: (txn.use_offsets({PLACE: 3}), txn.use_offsets({PLACE: 4})))
 
     assert client.asked == ["begin", "deliver", ("send_offsets", {PLACE: 4}), "commit"]
@@ -70,7 +75,7 @@ def test_explicit_offsets_apply_to_one_block(client):
     with txn:
         pass
 
-    assert ("send_offsets", {PLACE: 17}) in client.asked
+    assert client.asked[-4:] == ["commit", "begin", "deliver", "commit"]
 
 
 @pytest.mark.parametrize("error", [ValueError("mine"), KeyboardInterrupt(), RetriableError("mine")])
@@ -85,7 +90,7 @@ def test_block_error_aborts_rewinds_and_propagates(client, error):
     assert client.asked == ["begin", *TAKEN_BACK]
 
 
-@pytest.mark.parametrize("step", ["deliver", "positions", "send_offsets", "commit"])
+@pytest.mark.parametrize("step", ["deliver", "send_offsets", "commit"])
 def test_abortable_error_in_any_step_rolls_back(client, step):
     client.fail(step, AbortableError)
 
@@ -155,7 +160,7 @@ def test_unconfirmed_commit_is_neither_aborted_nor_rewound(client):
 
     assert not caught.value.retryable
     assert "committed offsets" in caught.value.hint
-    assert set(client.asked[5:]) == {"commit"}
+    assert set(client.asked[4:]) == {"commit"}
 
 
 def test_fencing_after_a_commit_timeout_is_an_unknown_outcome(client):
@@ -246,7 +251,7 @@ def test_run_does_not_retry_other_errors(client, error):
 
 async def test_async_block_takes_the_same_steps(client):
     async def work(txn):
-        await txn.send("invoices", b"v")
+        await bill(txn)
         return "result"
 
     result = await Transaction(client, timeout_ms=TIMEOUT_MS, retries=1).run(work)
@@ -299,7 +304,7 @@ async def test_cancellation_during_begin_leaves_nothing_open(client):
     assert client.asked == TAKEN_BACK
 
 
-@pytest.mark.parametrize("step", ["begin", "deliver", "positions", "send_offsets", "commit"])
+@pytest.mark.parametrize("step", ["begin", "deliver", "send_offsets", "commit"])
 async def test_run_does_not_retry_after_cancellation(client, step):
     client.fail(step, AbortableError)
     failing = getattr(client, step)
@@ -311,7 +316,7 @@ async def test_run_does_not_retry_after_cancellation(client, step):
 
     setattr(client, step, cancel_and_fail)
     block = Transaction(client, timeout_ms=TIMEOUT_MS, retries=1)
-    task = asyncio.create_task(block.run(lambda txn: txn.send("invoices", b"v")))
+    task = asyncio.create_task(block.run(bill))
     with pytest.raises(asyncio.CancelledError):
         await task
 
