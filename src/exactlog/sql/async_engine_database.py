@@ -93,12 +93,12 @@ class _AsyncDatabase(EngineDatabase):
     @contextmanager
     def lent(self) -> Iterator[Any]:
         with super().lent() as connection:
-            if not self.is_strict:
-                yield AsyncConnection(self._async_engine, connection)
-                return
             watched = _WatchedConnection(self._async_engine, connection)
             watched.statements = self._statements
-            yield watched
+            try:
+                yield watched
+            finally:
+                self.take_lost_write(has_failed=True)
 
     def take_lost_write(self, *, has_failed: bool) -> str:
         lost = super().take_lost_write(has_failed=has_failed)

@@ -47,6 +47,12 @@ class Database(Protocol):
     def lent(self) -> AbstractContextManager[Any]:
         """Yield the driver's connection for user code, which cannot commit the open transaction."""
 
+    def take_lost_write(self, *, has_failed: bool) -> str:
+        """Describe a write that a handler has left undone since the last call, or return an empty text.
+
+        The connection must be lent. With `has_failed`, the handler's writes are discarded anyway.
+        """
+
     def is_in_transaction(self) -> bool:
         """Return whether the transaction is still open and can commit."""
 

@@ -25,7 +25,7 @@ from sqlalchemy.pool import PoolProxiedConnection
 from exactlog.core.journal.errors import JournalInputError, Retriable
 from exactlog.keepalive import restoring_keepalive
 from exactlog.sql import postgres_rules, sqlite_database
-from exactlog.sql.bypasses import OWN_OPTION, warn_if_bypassing, watching_for_bypasses
+from exactlog.sql.bypasses import OWN_OPTION, check_statement, watching_for_bypasses
 from exactlog.sql.database import Database
 from exactlog.sql.engine_connections import (
     CREATOR,
@@ -50,7 +50,7 @@ from exactlog.sql.postgres_servers import (
     with_connect_timeout,
 )
 from exactlog.sql.runner import HandlerRunner, HandlerThread
-from exactlog.sql.unsaved_changes import UNSAVED, forget_sessions, take_unsaved_changes, warning_about_unsaved_changes
+from exactlog.sql.unsaved_changes import UNSAVED, forget_sessions, take_unsaved_changes, watching_sessions
 
 _HINT: Final = "pass an engine for a SQLite file, or for PostgreSQL with psycopg, psycopg2 or asyncpg"
 _ROLLED_BACK: Final = (
@@ -81,8 +81,8 @@ def for_driver(engine: Engine, classes: Mapping[str, Callable[[Engine], Database
         raise JournalInputError(
             "a worker needs a connection of its own, which an in-memory database or a StaticPool lacks", hint=_HINT
         )
-    if not event.contains(engine, "before_cursor_execute", warn_if_bypassing):
-        event.listen(engine, "before_cursor_execute", warn_if_bypassing)
+    if not event.contains(engine, "before_cursor_execute", check_statement):
+        event.listen(engine, "before_cursor_execute", check_statement)
         event.listen(engine, "handle_error", _report_error)
     return classes[engine.driver](engine)
 
@@ -101,8 +101,6 @@ class EngineDatabase(ABC):
     """See `Database`. A reader borrows a pooled connection, and a writer takes its own out of the pool for good."""
 
     error: type[Exception] = exc.DBAPIError
-    is_strict = False
-    """Whether a handler's write through another connection fails. Otherwise it only causes a warning."""
     _placeholder: str
     _has_table: str
 
@@ -159,8 +157,8 @@ class EngineDatabase(ABC):
         self._is_lent = True
         try:
             with (
-                watching_for_bypasses(connection, self.guard, is_strict=self.is_strict),
-                warning_about_unsaved_changes(connection, self.guard),
+                watching_for_bypasses(connection, self.guard),
+                watching_sessions(connection),
             ):
                 yield connection
         except RejectedError as error:
@@ -175,7 +173,6 @@ class EngineDatabase(ABC):
                 connection.invalidate()  # a rollback would wait for the driver's lock
 
     def take_lost_write(self, *, has_failed: bool) -> str:
-        """Describe a write that a handler has left undone since the last call, or return an empty text."""
         if has_failed:
             forget_sessions(self._connection)
         return UNSAVED if take_unsaved_changes(self._connection, self.guard) else ""

@@ -116,10 +116,12 @@ def check_not_interrupted(database: Database, error: BaseException) -> None:
 
 
 def check_in_transaction(database: Database) -> None:
-    """Raise an error if a handler has ended the transaction, or still occupies its connection."""
+    """Raise an error if a handler has ended the transaction, still occupies its connection, or has lost a write."""
     database.guard.check()
     if database.is_in_statement():
         raise RuntimeError(UNFINISHED)
     if not database.is_in_transaction():
         database.execute("SELECT 1")  # raises the driver's error if the connection was lost
         raise RuntimeError(ENDED)
+    if lost := database.take_lost_write(has_failed=False):
+        raise RuntimeError(lost)

@@ -136,6 +136,9 @@ class PostgresDatabase:
         """See `Database`."""
         return self._connected().pgconn.transaction_status == psycopg.pq.TransactionStatus.INTRANS
 
+    def take_lost_write(self, *, has_failed: bool) -> str:  # noqa: ARG002  the driver runs each statement immediately
+        return ""
+
     def is_in_statement(self) -> bool:
         """See `Database`."""
         return self._connected().pgconn.transaction_status == psycopg.pq.TransactionStatus.ACTIVE

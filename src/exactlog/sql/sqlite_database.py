@@ -167,6 +167,9 @@ class SqliteDatabase:
         """See `Database`."""
         return self._connected().in_transaction
 
+    def take_lost_write(self, *, has_failed: bool) -> str:  # noqa: ARG002  the driver runs each statement immediately
+        return ""
+
     def is_in_statement(self) -> bool:
         """See `Database`."""
         return False

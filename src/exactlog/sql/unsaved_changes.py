@@ -1,11 +1,10 @@
 """Finds a handler's SQLAlchemy `Session` that has changes and was neither committed nor rolled back.
 
-Changes that were not flushed never reach the batch's transaction. A projection only warns about them, because its
-handler may close a session to discard them on purpose. Flushed changes commit with the batch, although a closed session
-discards them anywhere else. Both kinds of worker only log that, because a handler may rely on it.
+Changes that were not flushed never reach the batch's transaction. They fail the handler's input. Flushed changes
+commit with the batch, although a closed session discards them anywhere else. That is only logged, because a handler may
+rely on it.
 """
 
-import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -33,12 +32,10 @@ _flushes: Final[dict[object, set[SessionTransaction | None]]] = {}
 
 
 @contextmanager
-def warning_about_unsaved_changes(connection: Connection, guard: Guard) -> Iterator[None]:
+def watching_sessions(connection: Connection) -> Iterator[None]:
     forget_sessions(connection)
     try:
         yield
-        if take_unsaved_changes(connection, guard):
-            warnings.warn(UNSAVED, RuntimeWarning, stacklevel=1)
     finally:
         del _sessions[connection]
         del _flushes[connection]

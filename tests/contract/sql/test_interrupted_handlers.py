@@ -85,7 +85,6 @@ def test_executemany_after_the_end_of_the_transaction_commits_nothing(service):
 
 @on(["postgresql-engine"])
 @pytest.mark.parametrize("service", ["processor"], indirect=True)
-@pytest.mark.filterwarnings("ignore::RuntimeWarning")  # Outside the tests, a warning would not stop the write.
 def test_write_through_another_connection_fails_its_record_before_it_commits(service):
     assert_fails_alone(service, lambda _: service.query("UPDATE total SET cents = 1"), service.engine)
     assert service.query("SELECT cents FROM total") == [0]

@@ -18,7 +18,7 @@ import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 from operator import call
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from exactlog.concurrency.held_tasks import start_task
 from exactlog.eos.processing.admin import TopicAdmin
@@ -35,9 +35,6 @@ from exactlog.sql.guard import UNFINISHED
 from exactlog.sql.locations import database_at, is_async_engine
 from exactlog.sql.postgres_rules import IDLE_MS_MAX, IDLE_TIMEOUT
 
-if TYPE_CHECKING:
-    from exactlog.sql.engine_database import EngineDatabase
-
 _logger = logging.getLogger("exactlog.eos")
 
 _SAVEPOINT: Final = "SAVEPOINT exactlog_record"
@@ -52,10 +49,6 @@ class SqlHandlerCaller:
         self._database.guard.assign_to_worker(f"Group {job.group}", _logger)
         self._job = job
         self._records_max = job.batch_records_max
-        self._engine: EngineDatabase | None = None
-        if not isinstance(job.database, str):
-            self._engine = cast("EngineDatabase", self._database)
-            self._engine.is_strict = True
         enter: Callable[[Callable[[], Any]], Any] = call
         blocking: Callable[[Callable[[], Any]], Any] = call
         finish = wait
@@ -141,7 +134,7 @@ class SqlHandlerCaller:
         self._database.guard.check()
         if self._database.is_in_statement():
             raise RuntimeError(UNFINISHED)
-        if self._engine is not None and (lost := self._engine.take_lost_write(has_failed=False)):
+        if lost := self._database.take_lost_write(has_failed=False):
             raise RuntimeError(lost)
         self._checks.check(outputs)
         self._released = outputs
@@ -156,8 +149,7 @@ class SqlHandlerCaller:
     def _roll_back(self, error: Exception, *, keeps_others: bool) -> None:
         """Remove a failed record's rows. Raise `RejectedError` to roll back the whole transaction instead."""
         database = self._database
-        if self._engine is not None:
-            self._engine.take_lost_write(has_failed=True)  # a failed record's writes are discarded anyway
+        database.take_lost_write(has_failed=True)  # a failed record's writes are discarded anyway
         check_not_interrupted(database, error)
         limit = exceeded_limit(database, error)
         if limit == IDLE_TIMEOUT:

@@ -90,15 +90,23 @@ async def test_plain_handler_is_rejected(define):
         define(lambda *_: None)
 
 
-@pytest.mark.filterwarnings("error::RuntimeWarning")
-async def test_write_through_another_connection_warns(define, journal):
+async def test_write_through_another_connection_fails(define, journal):
     async def handle(event, db):
         await add(event, db.engine)
 
     await journal.append(["a"])
     with pytest.raises(ProjectionFailed) as failed:
         await define(handle).run(follow=False)
-    assert failed.value.event.error == "RuntimeWarning"
+    assert failed.value.event.error == "RuntimeError"
+
+
+async def test_statement_that_is_not_awaited_fails_its_event(define, journal):
+    async def handle(_, db):
+        db.exec_driver_sql("SELECT 1")
+
+    await journal.append(["a"])
+    with pytest.raises(ProjectionFailed, match="did not await"):
+        await define(handle).run(follow=False)
 
 
 async def test_url_of_the_engine_names_the_same_database(define, journal, view, driver):

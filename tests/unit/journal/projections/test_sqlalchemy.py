@@ -110,8 +110,7 @@ async def test_database_in_memory_and_a_session_are_rejected(journals):
             journals.projection("view", "accounts", add, database=database)
 
 
-@pytest.mark.filterwarnings("error::RuntimeWarning")
-async def test_only_a_write_through_another_connection_warns(define, journal, sql_view):
+async def test_only_a_write_through_another_connection_fails(define, journal, sql_view):
     def handle(event, db):
         with Session(db.engine) as session, session.begin():
             session.get(Seen, "a")
@@ -120,7 +119,7 @@ async def test_only_a_write_through_another_connection_warns(define, journal, sq
     await journal.append(["a", "bypass"])
     with pytest.raises(ProjectionFailed) as failed:
         await define(handle).run(follow=False)
-    assert failed.value.event.error == "RuntimeWarning"
+    assert failed.value.event.error == "RuntimeError"
     assert await sql_view.events() == ["a"]
 
 
@@ -136,7 +135,7 @@ async def test_caught_error_of_a_session_is_reported_as_a_rollback(define, journ
 
 @pytest.mark.parametrize("change", ["insert", "update"])
 @pytest.mark.parametrize("is_closed", [True, False])
-async def test_session_that_is_not_committed_warns(define, journal, change, is_closed):
+async def test_session_that_is_not_committed_fails_its_event(define, journal, sql_view, change, is_closed):
     def handle(event, db):
         add(event, db)
         session = Session(db)
@@ -148,12 +147,13 @@ async def test_session_that_is_not_committed_warns(define, journal, change, is_c
             session.close()
 
     await journal.append(["a"])
-    with pytest.warns(RuntimeWarning, match="did not commit"):
+    with pytest.raises(ProjectionFailed, match="did not commit"):
         await define(handle).run(follow=False)
+    await define(add).run(follow=False)
+    assert await sql_view.events() == ["a"]
 
 
-@pytest.mark.filterwarnings("error::RuntimeWarning")
-async def test_session_that_only_reads_or_rolls_back_a_savepoint_does_not_warn(define, journal, sql_view):
+async def test_session_that_only_reads_or_rolls_back_a_savepoint_passes(define, journal, sql_view):
     def handle(event, db):
         add(event, db)
         with Session(db) as session:
