@@ -31,8 +31,9 @@ def render(page: str) -> str:
     blocks = [introduction + marker]
     for name, command in _children(cli):
         blocks.append(f"## {name}")
+        first_commands: dict[str, str] = {}
         for path, leaf in _leaves(name, command):
-            blocks += _section(path, leaf)
+            blocks += _section(path, leaf, first_commands)
     return "\n\n".join(blocks) + "\n"
 
 
@@ -54,8 +55,11 @@ def _leaves(path: str, command: click.Command) -> Iterator[tuple[str, click.Comm
         yield path, command
 
 
-def _section(path: str, command: click.Command) -> Iterator[str]:
-    """Yield the blocks that describe a command: its usage, its help and a table of its own options."""
+def _section(path: str, command: click.Command, first_commands: dict[str, str]) -> Iterator[str]:
+    """Yield the blocks that describe a command: its usage, its help and a table of its own options.
+
+    `first_commands` maps each row of the group's earlier tables to its command. Such an option gets a link instead.
+    """
     if " " in path:
         yield f"### {path}"
     yield f"`{' '.join(['exactlog', path, *_synopsis(command)])}`"
@@ -66,9 +70,22 @@ def _section(path: str, command: click.Command) -> Iterator[str]:
             yield _as_markdown(paragraph)
     context = click.Context(command)
     options = [each for each in command.params if isinstance(each, click.Option) and not isinstance(each, GlobalOption)]
-    rows = [_row(option, context) for option in options if not option.hidden]
+    rows = []
+    shared: dict[str, list[str]] = {}
+    for option in options:
+        if option.hidden:
+            continue
+        row = _row(option, context)
+        if (first := first_commands.setdefault(row, path)) == path:
+            rows.append(row)
+        else:
+            shared.setdefault(first, []).append(f"`{max(option.opts, key=len)}`")
     if rows:
         yield "\n".join(["| Option | Meaning |", "|---|---|", *rows])
+    if shared:
+        yield " ".join(
+            f"As for [{first}](#{first.replace(' ', '-')}): {', '.join(names)}." for first, names in shared.items()
+        )
 
 
 def _row(option: click.Option, context: click.Context) -> str:

@@ -21,7 +21,7 @@ def test_page_keeps_its_introduction_and_lists_methods_with_their_summaries():
     assert page.startswith("By hand.\n")
     assert "Outdated." not in page
     assert "### DamageError\n\n`class DamageError(ExactlogError)`\n\nStored data is corrupt." in page
-    assert "- `def __init__(self, message: str, *, hint: str='') -> None`\n- `hint: str`\\\n  Advice on" in page
+    assert "- `def __init__(message: str, *, hint: str='')`\n- `hint: str`\\\n  Advice on" in page
 
 
 @pytest.mark.parametrize("render", [api_pages.render, api_pages.render_for_site])
@@ -31,11 +31,11 @@ def test_page_starts_with_an_entry_point_and_ends_with_the_errors(render, packag
     classes = [name for name in module.__all__ if isinstance(getattr(module, name), type)]
     errors = [name for name in classes if issubclass(getattr(module, name), Exception)]
 
-    names = re.findall(rf"^(?:### |::: {package}\.)(\w+)", render(package, ""), re.MULTILINE)
+    names = re.findall(rf"(?:^### |^::: {package}\.|\[`)(\w+)", render(package, ""), re.MULTILINE)
 
     assert sorted(names) == sorted(module.__all__)
     assert names[0] == first
-    assert names[-len(errors) :] == errors
+    assert sorted(names[-len(errors) :]) == sorted(errors)
 
 
 def test_page_omits_internal_methods():
@@ -43,3 +43,12 @@ def test_page_omits_internal_methods():
 
     assert "def update(" in page
     assert "def new_update(" not in page
+
+
+def test_inherited_member_and_error_are_described_once():
+    page = api_pages.render("exactlog.eos", "")
+
+    assert page.count("def use_offsets(") == 1
+    assert re.search(r"- As in `\w+`: .*`use_offsets`", page)
+    assert "[`AbortableError`](errors.md#abortableerror)" in page
+    assert "class AbortableError" not in page

@@ -1,5 +1,7 @@
 """The generated command reference in docs/reference/cli.md."""
 
+import re
+
 import click
 import pytest
 
@@ -28,11 +30,18 @@ def test_usage_lists_arguments_and_only_required_options():
 
 def test_reference_has_every_option_with_its_help():
     for path, command in cli_page._leaves("exactlog", cli):
-        section = "\n".join(cli_page._section(path, command))
+        section = "\n".join(cli_page._section(path, command, {}))
         for option in command.params:
             if isinstance(option, click.Option) and not (option.hidden or isinstance(option, GlobalOption)):
                 assert option.help, f"{path} {option.opts[0]} has no help"
                 assert f"| `{option.opts[0]}" in section
+
+
+def test_option_that_commands_of_a_group_share_is_described_once():
+    group = cli_page.render(cli_page.MARKER).partition("\n## cluster\n")[2].partition("\n## ")[0]
+
+    assert group.count("| `--tls-key FILE` |") == 1
+    assert re.search(r"As for \[cluster (\S+)\]\(#cluster-\1\): [^\n]*`--tls-key`", group)
 
 
 @pytest.mark.parametrize(("arguments", "code", "is_rewritten"), [(["--check"], 1, False), ([], 0, True)])
