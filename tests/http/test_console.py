@@ -67,7 +67,10 @@ def test_every_screen_shows_its_data_in_light_and_dark_and_fits_a_phone(broker, 
         "transactions": ("/transactions", r"refunds-1\s+Ongoing.*orders:0\s+shipping.*checkout-2"),
         "transaction": ("/transaction?id=refunds-1", r"orders:0\s+8\s+8\s+9\s+shipping"),
         "abort": ("/transaction/abort?id=refunds-1", r"Abort refunds-1\?.*shipping"),
-        "groups": ("/groups", r"analytics\s+Empty\s+orders\s+0\s+4\s+shipping\s+Empty\s+orders\s+0\s+0"),
+        "groups": (
+            "/groups",
+            r"analytics\s+Empty\s+orders\s+0\s+4\s+shipping\s+Empty waiting on a transaction\s+orders\s+0\s+0",
+        ),
         "group": ("/group?id=shipping", r"waiting on a transaction"),
     }
     for name, (path, text) in screens.items():

@@ -1,6 +1,7 @@
 """Counts a group's unread records by fetching them, because Kafka's protocol reports only offsets."""
 
 import logging
+from collections import Counter
 from collections.abc import Mapping
 from itertools import groupby
 from typing import Final
@@ -11,6 +12,7 @@ from exactlog.cli.arguments.offsets import starts_of
 from exactlog.client.ports import Client, IsolationLevel
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
+from exactlog.core.record.control_record_format import decode_marker
 
 RECORDS_MAX: Final = 100_000
 VALUE_BYTES_MAX: Final = 32 * 1024 * 1024
@@ -26,14 +28,22 @@ class Unread(Struct):
 
 
 async def count_unread(
-    client: Client, positions: Mapping[TopicPartition, Offset], ends: Mapping[TopicPartition, Offset]
+    client: Client,
+    positions: Mapping[TopicPartition, Offset],
+    *,
+    stable_ends: Mapping[TopicPartition, Offset],
+    ends: Mapping[TopicPartition, Offset],
 ) -> dict[TopicPartition, Unread]:
-    """Count the committed records from each position to its end, within the limits above for each topic."""
+    """Count the committed records from each position to its end, within the limits above."""
     oldest = await starts_of(client, positions)
     unread: dict[TopicPartition, Unread] = {}
     for _, partitions in groupby(sorted(positions), key=lambda each: each.topic):
         starts = {each: max(positions[each], oldest[each]) for each in partitions}
-        unread |= await _count_in_topic(client, starts, ends)
+        unread |= await _count_in_topic(client, starts, stable_ends)
+        for each, start in starts.items():
+            if (first := max(start, stable_ends[each])) < ends[each]:
+                held = await _count_held(client, each, first, ends[each])
+                unread[each] = Unread(unread[each].count + held.count, unread[each].is_exact and held.is_exact)
     return unread
 
 
@@ -63,3 +73,30 @@ async def _count_in_topic(
     except ExactlogError as error:  # describing a group must not need the right to read its topics
         _log.warning("unread is an upper bound: %s", error)
     return {each: Unread(counts[each] + left, is_exact=left == 0) for each, left in offsets_left.items()}
+
+
+async def _count_held(client: Client, partition: TopicPartition, start: Offset, end: Offset) -> Unread:
+    """Count the committed records behind an open transaction. Only their markers show there which ones those are."""
+    undecided: Counter[int] = Counter()  # by producer
+    count = value_bytes = 0
+    position: int = start
+    try:
+        async for found in client.consume(
+            {partition: start}, ends={partition: end}, isolation=IsolationLevel.READ_UNCOMMITTED, include_control=True
+        ):
+            batch, record = found.batch, found.record
+            if not batch.is_transactional:
+                count += not batch.is_control
+            elif not batch.is_control:
+                undecided[batch.producer_id] += 1
+            elif (marker := decode_marker(record)) is not None:
+                count += undecided.pop(batch.producer_id, 0) * marker.is_commit
+            position = record.offset + 1
+            value_bytes += len(record.value or b"")
+            if position - start > RECORDS_MAX or value_bytes > VALUE_BYTES_MAX:
+                break
+        else:
+            return Unread(count, is_exact=True)
+    except ExactlogError as error:
+        _log.warning("unread is an upper bound: %s", error)
+    return Unread(count + undecided.total() + end - position, is_exact=False)

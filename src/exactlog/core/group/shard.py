@@ -487,6 +487,17 @@ class GroupShard:
         """Return a group's offsets from the committed state. An unknown group has none."""
         return self._committed.offsets(group_id)
 
+    def subscribed_topics(self, group_id: str) -> frozenset[str]:
+        """Return the topics that a consumer group's members are known to subscribe to."""
+        group = self._find(group_id)
+        if isinstance(group, ConsumerGroup):
+            return frozenset().union(*(each.topics(group.matches) for each in group.subscribers))
+        return frozenset() if group is None else group.subscribed_topics() or frozenset()
+
+    def pending_producers(self, group_id: str) -> set[ProducerId]:
+        """Return the producers whose open transactions have offsets of a group, from the committed state."""
+        return set().union(*self._committed.pending.of_group(group_id).values())
+
     def unstable_partitions(self, group_id: str) -> frozenset[TopicPartition]:
         """Return the partitions with an offset in an open transaction, from the committed state (KIP-447)."""
         return frozenset(self._committed.pending.of_group(group_id))

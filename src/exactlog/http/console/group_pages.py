@@ -15,7 +15,7 @@ from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.http.caller import Caller
 from exactlog.http.console import charts
 from exactlog.http.console.forms import with_query_form
-from exactlog.http.console.group_lag import with_uncommitted
+from exactlog.http.console.group_lag import blockers_of, with_uncommitted
 from exactlog.http.console.queue_pages import queue_view
 from exactlog.http.console.rendering import (
     OPENING_WAIT_S,
@@ -99,7 +99,7 @@ class _ResetForm(_ResetChoice, frozen=True):
 async def _groups(exchange: Exchange) -> Response:
     caller, query = exchange.caller, exchange.query(_GroupsQuery, is_form=True)
     page = await page_of_groups(caller, await list_groups(caller), query)
-    return render(exchange, "groups", query=query, page=page)
+    return render(exchange, "groups", query=query, page=page, blockers=await blockers_of(caller, page.items))
 
 
 async def page_of_groups(
@@ -148,6 +148,7 @@ async def _group(exchange: Exchange) -> Response:
         exchange,
         "group",
         group=group,
+        blockers=(await blockers_of(caller, [group])).get(query.id, []),
         query=query,
         page=paginate(group.offsets, query.page),
         lag=charts.trend(series) if has_chart and not is_sink_record(query.id) else None,

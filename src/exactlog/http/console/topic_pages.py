@@ -12,6 +12,7 @@ from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.errors import NotFoundError
 from exactlog.http.caller import Caller
 from exactlog.http.console import charts
+from exactlog.http.console.group_lag import blockers_of
 from exactlog.http.console.group_pages import page_of_groups
 from exactlog.http.console.rendering import (
     OPENING_WAIT_S,
@@ -154,7 +155,8 @@ async def _consumers(exchange: Exchange) -> Response:
     caller, name, query = exchange.caller, topic_name(exchange), exchange.query(ListQuery, is_form=True)
     page = await page_of_groups(caller, await groups.consumers_of(caller, name), query, name)
     topic = caller.topic(name, Operation.DESCRIBE)
-    return render(exchange, "topic_consumers", topic=topic, query=query, page=page)
+    blockers = await blockers_of(caller, page.items)
+    return render(exchange, "topic_consumers", topic=topic, query=query, page=page, blockers=blockers)
 
 
 async def _details(exchange: Exchange) -> Response:

@@ -49,7 +49,7 @@ async def group_positions(
     """
     ids_of = cache(partial(_visible_ids, caller))
     found = []
-    async for shard in in_turns(await _shards(caller), 1):
+    async for shard in in_turns(await group_shards(caller), 1):
         member_counts = {
             each.group_id: len(each.members)
             async for each in in_turns(list(shard.classic_groups), CHEAP_ENTRIES_PER_TURN)
@@ -70,7 +70,7 @@ async def abandoned_groups(caller: Caller, *, except_newest: int) -> set[str]:
     now_ms = caller.services.clock.now_ms()
     newest: list[tuple[int, str]] = []
     found = set()
-    for shard in await _shards(caller):
+    for shard in await group_shards(caller):
         async for group_id in in_turns(shard.group_ids(), CHEAP_ENTRIES_PER_TURN):
             if idle_ms := shard.abandoned_ms(group_id, now_ms=now_ms):
                 heappush(newest, (-idle_ms, group_id))
@@ -83,14 +83,15 @@ async def share_group_ids(caller: Caller) -> list[str]:
     """Return the share groups that the caller may describe, sorted by name."""
     return sorted(
         group_id
-        for shard in await _shards(caller)
+        for shard in await group_shards(caller)
         if shard.shares is not None
         for group_id in shard.shares.groups
         if caller.allows(Operation.DESCRIBE, ResourceType.GROUP, group_id)
     )
 
 
-async def _shards(caller: Caller) -> list[GroupShard]:
+async def group_shards(caller: Caller) -> list[GroupShard]:
+    """Return the state of all group coordinators, loading it if necessary."""
     runners = await caller.services.groups.load_all()
     if isinstance(runners, ErrorCode):
         raise KafkaError(runners, f"cannot list the groups: {runners.name}")

@@ -148,14 +148,19 @@ def _batches(log: PartitionLog, content: Buffer, start: int, end: int) -> list[B
     return batches
 
 
-def count_committed(log: PartitionLog, start: int, *, batches_max: int) -> tuple[int, bool, int]:
-    """Count the committed records from `start` to the last stable offset, using only batch headers.
+def count_committed(
+    log: PartitionLog, start: int, *, end: int | None = None, batches_max: int
+) -> tuple[int, bool, int]:
+    """Count the committed records from `start` to `end`, using only batch headers.
+
+    The default end is the high watermark, so the records that wait behind an open transaction count.
 
     Returns:
         The count, whether it is exact, and the number of batches scanned. After `batches_max` batches, every remaining
         offset counts as a record.
     """
-    position, end = max(start, log.log_start_offset), log.last_stable_offset
+    position = max(start, log.log_start_offset)
+    end = log.high_watermark if end is None else end
     if position >= end:
         return 0, True, 0
     if not batches_max:

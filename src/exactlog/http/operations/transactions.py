@@ -5,18 +5,13 @@ from collections.abc import Collection
 
 from exactlog.client.transactions import ONGOING, TransactionDescription
 from exactlog.core.model.errors import NotFoundError
-from exactlog.core.model.ids import TopicPartition
+from exactlog.core.model.ids import ProducerId, TopicPartition
 from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.http.caller import Caller
 from exactlog.http.models import AbortResult, PartitionName, Transaction, TransactionPartition
-from exactlog.http.operations.group_positions import group_positions
-from exactlog.http.operations.log_scan import DATA_STATES, count_committed, scan
+from exactlog.http.operations.group_waits import Wait, find_waits
+from exactlog.http.operations.log_scan import DATA_STATES, scan
 from exactlog.http.problems import ProblemError
-
-_Positions = dict[TopicPartition, list[tuple[str, int]]]
-"""The groups that have a committed offset in each partition, with that offset."""
-
-_BATCHES_BEFORE_WAITING_MAX = 32  # a consumer's offset usually precedes a few markers and aborted batches
 
 
 async def list_transactions(caller: Caller, states: Collection[str] = ()) -> list[TransactionDescription]:
@@ -79,16 +74,16 @@ def _has_transactions(caller: Caller) -> bool:
 async def with_partitions(caller: Caller, descriptions: Collection[TransactionDescription]) -> list[Transaction]:
     """Add the state of each transaction's partitions, and the groups that wait on it."""
     keys = {key for each in descriptions for key in each.partitions}
-    positions: _Positions = defaultdict(list)
-    if keys:
+    waits: defaultdict[int, list[Wait]] = defaultdict(list)
+    if any(each.is_open for each in descriptions):
         await caller.open(list(keys))
-        for group in await group_positions(caller):
-            for key in keys.intersection(group.offsets):
-                positions[key].append((group.group, group.offsets[key]))
+        for wait in await find_waits(caller):
+            waits[wait.producer_id].append(wait)
     now_ms = caller.services.clock.now_ms()
     transactions = []
     for each in descriptions:
         started_at = each.started_at_ms if each.is_open else None
+        own = waits[each.producer_id]
         transactions.append(
             Transaction(
                 transactional_id=each.transactional_id,
@@ -98,31 +93,24 @@ async def with_partitions(caller: Caller, descriptions: Collection[TransactionDe
                 timeout_ms=each.timeout_ms,
                 started_at=started_at,
                 open_for_ms=None if started_at is None else max(0, now_ms - started_at),
-                partitions=[_partition_of(caller, each, key, positions[key]) for key in each.partitions],
+                partitions=[_partition_of(caller, each.producer_id, key, own) for key in each.partitions],
+                waiting_groups=sorted({wait.group for wait in own}),
             )
         )
     return transactions
 
 
 def _partition_of(
-    caller: Caller, transaction: TransactionDescription, key: TopicPartition, positions: list[tuple[str, int]]
+    caller: Caller, producer_id: ProducerId, key: TopicPartition, waits: list[Wait]
 ) -> TransactionPartition:
     log = caller.open_log(key)
-    producer = None if log is None else log.committed.producers.get(transaction.producer_id)
+    producer = None if log is None else log.committed.producers.get(producer_id)
     start_offset = None if producer is None else producer.txn_start_offset
-    waiting = []
-    if log is not None and start_offset is not None and start_offset <= log.last_stable_offset:  # the oldest open one
-        waiting = [
-            group
-            for group, offset in positions
-            if offset <= log.last_stable_offset
-            and count_committed(log, offset, batches_max=_BATCHES_BEFORE_WAITING_MAX)[0] == 0
-        ]
     return TransactionPartition(
         key.topic,
         key.partition,
         start_offset=start_offset,
         last_stable_offset=None if log is None else log.last_stable_offset,
         end_offset=None if log is None else log.high_watermark,
-        waiting_groups=sorted(waiting),
+        waiting_groups=sorted(each.group for each in waits if each.partition == key),
     )
