@@ -18,6 +18,8 @@ from tests.support.wrong_clock import with_client
 
 MARK = "exactlog.processor/\0"
 
+RESENT = 'exactlog.redrive/2 {"skipped":{},"resent":[%s]}'
+
 
 @pytest.fixture
 def broker(tmp_path):
@@ -157,6 +159,8 @@ def test_loaded_file_stays_loaded(broker, tmp_path):
         ("billing", (4, "exactlog.processor/1 352441c2 4 db\0"), (1, MARK)),
         ("exactlog-sink-nightly", (20260106, '{"query":null}'), (20260106, '{"query":null}')),
         ("jobs.exactlog-redrive", (6, 'exactlog.redrive/1 {"t":{"0":4}}'), (2, 'exactlog.redrive/1 {"t":{"0":1}}')),
+        # Offset 0 is not restored, so its mark must not fall on `a`.
+        ("jobs.exactlog-redrive", (0, RESENT % "0,4"), (0, RESENT % "1")),
     ],
 )
 def test_positions_are_renumbered_and_batch_numbers_are_kept(broker, tmp_path, group, before, after):

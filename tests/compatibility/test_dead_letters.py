@@ -8,12 +8,15 @@ import pytest
 
 from exactlog.cli.main import main
 from exactlog.core.group.share.dead_letter_format import decode_dead_letter
-from exactlog.core.group.share.redrive_progress_format import RedriveProgress, decode_redrive_progress, encode_skipped
+from exactlog.core.group.share.redrive_progress_format import decode_redrive_progress, encode_redrive_progress
 from exactlog.core.model.errors import DecodeError
+from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
-from tests.http.support import commit_offset
+from tests.http.support import commit_offset, with_client
+from tests.support.job_queues import add_processor_letter
 
 RELEASED = json.loads(Path(__file__).with_name("dead_letters_0.4.0.json").read_text())
+PROGRESS = json.loads(Path(__file__).with_name("redrive_progress.json").read_text())
 
 
 def load(broker, topic, writer):
@@ -47,14 +50,27 @@ def test_released_letters_of_a_share_group_have_a_copy_or_a_topic_id(exactlog_br
     ]
 
 
-@pytest.mark.parametrize(
-    ("metadata", "skipped"), [("", {}), ('exactlog.redrive/1 {"refunds":{"0":17}}', {("refunds", 0): 17})]
-)
-def test_redrive_progress_keeps_its_text(metadata, skipped):
-    assert decode_redrive_progress(20, metadata) == RedriveProgress(20, skipped)
-    assert encode_skipped(RedriveProgress(20, skipped)) == metadata
+@pytest.mark.parametrize("stored", PROGRESS, ids=lambda each: each["metadata"][:18])
+def test_redrive_progress_keeps_its_text_and_its_pending_letters(exactlog_own_broker, stored):
+    broker, offset, metadata = exactlog_own_broker, stored["offset"], stored["metadata"]
+    for topic in ("orders", "refunds"):
+        broker.create_topic(topic)
+        commit_offset(broker, "billing", topic, 0)
+    for number in range(8):
+        add_processor_letter(broker, "failed", str(number), topic="refunds" if number % 2 else "orders")
+    offsets = {TopicPartition("failed", 0): offset}
+    with_client(
+        broker.bootstrap_servers,
+        lambda client: client.commit_offsets("billing.exactlog-redrive", offsets, metadata=metadata),
+    )
+
+    assert main(["group", "redrive", "billing", "--topic", "failed", "-b", broker.bootstrap_servers]) == 0
+
+    resent = sorted(int(each.value) for topic in ("orders", "refunds") for each in broker.records(topic))
+    assert resent == stored["pending"]
+    assert encode_redrive_progress(decode_redrive_progress(offset, metadata)) == metadata
 
 
 def test_redrive_progress_of_a_later_version_is_rejected():
     with pytest.raises(DecodeError):
-        decode_redrive_progress(20, "exactlog.redrive/2 {}")
+        decode_redrive_progress(20, "exactlog.redrive/3 {}")

@@ -143,8 +143,8 @@ def test_browser_redrives_edits_and_deletes_a_job(queue, page, expect, tmp_path)
 
     page.goto(f"/topics/{queue.letter_topic.name}/record?partition=0&offset=0")
     press(page, "Edit and resend…", "link")
-    expect(page.locator(".notice.warning").last).to_contain_text(queue.topic.name)
+    expect(page.locator(".notice.warning").first).to_contain_text(f"{queue.topic.name}. It was already resent")
     check_screen(page, tmp_path / "letter")
-    press(page, "Resend")
+    press(page, "Resend again")
     expect(page.get_by_role("status")).to_contain_text("was written")
     assert queue.jobs()[26:] == queue.jobs()[:1]

@@ -19,7 +19,11 @@ from exactlog.core.backup.backup_format import StoredTopic
 from exactlog.core.group.group_record import OffsetCommitRecord, decode_record
 from exactlog.core.group.limits import is_sink_record
 from exactlog.core.group.requests import CommittedOffset
-from exactlog.core.group.share.redrive_progress_format import RedriveProgress, decode_redrive_progress, encode_skipped
+from exactlog.core.group.share.redrive_progress_format import (
+    RedriveProgress,
+    decode_redrive_progress,
+    encode_redrive_progress,
+)
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.ids import ZERO_UUID, Offset, TopicPartition
@@ -112,11 +116,15 @@ def _renumbered(by_group: _ByGroup, table: TableReader) -> _ByGroup:
         for group_id, committed in by_group.items()
         if not is_sink_record(group_id)
     }
-    new = _records_before(table, {old for each in readers.values() for old in (each.offset, *each.skipped.values())})
+    offsets = {old for each in readers.values() for old in (each.offset, *each.skipped.values())}
+    offsets.update(old + step for each in readers.values() for old in each.resent for step in (0, 1))
+    new = _records_before(table, offsets)
     renumbered = dict(by_group)
     for group_id, old in readers.items():
         moved = RedriveProgress(new[old.offset], {source: new[first] for source, first in old.skipped.items()})
-        metadata = encode_skipped(moved) or kept_metadata([by_group[group_id].metadata])
+        # The mark of a letter that is not restored would fall on the next letter.
+        moved.resent = {new[offset] for offset in old.resent if new[offset] < new[offset + 1]}
+        metadata = encode_redrive_progress(moved) or kept_metadata([by_group[group_id].metadata])
         renumbered[group_id] = replace(by_group[group_id], offset=Offset(moved.offset), metadata=metadata)
     return renumbered
 

@@ -107,8 +107,25 @@ async def _stored_offsets(
     return {partition: each for partition, each in present.items() if each.is_started}
 
 
-async def _translate(source: Client, target: Client, partition: TopicPartition, offset: Offset) -> TranslatedOffset:
-    """Compare the unread records with their copies, and the last read one, to show that the copy is current."""
+async def find_copies(source: Client, target: Client, partition: TopicPartition, offsets: Collection[int]) -> set[int]:
+    """Return the offsets of the copies of those records that the source still has. Raises as `translate_group`."""
+    copies: dict[int, int | None] = dict.fromkeys(offsets)
+    if offsets:
+        await _translate(source, target, partition, Offset(min(offsets)), copies)
+    return {each for each in copies.values() if each is not None}
+
+
+async def _translate(
+    source: Client,
+    target: Client,
+    partition: TopicPartition,
+    offset: Offset,
+    copy_offsets: dict[int, int | None] | None = None,
+) -> TranslatedOffset:
+    """Compare the unread records with their copies, and the last read one, to show that the copy is current.
+
+    Each key of `copy_offsets` that is the offset of an unread record gets the offset of its copy.
+    """
     originals = _newest_first(source, partition, *await _stable_range(source, partition, "source"))
     start, position = await _stable_range(target, partition, "target")
     copies = _newest_first(target, partition, start, position)
@@ -127,6 +144,8 @@ async def _translate(source: Client, target: Client, partition: TopicPartition, 
         if is_read:
             break
         position, unread = copy_offset, unread + 1
+        if copy_offsets and original_offset in copy_offsets:
+            copy_offsets[original_offset] = copy_offset
     return TranslatedOffset(offset, position, unread)
 
 

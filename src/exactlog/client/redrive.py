@@ -21,7 +21,7 @@ from exactlog.client.transactions import OPEN_STATES, PREPARE_COMMIT, Transactio
 from exactlog.core.codec.compression import Compression
 from exactlog.core.group.limits import REDRIVE_SUFFIX
 from exactlog.core.group.share.dead_letter_format import DeadLetter, copy_of, decode_dead_letter, redriven_record
-from exactlog.core.group.share.redrive_progress_format import RedriveProgress, encode_skipped
+from exactlog.core.group.share.redrive_progress_format import RedriveProgress, encode_redrive_progress
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, KafkaError, NotFoundError
@@ -240,7 +240,7 @@ class Redrive:
             offsets = {partition: Offset(progress.offset)}
             async with producer.transaction():
                 # The progress is first, so that a denial sends no job.
-                await producer.send_offsets(self._progress_id, offsets, metadata=encode_skipped(progress))
+                await producer.send_offsets(self._progress_id, offsets, metadata=encode_redrive_progress(progress))
                 for (topic, index), records in jobs.items():
                     if records:  # a large job may fit its topic only if it is compressed
                         await producer.produce(topic, records, partition=index, compression=Compression.GZIP)

@@ -125,9 +125,9 @@ async def topics_read_by(client: Client, group: GroupDescription) -> set[str]:
 
 
 async def other_readers(
-    client: Client, plan: RedrivePlan, report: Callable[[str], None]
+    client: Client, group_id: str | None, sources: Collection[TopicPartition], report: Callable[[str], None]
 ) -> dict[GroupListing, set[str]]:
-    """Return the other groups, each with the topics that it has in common with the group. Report any hidden ones.
+    """Return the groups other than `group_id`, each with the topics of `sources` that it reads. Report hidden ones.
 
     The groups that have long been idle come last.
     """
@@ -140,10 +140,10 @@ async def other_readers(
         await client.list_committed_offsets("*")
     groups = {each.group_id: each for each in (*listings, *await client.list_groups())}
     for group in sorted(groups.values(), key=lambda each: (each.kept_idle_ms, each.group_id)):
-        if group.group_id == plan.group_id or is_sink_record(group.group_id):
+        if group.group_id == group_id or is_sink_record(group.group_id):
             continue
         with _collecting_denial(denials), suppress(NotFoundError):  # it may have been deleted after the listing
-            if common := await _sources_read_by(client, group, plan):
+            if common := await _sources_read_by(client, group, sources):
                 readers[group] = common
     if denials:
         report(f"cannot check whether hidden groups would also read the resent records: {denials[0]}")
@@ -156,14 +156,14 @@ def report_idle_readers(readers: Iterable[GroupListing], report: Callable[[str],
         report(f"these other readers have long had no member and no commit: {name_groups(idle)}. {DELETION_HINT}")
 
 
-async def _sources_read_by(client: Client, listing: GroupListing, plan: RedrivePlan) -> set[str]:
+async def _sources_read_by(client: Client, listing: GroupListing, sources: Collection[TopicPartition]) -> set[str]:
     if listing.kept_idle_ms:  # It is a consumer group without members, and a broker can have very many of those.
-        read = list(await client.list_committed_offsets(listing.group_id, partitions=plan.sources))
+        read = list(await client.list_committed_offsets(listing.group_id, partitions=sources))
     else:
         group = await client.describe_group(listing.group_id)
         read = [each for member in group.members for each in member.assigned or ()]
-        read += await offsets_of(client, group, plan.sources)
-    return {each.topic for each in read} & {each.topic for each in plan.sources}
+        read += await offsets_of(client, group, sources)
+    return {each.topic for each in read} & {each.topic for each in sources}
 
 
 @contextmanager
@@ -199,7 +199,9 @@ async def other_letter_groups(client: Client, plan: RedrivePlan) -> dict[str, bo
 
 async def _may_be_pending(client: Client, plan: RedrivePlan, group_id: str, letters: _LastLetters) -> bool:
     progress = await _known_progress(client, plan, group_id)
-    return any(progress[at].is_pending(source, last) for (at, source), last in letters.items())
+    return any(  # a corrected letter says nothing about the earlier ones
+        progress[at].is_pending(source, last) or last in progress[at].resent for (at, source), last in letters.items()
+    )
 
 
 async def _known_progress(client: Client, plan: RedrivePlan, group_id: str) -> dict[TopicPartition, RedriveProgress]:

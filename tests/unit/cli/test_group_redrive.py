@@ -7,12 +7,13 @@ import pytest
 
 from exactlog.client.adapters import connect
 from exactlog.core.group.share.dead_letter_format import processor_letter_headers
+from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.topic_kinds import SAMPLED_RECORDS
 from exactlog.eos import Processor
 from exactlog.testing import Broker
 from tests.cluster.test_restore_procedures import last_output, procedure
-from tests.http.support import commit_offset
+from tests.http.support import commit_offset, transact, with_client
 from tests.support.broker_fixtures import NO_RETENTION
 from tests.support.job_queues import add_processor_letter
 from tests.support.raw_client import RawClient
@@ -212,6 +213,28 @@ def test_copy_offsets_moves_the_progress_of_redrives(exactlog_broker, run, add_l
 
         assert run("group", "copy-offsets", "billing", "--to", target.bootstrap_servers).code == 0
         assert counts(redrive("-b", target.bootstrap_servers)) == [0, 0, 0]
+
+
+def test_copy_offsets_moves_the_marks_of_corrected_letters(exactlog_broker, run, add_letter, redrive):
+    exactlog_broker.create_topic("failed")
+    transact(exactlog_broker, "shift", "failed", "aborted, so the copies get lower offsets", end="abort")
+    for value in "abc":
+        add_letter(value)
+    mark = 'exactlog.redrive/2 {"skipped":{},"resent":[3]}'
+    offsets = {TopicPartition("failed", 0): 0}
+    with_client(
+        exactlog_broker.bootstrap_servers,
+        lambda client: client.commit_offsets("billing.exactlog-redrive", offsets, metadata=mark),
+    )
+    exactlog_broker.produce("orders", "-", partition=0)
+    with Broker(config=NO_RETENTION) as target, RawClient(target.port) as raw:
+        for topic in ("orders", "failed"):
+            raw.produce(raw.create_topic(topic), build_batch(exactlog_broker.records(topic)))
+
+        assert run("group", "copy-offsets", "billing", "--to", target.bootstrap_servers).code == 0
+        redrive("-b", target.bootstrap_servers)
+
+        assert [each.value for each in target.records("orders")] == [b"-", b"a", b"c"]
 
 
 def test_result_of_every_redrive_names_the_other_groups_with_letters(add_letter, redrive):

@@ -1,5 +1,6 @@
 """`exactlog group copy-offsets`: let a group continue on a copy of its topics."""
 
+from collections import defaultdict
 from collections.abc import Mapping
 from typing import Final
 
@@ -13,12 +14,13 @@ from exactlog.cli.settings import Command, Settings
 from exactlog.client.denials import is_denial
 from exactlog.client.groups import CommittedOffset, GroupDescription, ShareOffset
 from exactlog.client.offset_reset import kept_metadata
-from exactlog.client.offset_translation import TranslatedOffset, translate_group
+from exactlog.client.offset_translation import TranslatedOffset, find_copies, translate_group
 from exactlog.client.ports import Client
 from exactlog.client.redrive_plan import progress_in
 from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
 from exactlog.core.group.limits import REDRIVE_SUFFIX
 from exactlog.core.group.share.dead_letter_format import own_dead_letter_topic
+from exactlog.core.group.share.redrive_progress_format import RedriveProgress, encode_redrive_progress
 from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
 
@@ -146,8 +148,13 @@ async def _copy_redrive_progress(
         if any(progress_in(committed, each).skipped for each in committed):
             settings.say(f"a redrive has skipped letters in {topic}, and redrives on the target will leave them out")
         translated = await translate_group(source, target, await source.describe_group(progress_id), [topic])
+        by_metadata: defaultdict[str, dict[TopicPartition, Offset]] = defaultdict(dict)
+        for at, each in translated.items():
+            resent = await find_copies(source, target, at, progress_in(committed, at).resent)
+            by_metadata[encode_redrive_progress(RedriveProgress(each.target, resent=resent))][at] = each.target
         if is_applied:
-            await target.commit_offsets(progress_id, {at: each.target for at, each in translated.items()})
+            for metadata, offsets in by_metadata.items():
+                await target.commit_offsets(progress_id, offsets, metadata=metadata)
     except ExactlogError as error:  # a group may move without its dead letters
         settings.say(
             f"the progress of redrives is not copied: {error}. If you move the records of {topic}, also copy the "

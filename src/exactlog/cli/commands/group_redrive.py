@@ -51,7 +51,7 @@ def redrive(
 
     async def prepare(client: Client) -> tuple[RedrivePlan, list[GroupListing]]:
         plan = await plan_redrive(client, group_id, topic)
-        readers = await other_readers(client, plan, settings.say)
+        readers = await other_readers(client, group_id, plan.sources, settings.say)
         if plan.is_share_group or not readers:
             return plan, list(readers)
         trial = Redrive(client, plan, lambda _: None, start=start)  # the real run has the details

@@ -14,4 +14,4 @@ class ClusterFormat(IntEnum):
     RELEASE_0_4 = 4
     """Allows merged packs, backup format 2, and the dead letters of share groups."""
     RELEASE_2_0 = 5
-    """Allows the separate runs of share groups."""
+    """Allows the separate runs of share groups, and version 2 of the progress of redrives."""

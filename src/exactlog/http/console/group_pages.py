@@ -9,7 +9,7 @@ import msgspec
 from starlette.responses import Response
 
 from exactlog.broker.handling.turns import CHEAP_ENTRIES_PER_TURN, in_turns
-from exactlog.core.group.limits import is_lag_report, is_sink_record, purpose_note
+from exactlog.core.group.limits import is_lag_report, is_processor_group, is_sink_record, purpose_note
 from exactlog.core.group.load_records import LOAD_PREFIX, loaded_topic
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.http.caller import Caller
@@ -154,6 +154,7 @@ async def _group(exchange: Exchange) -> Response:
         lag=charts.trend(series) if has_chart and not is_sink_record(query.id) else None,
         purpose_note=purpose_note(query.id),
         is_lag_report=is_lag_report(query.id),
+        is_processor=is_processor_group(each.metadata for each in group.offsets),
         queue=await queue_view(exchange, group),
         may_reset=caller.allows(Operation.READ, ResourceType.GROUP, query.id),
         may_delete=caller.allows(Operation.DELETE, ResourceType.GROUP, query.id),

@@ -1,4 +1,4 @@
-"""The parts of a share group's page that a consumer group lacks, and the redrive of its dead letters."""
+"""The parts of a share group's page that a consumer group lacks, and the pages of a group's dead letters."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -6,14 +6,11 @@ from typing import Final
 from msgspec import Struct
 from starlette.responses import Response
 
-from exactlog.client.groups import CommittedOffset
-from exactlog.client.idle_groups import NAMED_GROUPS_MAX
 from exactlog.client.redrive import Redrive
-from exactlog.client.redrive_plan import other_readers, plan_redrive, progress_in, report_idle_readers
+from exactlog.client.redrive_plan import plan_redrive
 from exactlog.core.config.group_configs import DEAD_LETTER_TOPIC_KEY
 from exactlog.core.group.limits import REDRIVE_SUFFIX
 from exactlog.core.group.share.dead_letter_format import (
-    GROUP_HEADER,
     MESSAGES,
     DeadLetter,
     decode_dead_letter,
@@ -21,9 +18,9 @@ from exactlog.core.group.share.dead_letter_format import (
 )
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.errors import ExactlogError, NotFoundError
-from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.record_format import Record
 from exactlog.http.console import formats
+from exactlog.http.console.dead_letters import find_letter_topics, letter_filter, letter_states, name_readers
 from exactlog.http.console.rendering import IdQuery, redirect, render
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.models import GroupDetail
@@ -44,7 +41,7 @@ class _LetterRow(Struct, frozen=True, kw_only=True):
     cause: str
     key: bytes | None
     value: bytes | None
-    is_redriven: bool
+    state: str | None
 
 
 class QueueView(Struct, kw_only=True):
@@ -76,7 +73,7 @@ async def queue_view(exchange: Exchange, group: GroupDetail) -> QueueView | None
         settings=settings,
         overrides=await client.describe_group_configs(group_id, include_defaults=False),
         dead_letter_topic=topic,
-        letter_filter=f"{GROUP_HEADER}={group_id}",
+        letter_filter=letter_filter(group_id),
     )
     if not topic:
         return view
@@ -101,15 +98,12 @@ async def _newest_letters(exchange: Exchange, group_id: str, topic: str, header:
     caller = exchange.caller
     page = await browse(caller, exchange.server.pacer, topic, Selection(header=header), limit=_ROWS_MAX)
     decoded = await decode_records(caller, [each for _, each in page.found])
-    progress: Mapping[TopicPartition, CommittedOffset] = {}
-    if caller.allows(Operation.DESCRIBE, ResourceType.GROUP, group_id + REDRIVE_SUFFIX):
-        progress = await (await caller.client()).list_committed_offsets(group_id + REDRIVE_SUFFIX)
+    states = await letter_states(caller, caller.topic(topic, Operation.READ), page.found)
     rows = []
     for (partition, found), parts in zip(page.found, decoded, strict=True):
         letter = decode_dead_letter(found.record)
         if letter is None or letter.group_id != group_id:
             continue
-        position = progress_in(progress, TopicPartition(topic, partition))
         row = _LetterRow(
             partition=partition,
             record=found.record,
@@ -117,7 +111,7 @@ async def _newest_letters(exchange: Exchange, group_id: str, topic: str, header:
             cause=_CAUSES.get(letter.message, "failed"),
             key=formats.readable(found.record.key, parts.key),
             value=formats.readable(found.record.value, parts.value),
-            is_redriven=not position.is_pending(letter.source, found.record.offset),
+            state=states.get((partition, found.record.offset)),
         )
         rows.append(row)
     return rows
@@ -134,11 +128,7 @@ async def _confirm_redrive(exchange: Exchange) -> Response:
     plan = await plan_redrive(client, exchange.query(IdQuery).id)
     run = Redrive(client, plan, keep_first)
     await exchange.unless_disconnected(run.preview())
-    readers = await other_readers(client, plan, notes.append)
-    report_idle_readers(readers, notes.append)
-    others = [each.group_id for each in readers][:NAMED_GROUPS_MAX]
-    if len(readers) > len(others):
-        notes.append(f"{len(readers) - len(others):,} more groups would also read the resent jobs")
+    others = await name_readers(client, plan.group_id, plan.sources, notes)
     return render(exchange, "group_redrive", plan=plan, counts=run.counts, notes=notes, others=others)
 
 
@@ -151,7 +141,18 @@ async def _redrive(exchange: Exchange) -> Response:
     return redirect(exchange, "/group", id=group_id, resent=run.counts.resent, not_resent=not_resent)
 
 
+async def _processor_letters(exchange: Exchange) -> Response:
+    group_id = exchange.query(IdQuery).id
+    exchange.caller.require(Operation.DESCRIBE, ResourceType.GROUP, group_id)
+    topics, errors = await exchange.unless_disconnected(find_letter_topics(exchange, group_id))
+    header = letter_filter(group_id)
+    if len(topics) == 1 and not errors:
+        return redirect(exchange, f"/topics/{topics[0]}", header=header)
+    return render(exchange, "group_letters", group_id=group_id, topics=topics, header=header, errors=errors[:_ROWS_MAX])
+
+
 ROUTES: Final[Sequence[tuple[str, str, Handler]]] = (
+    ("GET", "/group/letters", _processor_letters),
     ("GET", "/group/redrive", _confirm_redrive),
     ("POST", "/group/redrive", _redrive),
 )

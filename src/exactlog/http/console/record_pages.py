@@ -11,13 +11,14 @@ from starlette.responses import Response
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.client.redrive_plan import redrive_command
 from exactlog.client.transactions import ONGOING
-from exactlog.core.group.share.dead_letter_format import DeadLetter, decode_dead_letter
+from exactlog.core.group.share.dead_letter_format import DeadLetter
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.errors import ExactlogError, NotFoundError
 from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.core.topic_kinds import TopicKind, kind_among, kind_of
 from exactlog.http.caller import Caller
 from exactlog.http.console import formats
+from exactlog.http.console.dead_letters import dead_letter_in, letter_states
 from exactlog.http.console.forms import with_query_form
 from exactlog.http.console.produce_pages import may_write, returned_form, subjects_of
 from exactlog.http.console.rendering import ROWS, render, topic_name
@@ -125,6 +126,7 @@ async def _records(exchange: Exchange) -> Response:
         has_deleted=not page.found and _has_deleted_records(caller, topic, query.partition),
         decoded=decoded,
         owners=await _owners(caller, (each for _, each in page.found)),
+        letter_states=await letter_states(caller, topic, page.found),
         may_write=kind is None and may_write(caller, topic),
     )
 
@@ -199,21 +201,13 @@ async def find_record(caller: Caller, name: str, query: RecordQuery) -> Found:
     return page.found[0]
 
 
-def dead_letter_in(topic: Topic, found: Found) -> DeadLetter | None:
-    """Return a record's dead letter. A job can have a letter's headers too, so the topic must fit them."""
-    letter = decode_dead_letter(found.record)
-    if letter is None or topic.config.errors_deadletterqueue_group_enable:
-        return letter
-    return letter if letter.is_from_processor and letter.source.topic != topic.name else None
-
-
 def _source_kind(letter: DeadLetter | None) -> TopicKind | None:
     return None if letter is None or letter.copy is None else kind_of(letter.source.topic, letter.copy)
 
 
 def _may_resend(caller: Caller, topic: Topic, found: Found) -> bool:
     letter = dead_letter_in(topic, found)
-    if kind_of(topic.name, found.record) or _source_kind(letter):
+    if kind_of(topic.name, found.record) or _source_kind(letter) or (letter is not None and found.state != "committed"):
         return False
     target = topic if letter is None else caller.services.topics.by_name(letter.source.topic)
     return target is not None and may_write(caller, target) and not found.batch.is_control
@@ -233,10 +227,12 @@ async def _record(exchange: Exchange) -> Response:
     key, value, shown_headers = await asyncio.to_thread(format_all)
     topic = caller.topic(name, Operation.READ)
     letter = dead_letter_in(topic, found)
+    states = await letter_states(caller, topic, [(query.partition, found)])
     return render(
         exchange,
         "record",
         letter=letter,
+        letter_state=states.get((query.partition, query.offset)),
         kind=kind_of(name, record),
         source_kind=_source_kind(letter),
         is_source_linked=letter is not None and reason_name_is_invalid(letter.source.topic) is None,

@@ -17,22 +17,25 @@ from exactlog.client.redrive_plan import topics_read_by
 from exactlog.core.group.share.dead_letter_format import DeadLetter, redriven_record
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.errors import NotFoundError
+from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_format import Record
 from exactlog.core.schemas.framing import KEY_ID_HEADER
 from exactlog.http.caller import Caller
 from exactlog.http.console import formats
+from exactlog.http.console.dead_letters import dead_letter_in, letter_states, name_readers, resend_corrected
 from exactlog.http.console.key_partitions import partition_for
 from exactlog.http.console.produce_pages import headers_of, require_plain, subjects_of, write_and_show
-from exactlog.http.console.record_pages import RecordQuery, dead_letter_in, find_record
-from exactlog.http.console.rendering import render, topic_name
+from exactlog.http.console.record_pages import RecordQuery, find_record
+from exactlog.http.console.rendering import redirect, render, topic_name
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.limits import MIB
 from exactlog.http.models import Input, PartitionIndex
-from exactlog.http.operations.appends import writable_topic
+from exactlog.http.operations.appends import choose_partitions, writable_topic
 from exactlog.http.operations.log_scan import Found
 from exactlog.http.operations.record_decoding import RecordDecoder
 from exactlog.http.operations.record_encoding import TypedPart, encode_parts
+from exactlog.http.operations.topics import partitions_of
 from exactlog.http.problems import invalid
 
 _EDITABLE_BYTES_MAX: Final = MIB
@@ -45,6 +48,7 @@ class _EditForm(Input, frozen=True):
     headers: str = ""
     partition: PartitionIndex | None = None
     raw: bool = False
+    again: bool = False
 
 
 class _Original(Struct, frozen=True):
@@ -66,6 +70,7 @@ class _Original(Struct, frozen=True):
     target: Topic
     target_partition: int
     letter: DeadLetter | None
+    letter_state: str | None
 
 
 async def _load(exchange: Exchange, *, follows_letter: bool = True) -> _Original:
@@ -76,7 +81,11 @@ async def _load(exchange: Exchange, *, follows_letter: bool = True) -> _Original
         raise invalid(f"offset {query.offset} holds a transaction marker, not a record")
     partition = query.partition
     letter = dead_letter_in(topic, found) if follows_letter else None
+    state = None
     if letter is not None:
+        if found.state != "committed":
+            raise invalid("the letter's transaction is not committed, so its group may still handle the record itself")
+        state = (await letter_states(caller, topic, [(partition, found)])).get((partition, query.offset))
         found = await _job_of(caller, letter, found)
         name, partition = letter.source
     target = writable_topic(caller, name)
@@ -94,7 +103,7 @@ async def _load(exchange: Exchange, *, follows_letter: bool = True) -> _Original
             subjects[part] = version.subject
     editable = {part: text for part, text in texts.items() if text is not None}
     lacks_encoding = "value" in subjects and bool(editable.get("value")) and decoded.value is UNSET
-    return _Original(topic, query, found.record, editable, subjects, lacks_encoding, target, partition, letter)
+    return _Original(topic, query, found.record, editable, subjects, lacks_encoding, target, partition, letter, state)
 
 
 async def _job_of(caller: Caller, letter: DeadLetter, found: Found) -> Found:
@@ -138,7 +147,10 @@ def _header_lines(record: Record) -> str | None:
 
 async def _edit(exchange: Exchange) -> Response:
     original = await _load(exchange)
-    return render(exchange, "record_edit", original=original)
+    group_id = None if original.letter is None else original.letter.group_id
+    notes: list[str] = []
+    readers = await name_readers(await exchange.caller.client(), group_id, partitions_of(original.target), notes)
+    return render(exchange, "record_edit", original=original, readers=readers, notes=notes)
 
 
 async def _resend(exchange: Exchange) -> Response:
@@ -149,7 +161,17 @@ async def _resend(exchange: Exchange) -> Response:
         partition = original.target_partition
     elif partition is None:
         partition = await partition_for(exchange, original.target, record)
-    return await write_and_show(exchange, original.target.name, record, partition)
+    name, query = original.target.name, original.query
+    if original.letter is None:
+        return await write_and_show(exchange, name, record, partition)
+    require_plain(name, record)
+    if partition is None:
+        (partition,) = choose_partitions(original.target, [record])
+    at = TopicPartition(original.topic.name, query.partition)
+    offset = await resend_corrected(
+        exchange.caller, original.letter, record, at=at, offset=query.offset, partition=partition, again=form.again
+    )
+    return redirect(exchange, f"/topics/{name}", written=offset, written_to=partition)
 
 
 async def _edited(exchange: Exchange, original: _Original, form: _EditForm) -> NewRecord:
