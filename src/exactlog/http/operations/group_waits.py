@@ -16,7 +16,7 @@ from exactlog.core.config.group_configs import group_config
 from exactlog.core.group.limits import is_write_record
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.authorization import Operation, ResourceType
-from exactlog.core.model.ids import TopicPartition
+from exactlog.core.model.ids import ProducerId, TopicPartition
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
 from exactlog.http.caller import Caller
 from exactlog.http.operations.group_positions import GROUPS_PER_TURN, group_shards
@@ -31,7 +31,7 @@ class Wait(NamedTuple):
     """A group waits for a producer's transaction. For pending offsets, `partition` is the one that stores them."""
 
     group: str
-    producer_id: int
+    producer_id: ProducerId
     partition: TopicPartition
 
 
@@ -68,8 +68,8 @@ class _Finder:
             index = self._caller.services.groups.partition_of(group_id) or 0
             yield Wait(group_id, producer_id, TopicPartition(CONSUMER_OFFSETS, index))
         for log, offset in (*self._consumer_positions(shard, group_id), *self._share_positions(shard, group_id)):
-            if self._is_at_end(log, offset) and (producer_id := self._holder_of(log)) is not None:
-                yield Wait(group_id, producer_id, log.topic_partition)
+            if self._is_at_end(log, offset) and (holder := self._holder_of(log)) is not None:
+                yield Wait(group_id, holder, log.topic_partition)
 
     def _consumer_positions(self, shard: GroupShard, group_id: str) -> Iterator[tuple[PartitionLog, int]]:
         offsets = shard.offsets(group_id)
@@ -106,7 +106,7 @@ def _is_at_stable_end(log: PartitionLog, offset: int) -> bool:
     return count_committed(log, offset, end=log.last_stable_offset, batches_max=_BATCHES_BEFORE_WAITING_MAX)[0] == 0
 
 
-def _oldest_open_producer(log: PartitionLog) -> int | None:
+def _oldest_open_producer(log: PartitionLog) -> ProducerId | None:
     entries = log.committed.producers.entries()
     starts = {each.txn_start_offset: each.producer_id for each in entries if each.txn_start_offset is not None}
     return starts[min(starts)] if starts else None
