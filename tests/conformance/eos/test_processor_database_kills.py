@@ -19,7 +19,7 @@ WORKER = """
 import sys
 from exactlog.eos import Processor
 
-address, database, group, name = sys.argv[1:]
+address, database, group, name, argument = sys.argv[1:]
 
 def bill(order, transaction):
     number = int(order.value())
@@ -28,12 +28,26 @@ def bill(order, transaction):
     transaction.db.execute("UPDATE totals SET cents = %s WHERE customer = %s", [cents + number, number % 101])
     transaction.send(f"{group}-invoices", order.value())
 
+def bill_all(orders, transaction):
+    with transaction.db.cursor().copy("COPY billed FROM STDIN") as rows:
+        for order in orders:
+            rows.write_row([int(order.value())])
+            transaction.send(f"{group}-invoices", order.value())
+    totals = dict(transaction.db.execute("SELECT customer, cents FROM totals"))
+    for order in orders:
+        totals[int(order.value()) % 101] += int(order.value())
+    update = "UPDATE totals SET cents = %s WHERE customer = %s"
+    transaction.db.cursor().executemany(update, [(cents, customer) for customer, cents in totals.items()])
+    transaction.db.execute("SELECT pg_sleep(%s)", [len(orders) / 2_000])  # the backlog must outlast the kills
+
 options = {"group": group, "topics": [group], "name": name or None, "database": database}
-Processor({"bootstrap.servers": address}, handle=bill, **options).run(follow=False)
+options[argument] = bill if argument == "handle" else bill_all
+Processor({"bootstrap.servers": address}, **options).run(follow=False)
 """
 
 
-def test_each_order_has_one_row_and_one_invoice_and_shared_totals_are_right(bootstrap, judge, postgresql):
+@pytest.mark.parametrize("argument", ["handle", "handle_batch"])
+def test_each_order_has_one_row_and_one_invoice_and_shared_totals_are_right(bootstrap, judge, postgresql, argument):
     group = judge.create_topic(f"orders-{uuid.uuid4().hex}", PARTITIONS)
     judge.create_topic(f"{group}-invoices", PARTITIONS)
     orders = [b"%06d" % number for number in range(ORDER_COUNT)]
@@ -52,7 +66,8 @@ def test_each_order_has_one_row_and_one_invoice_and_shared_totals_are_right(boot
     with ExitStack() as stack:
 
         def start(name):
-            process = stack.enter_context(subprocess.Popen([sys.executable, "-c", WORKER, bootstrap, url, group, name]))
+            command = [sys.executable, "-c", WORKER, bootstrap, url, group, name, argument]
+            process = stack.enter_context(subprocess.Popen(command))
             stack.callback(process.kill)
             return process
 

@@ -20,19 +20,25 @@ WORKER = """
 import sys, time
 from exactlog.eos import Processor
 
-address, group, name, follow = sys.argv[1:]
+address, group, name, follow, argument = sys.argv[1:]
 
 def bill(order, transaction):
     transaction.send(f"{group}-invoices", order.value())
     if follow and order.offset() % 20 == 0:
         time.sleep(0.02)  # the backlog must outlast the kills
 
+def bill_all(orders, transaction):
+    for order in orders:
+        bill(order, transaction)
+
 options = {"group": group, "topics": [group], "name": name or None, "batch_records_max": 20 if follow else 1000}
-Processor({"bootstrap.servers": address}, handle=bill, **options).run(follow=bool(follow))
+options[argument] = bill if argument == "handle" else bill_all
+Processor({"bootstrap.servers": address}, **options).run(follow=bool(follow))
 """
 
 
-def test_each_order_is_billed_once_through_kills_and_rebalances(bootstrap, judge):
+@pytest.mark.parametrize("argument", ["handle", "handle_batch"])
+def test_each_order_is_billed_once_through_kills_and_rebalances(bootstrap, judge, argument):
     group = judge.create_topic(f"orders-{uuid.uuid4().hex}", PARTITIONS)
     judge.create_topic(f"{group}-invoices", PARTITIONS)
     orders = [b"%06d" % number for number in range(ORDER_COUNT)]
@@ -57,7 +63,7 @@ def test_each_order_is_billed_once_through_kills_and_rebalances(bootstrap, judge
 
         def start(name, follow="yes"):
             process = stack.enter_context(
-                subprocess.Popen([sys.executable, "-c", WORKER, bootstrap, group, name, follow])
+                subprocess.Popen([sys.executable, "-c", WORKER, bootstrap, group, name, follow, argument])
             )
             stack.callback(process.kill)
             return process

@@ -34,6 +34,16 @@ async def bill(order, transaction):
 handle = bill if sys.argv[1] == "tasks" else lambda *arguments: bill(*arguments)
 Processor(sys.argv[2], group="billing", topics="orders", handle=handle, name="worker", concurrency=4).run()
 """
+BATCH_WORKER = """
+import sys
+from exactlog.eos import Processor
+
+def bill(orders, transaction):
+    for order in orders:
+        transaction.send("invoices", order.value())
+
+Processor(sys.argv[2], group="billing", topics="orders", handle_batch=bill, name="worker").run()
+"""
 WORKER_WITH_TWO_DATABASES = """
 import sqlite3, sys
 from exactlog.eos import Processor
@@ -76,12 +86,12 @@ def test_right_worker_bills_once(bill, loop, fault):
 
 
 @pytest.mark.sample(2)
-@pytest.mark.parametrize("calls", ["tasks", "threads"])
+@pytest.mark.parametrize("calls", ["tasks", "threads", "lists"])
 @pytest.mark.parametrize(
     "fault", ["after_handler", "restart", pytest.param("stall", marks=pytest.mark.slow), "aborted_input"]
 )
-def test_processor_with_concurrent_calls_bills_once(bill, calls, fault):
-    invoices, sweep = bill(calls, fault, CONCURRENT_WORKER)
+def test_processor_with_concurrent_calls_or_lists_bills_once(bill, calls, fault):
+    invoices, sweep = bill(calls, fault, BATCH_WORKER if calls == "lists" else CONCURRENT_WORKER)
 
     assert (invoices, sweep._skip_reason()) == (b"abc", None)
 

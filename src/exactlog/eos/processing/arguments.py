@@ -15,9 +15,27 @@ _CHECKS: Final = ArgumentChecks(ConfigError, ConfigError)
 _DELAY_S_MAX: Final = 20 * 365 * 86_400  # a larger number is a point in time
 
 
+def one_handler(
+    handle: Callable[..., object] | None, handle_batch: Callable[..., object] | None, concurrency: object
+) -> Callable[..., object]:
+    if handle is not None and handle_batch is None:
+        return handle
+    if handle is not None or handle_batch is None:
+        raise ConfigError(
+            "a processor needs exactly one of handle= and handle_batch=",
+            hint="Pass handle= for a function of one record, or handle_batch= for a function of a list.",
+        )
+    if concurrency != 1:
+        raise ConfigError(
+            f"a processor with handle_batch= cannot have concurrency={concurrency!r:.80}",
+            hint="Make the concurrent requests inside the handler, or use handle=.",
+        )
+    return handle_batch
+
+
 def check_handler(handle: Callable[..., object]) -> None:
     """Reject a handler that would skip every record, or turn each into a dead letter."""
-    hint = "Pass a function of a record and a transaction, which calls transaction.send()."
+    hint = "Pass a function of a record or a list and of a transaction, which calls transaction.send()."
     if inspect.isgeneratorfunction(handle) or inspect.isasyncgenfunction(handle):
         raise ConfigError("the handler is a generator, so its body would never run", hint=hint)
     try:

@@ -15,7 +15,7 @@ from confluent_kafka import TopicPartition
 
 from exactlog.eos.blocks import retry_pause_s
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.batch import Handled, Output, memory_bytes
+from exactlog.eos.processing.batch import Handled, Output, count_records, memory_bytes, records_of
 from exactlog.eos.processing.partition import PartitionState, PendingRecord
 from exactlog.eos.processing.status import WaitReasons
 
@@ -143,6 +143,11 @@ class Assignment:
         """Return the unhandled records of the partitions that are not held, in the order in which they became ready."""
         return sorted(chain.from_iterable(each.unhandled for each in self if not each.is_held), key=_RANK)
 
+    def ready_by_partition(self) -> list[PendingRecord]:
+        """Like `ready`, but keep each partition's records together, because a live fetch has only a few of each."""
+        queues = [each.unhandled for each in self if each.unhandled and not each.is_held]
+        return list(chain.from_iterable(sorted(queues, key=lambda queue: queue[0].rank)))
+
     def is_idle(self) -> bool:
         return not any(each.unhandled and not each.is_held for each in self)
 
@@ -172,6 +177,15 @@ class Assignment:
             if not partition.retries:
                 self._waits.end(partition.key)
 
+    def reopen(self, partition: PartitionState) -> None:
+        """Discard a partition's uncommitted output, so that its records are handled again in their order."""
+        while partition.handled:
+            records = records_of(partition.handled.pop().record)
+            partition.unhandled.extendleft(PendingRecord(each, partition) for each in reversed(records))
+        partition.retries.clear()
+        self._waits.end(partition.key)
+        self.release(partition)
+
     def batch(self) -> list[PendingRecord]:
         """Return the handled records of all partitions, in the order in which they were handled.
 
@@ -180,4 +194,4 @@ class Assignment:
         return sorted(chain.from_iterable(each.handled for each in self), key=_RANK)
 
     def handled_count(self) -> int:
-        return sum(len(each.handled) for each in self)
+        return count_records([pending.record for each in self for pending in each.handled])

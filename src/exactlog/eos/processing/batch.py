@@ -1,6 +1,6 @@
 """The handled records that wait for their transaction, and their output."""
 
-from collections.abc import Awaitable, Iterable, Mapping
+from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from exactlog.core.group.share.dead_letter_format import without_redrive_header
@@ -105,7 +105,7 @@ def _late_use(action: str, errors: list[ConfigError]) -> ConfigError:
 
 
 Handled: TypeAlias = tuple[Any, list[Output]]
-"""A consumed message or a `StoredRecord`, and its output."""
+"""A consumed message, a `RecordList` or a `StoredRecord`, and its output."""
 
 
 class StoredRecord:
@@ -127,6 +127,29 @@ class StoredRecord:
 
     def leader_epoch(self) -> int | None:
         return self._epoch
+
+
+class RecordList:
+    """Stands for the records of one call of a batch handler, with the last one's position and the first one's time."""
+
+    __slots__ = ("leader_epoch", "offset", "partition", "records", "timestamp", "topic")
+
+    def __init__(self, records: Sequence[Any]) -> None:
+        self.records = records
+        last = records[-1]
+        self.topic, self.partition, self.offset = last.topic, last.partition, last.offset
+        self.leader_epoch, self.timestamp = last.leader_epoch, records[0].timestamp
+
+    def headers(self) -> None:
+        return None
+
+
+def records_of(record: Any) -> Sequence[Any]:
+    return record.records if type(record) is RecordList else (record,)
+
+
+def count_records(records: Sequence[Any]) -> int:
+    return len(records) + sum(len(each.records) - 1 for each in records if type(each) is RecordList)
 
 
 def partition_of(record: Any) -> PartitionKey:

@@ -25,6 +25,7 @@ from exactlog.eos.processing.batch import (
     Output,
     ProcessorTransaction,
     SkippedOutput,
+    count_records,
     headers_of,
 )
 from exactlog.eos.processing.crash_point import crash_if_requested
@@ -38,10 +39,15 @@ if TYPE_CHECKING:
 
 
 class CallResults(NamedTuple):
-    """The first records of a list with their output, and the error of the next record if it failed."""
+    """The first records of a list with their output, and the error of the next call with its number of records."""
 
     handled: list[Handled]
     error: BaseException | None = None
+    failed_count: int = 1
+
+    @property
+    def record_count(self) -> int:
+        return count_records([record for record, _ in self.handled])
 
 
 class HandlerCaller:
@@ -54,6 +60,7 @@ class HandlerCaller:
     def __init__(self, job: ProcessorJob, wait: RunCoroutine) -> None:
         self.late_sends: list[ConfigError] = []
         self._job = job
+        self._handler = job.handle
         self._wait = wait
         self._metrics_lock = threading.Lock()  # concurrent calls end on several threads
         self._tracer: CallTracer | None = None
@@ -156,7 +163,7 @@ class HandlerCaller:
             running_calls[call_id] = (record, now, thread_id)
             span = None if tracer is None else tracer.begin(record, headers)
             try:
-                result = job.handle(shown, transaction)
+                result = self._handler(shown, transaction)
                 if result is None or result is DONE or not inspect.isawaitable(result):
                     size_bytes += transaction._size_bytes
                     transaction._late_sends = self.late_sends

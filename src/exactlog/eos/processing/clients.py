@@ -204,8 +204,8 @@ class ClientPair:
         if self.membership.restart_reason is not None:
             raise RestartNeededError(self.membership.restart_reason)
 
-    def commit(self, outputs: Sequence[Output], offsets: list[TopicPartition]) -> None:
-        """Commit a batch's output and offsets in one transaction. Raises `AbortedError` or `KafkaException`."""
+    def commit(self, outputs: Sequence[Output], offsets: list[TopicPartition], *, is_trial: bool = False) -> None:
+        """Commit a batch's output and offsets, or abort them in a trial. Raises `AbortedError` or `KafkaException`."""
         membership = self.membership.for_commit()
         if membership is None:
             raise AbortedError("the consumer was removed from its group, or has yet to serve a rebalance")
@@ -229,6 +229,9 @@ class ClientPair:
                 raise_if_permanent(reason, "cannot send the output")
                 raise
             raise self._reason_for_abort(reason, outputs) from error
+        if is_trial:
+            self._abort(self._timeout_s)
+            return
         if not self.membership.has_kept_partitions():
             self._abort(self._timeout_s)
             raise AbortedError("the consumer has yet to serve a rebalance, which may have moved a partition")

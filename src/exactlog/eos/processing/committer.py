@@ -10,15 +10,19 @@ A transaction ends in one of three ways:
 If the broker rejects one record, the whole transaction aborts, and the error does not say whose output it was. Each
 abort therefore halves the next transaction, until a single input record fails alone. A transaction that runs out of
 time is halved too, even for the next clients, because its output may be too large for the link.
+
+A batch handler's list counts as one record here. If it fails alone, its records return to the handler in shorter lists.
+That is impossible once their rows are committed.
 """
 
 import logging
+from contextlib import suppress
 from time import monotonic
 
 from exactlog.eos.errors import FatalError
 from exactlog.eos.processing import failures
 from exactlog.eos.processing.assignment import Assignment
-from exactlog.eos.processing.batch import DeadLetterOutput, output_bytes
+from exactlog.eos.processing.batch import DeadLetterOutput, Output, RecordList, count_records, output_bytes
 from exactlog.eos.processing.clients import ClientPair
 from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError
 from exactlog.eos.processing.partition import PendingRecord
@@ -54,7 +58,9 @@ class BatchCommitter:
                 if not isinstance(error, OutputRejectedError):
                     self._job.waits.begin("commit", f"the retry of an aborted transaction: {error}", is_logged=False)
                     return False
-                if len(part) == 1:
+                if len(part) == 1 and self._halve_list(part[0], error):
+                    batch = self._assignment.batch()
+                elif len(part) == 1:
                     self._count_rejection(part[0], error)
             else:
                 del batch[: len(part)]
@@ -77,11 +83,13 @@ class BatchCommitter:
             is_aborted = isinstance(error, AbortedError | FatalError)  # the clients raise both only after an abort
             (metrics.aborted if is_aborted else metrics.unknown).observe(elapsed_s)
             if outputs and elapsed_s >= timeout_ms / 1000:
-                self._count_timeout(part, timeout_ms)
+                self._count_timeout(part, timeout_ms, error)
             raise
         metrics.committed.observe(monotonic() - began)
         if part and self._run.sql is None:  # with a database, the records have counted at their SQL commit
-            metrics.count_batch(self._job.delays.age_s(part[0].record), [each.outputs for each in part])
+            records = [each.record for each in part]
+            age_s = self._job.delays.age_s(records[0])
+            metrics.count_batch(age_s, count_records(records), [each.outputs for each in part])
         self._positions.note_committed(self._assignment, positions)
         for each in part:
             each.partition.handled.popleft()
@@ -90,16 +98,24 @@ class BatchCommitter:
             self._job.waits.stall.note_progress()
         self._run.retention.note(outputs)
 
-    def _count_timeout(self, part: list[PendingRecord], timeout_ms: int) -> None:
+    def _halve_list(self, pending: PendingRecord, error: Exception) -> bool:
+        """Return a list and the later records of its partition to the handler. Return False for any other record."""
+        if self._run.sql is not None or not isinstance(pending.record, RecordList):
+            return False
+        self._job.list_limits.halve(pending.record.records, error)
+        self._assignment.reopen(pending.partition)
+        return True
+
+    def _count_timeout(self, part: list[PendingRecord], timeout_ms: int, error: Exception) -> None:
         """Halve the next transaction, or name a record that cannot be divided. One timeout may be a mere outage."""
         self._run.records_per_transaction = max(len(part) // 2, 1)
-        if len(part) > 1:
+        if len(part) > 1 or self._halve_list(part[0], error):
             return
         record, outputs = failures.describe(part[0].record), part[0].outputs or []
         if record == self._run.timed_out_record:
             _logger.warning(
                 "Group %s has again failed to send the output of %s within transaction.timeout.ms=%d. It has %d "
-                "records and %d bytes. If the brokers are healthy, raise that setting, or send less for one record.",
+                "records and %d bytes. If the brokers are healthy, raise that setting, or send less in one call.",
                 self._job.group,
                 record,
                 timeout_ms,
@@ -120,6 +136,8 @@ class BatchCommitter:
             if isinstance(pending.outputs, DeadLetterOutput):
                 raise failures.record_failed(record, error, failures.LETTER_HINT) from error
             pending.outputs = give_up(self._run, record, error)
+        elif self._job.accepts_loss and self._job.takes_lists:
+            pending.outputs = self._without_rejected(pending, pending.outputs or [])
         elif self._job.accepts_loss:
             _logger.error("The processor drops the output of %s: %s", failures.describe(record), error)
             pending.outputs = []
@@ -128,4 +146,23 @@ class BatchCommitter:
                 "Its rows are committed, and its output is stored. Make the topic accept the output and run again, or "
                 "call run(accept_loss=True) once to drop it."
             )
+            if self._job.takes_lists:
+                hint = f"The cause may be any record of the list that ends at this offset. {hint}"
             raise failures.record_failed(record, error, hint) from error
+
+    def _without_rejected(self, pending: PendingRecord, outputs: list[Output]) -> list[Output]:
+        """Find the acceptable part of a list's stored output by bisection, with transactions that always abort."""
+        offsets = self._positions.as_offsets(self._positions.after(self._assignment, [pending]))
+        with suppress(AbortedError):
+            try:
+                self._clients.commit(outputs, offsets, is_trial=True)
+            except OutputRejectedError as error:
+                if half := len(outputs) // 2:
+                    parts = outputs[:half], outputs[half:]
+                    return [output for part in parts for output in self._without_rejected(pending, part)]
+                described = failures.describe(pending.record)
+                _logger.error(
+                    "The processor drops one record of the output that is stored with %s: %s", described, error
+                )
+                return []
+        return outputs

@@ -149,7 +149,7 @@ class ConcurrentDispatcher:
         """Take every result that is available, so that no call starts behind a failure that has already happened."""
         while (ended := self._pool.take_result(timeout_s)) is not None:
             timeout_s = 0
-            call, (handled, error) = ended
+            call, (handled, error, _) = ended
             if error is None:
                 [(_, outputs)] = handled
                 self._finish(call, outputs)

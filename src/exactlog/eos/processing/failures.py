@@ -5,7 +5,8 @@ from typing import Any, Final
 from exactlog.core.group.retry_format import RetrySource, encode_retry_headers
 from exactlog.core.group.share.dead_letter_format import processor_letter_headers
 from exactlog.eos.errors import RecordFailedError
-from exactlog.eos.processing.batch import ANY_PARTITION, CURRENT_TIME, DeadLetterOutput, RetryOutput
+from exactlog.eos.processing.batch import ANY_PARTITION, CURRENT_TIME, DeadLetterOutput, RecordList, RetryOutput
+from exactlog.eos.processing.interruptions import OutputRejectedError
 from exactlog.eos.processing.settings import ProcessorJob
 
 # ruff: noqa: ANN401  a Message's accessors are typed as optional
@@ -36,14 +37,17 @@ def failure_output(job: ProcessorJob, record: Any, error: BaseException) -> Dead
     )
 
 
-def is_awaited(job: ProcessorJob, error: BaseException) -> bool:
-    """Return whether `wait_on` covers an error, or any error in a group."""
+def is_outage(job: ProcessorJob, error: BaseException) -> bool:
+    """Return whether `wait_on` covers an error, or any error in a group. It never covers rejected output."""
     if isinstance(error, BaseExceptionGroup):
         return error.subgroup(job.wait_on) is not None
-    return isinstance(error, job.wait_on)
+    return isinstance(error, job.wait_on) and not isinstance(error, OutputRejectedError)
 
 
 def describe(record: Any) -> str:
+    if isinstance(record, RecordList):
+        first = record.records[0].offset()
+        return f"the records at offsets {first} to {record.offset()} of {record.topic()}-{record.partition()}"
     return f"the record at offset {record.offset()} of {record.topic()}-{record.partition()}"
 
 

@@ -1,4 +1,4 @@
-"""Feeds a handler that gets one record at a time. A record that waits for a retry holds its whole partition."""
+"""Feeds a handler that has one call at a time. A record that waits for a retry holds its whole partition."""
 
 from collections.abc import Sequence
 from time import monotonic
@@ -30,10 +30,14 @@ def poll_batch(assignment: Assignment, records_max: int) -> None:
             return
 
 
-def finish_first(assignment: Assignment, ready: Sequence[PendingRecord], handled: Sequence[Handled]) -> None:
-    """Give the first ready records the output of their calls."""
-    for pending, (_, outputs) in zip(ready, handled, strict=False):
+def finish_first(assignment: Assignment, ready: Sequence[PendingRecord], handled: Sequence[Handled]) -> int:
+    """Give the first ready records the output of their calls, and return their number."""
+    count = 0
+    for record, outputs in handled:
+        pending = ready[count]
+        count += 1 if record is pending.record else pending.partition.join(record)
         assignment.finish(pending, outputs)
+    return count
 
 
 def hold_for_retry(assignment: Assignment, pending: PendingRecord, reason: str) -> None:

@@ -266,10 +266,10 @@ class ProcessingLoop:
         elif error.name() == "_MAX_POLL_EXCEEDED":
             self._run.poll_overruns += 1
             if self._run.poll_overruns >= POLL_OVERRUNS_MAX:
-                raise ConfigError(
-                    f"the handler keeps taking too long for one record: {error.str()}",
-                    hint="Raise max.poll.interval.ms above the time of the slowest record.",
-                )
+                unit, hint = "record", "Raise max.poll.interval.ms above the time of the slowest record."
+                if self._job.takes_lists:
+                    unit, hint = "list", "Lower batch_records_max, or raise max.poll.interval.ms."
+                raise ConfigError(f"the handler keeps taking too long for one {unit}: {error.str()}", hint=hint)
         elif is_missing_group(error) and self._run.missing_groups < _MISSING_GROUPS_MAX:
             # A mixed group becomes a classic one when it expels its last member of the consumer protocol. A new
             # consumer converts it again. If the broker rejects that, the error is the same, so it has a limit.

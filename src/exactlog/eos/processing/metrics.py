@@ -62,11 +62,13 @@ class ProcessorMetrics:
         """Return the value of every series by name."""
         return self.registry.snapshot()
 
-    def count_batch(self, age_s: float | None, outputs: Iterable[object], *, is_refill: bool = False) -> None:
-        """Count a committed batch, given the age of its first record and the output of each record."""
+    def count_batch(
+        self, age_s: float | None, record_count: int, outputs: Iterable[object], *, is_refill: bool = False
+    ) -> None:
+        """Count a committed batch, given the age of its first record and the output of each call."""
         kinds = list(map(type, outputs))
         letters, postponed = kinds.count(DeadLetterOutput), kinds.count(RetryOutput)
-        handled = len(kinds) - letters - postponed - kinds.count(SkippedOutput)
+        handled = record_count - letters - postponed - kinds.count(SkippedOutput)
         if is_refill:  # the age of its records says nothing about the service's delay
             self._refilled.inc(handled)
             return

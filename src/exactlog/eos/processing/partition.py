@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from exactlog.core.log.positions import PartitionHistory, ReadPosition
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.batch import Output
+from exactlog.eos.processing.batch import Output, RecordList
 from exactlog.eos.processing.call_order import CallOrder
 
 
@@ -27,7 +27,7 @@ class PendingRecord(Struct, eq=False):
     """An input record whose offset is not yet committed.
 
     Attributes:
-        record: the consumed message, or a `StoredRecord`.
+        record: the consumed message, a `StoredRecord`, or a `RecordList` once that has been handled.
         rank: orders the records of different partitions. Unhandled records rank by the time at which they became
             ready, and handled ones by the time at which they were handled.
         outputs: the output of its successful call, or its dead letter. It is None until then.
@@ -100,6 +100,15 @@ class PartitionState:
     def is_at_end(self) -> bool:
         """Whether it has started, has once reached a `stop_offset`, and has committed all that it may handle."""
         return self.history is not None and self.stop_offset is not None and not self.has_pending
+
+    def join(self, joined: RecordList) -> int:
+        """Make the first unhandled record stand for a list that begins with it, and return the list's length."""
+        first = self.unhandled[0]
+        for _ in joined.records:
+            self.unhandled.popleft()
+        first.record = joined
+        self.unhandled.appendleft(first)
+        return len(joined.records)
 
     def retry_of(self, pending: PendingRecord) -> Retry:
         return self.retries.setdefault(pending, Retry())

@@ -61,13 +61,13 @@ class RefillDispatcher:
                 self._skip(failed)
                 continue
             batch = takewhile(lambda each: not has_letter(each.record), ready)
-            handled, error = self._sql.handle([each.record for each in batch], BATCH_DURATION_S_MAX)
-            inbox.finish_first(self._assignment, ready, handled)
+            handled, error, _ = self._sql.handle([each.record for each in batch], BATCH_DURATION_S_MAX)
+            count = inbox.finish_first(self._assignment, ready, handled)
             if handled:
                 self._failures.clear()
                 self._job.waits.stall.note_progress()
             if error is not None and not self._job.is_stopping:
-                self._handle_failure(ready[len(handled)], error)
+                self._handle_failure(ready[count], error)
 
     def _check_letters(self, first: Any) -> None:
         self._begun.add(partition_of(first))
@@ -87,8 +87,7 @@ class RefillDispatcher:
         job = self._job
         record = pending.record
         partition = pending.partition.key
-        is_awaited = failures.is_awaited(job, error)
-        self._failures[partition] += not is_awaited
+        self._failures[partition] += not failures.is_outage(job, error)
         if self._failures[partition] <= self._reader.retries or self._reader.unfinished - self._failures.keys():
             reason = f"a retry of {failures.describe(record)}: {failures.reason_of(error)}"
             self._retry_reasons[partition] = reason

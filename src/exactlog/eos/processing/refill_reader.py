@@ -19,7 +19,7 @@ from confluent_kafka import KafkaException, TopicPartition
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing import inbox
 from exactlog.eos.processing.assignment import Assignment
-from exactlog.eos.processing.batch import BATCH_BYTES_MAX, memory_bytes, partition_of
+from exactlog.eos.processing.batch import BATCH_BYTES_MAX, memory_bytes, partition_of, records_of
 from exactlog.eos.processing.clients import POLL_S, new_consumer
 from exactlog.eos.processing.partition import PartitionState, PendingRecord
 from exactlog.eos.processing.settings import ProcessorJob
@@ -112,7 +112,8 @@ class RangeReader:
     def _make_room(self, partition: PartitionState) -> None:
         """Drop the handled records, and pause a partition above its share until half of that is free."""
         key = partition.key
-        left_bytes = self._waiting_bytes[key] - sum(memory_bytes(each.record) for each in partition.handled)
+        handled = (record for each in partition.handled for record in records_of(each.record))
+        left_bytes = self._waiting_bytes[key] - sum(map(memory_bytes, handled))
         self._waiting_bytes[key] = max(left_bytes, 0)  # a record that arrived during a hold was never added
         partition.handled.clear()
         if key in self._fully_read or left_bytes > self._share_bytes:

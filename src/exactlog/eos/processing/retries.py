@@ -5,7 +5,6 @@ import logging
 from exactlog.eos.processing import failures
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import Output, RetryOutput
-from exactlog.eos.processing.interruptions import OutputRejectedError
 from exactlog.eos.processing.partition import PendingRecord
 from exactlog.eos.processing.run_state import RunState
 from exactlog.eos.processing.settings import ProcessorJob
@@ -18,7 +17,7 @@ def retry_later(job: ProcessorJob, assignment: Assignment, pending: PendingRecor
     if job.is_stopping:
         return True  # the shutdown may have caused the failure, so the next run gets the record
     described = failures.describe(pending.record)
-    is_outage = failures.is_awaited(job, error) and not isinstance(error, OutputRejectedError)
+    is_outage = failures.is_outage(job, error)
     if not is_outage:
         retry = pending.partition.retry_of(pending)
         retry.failures += 1

@@ -22,6 +22,7 @@ from exactlog.eos.processing.clients import ClientPair, raise_if_permanent
 from exactlog.eos.processing.event_loops import SubmitCoroutine
 from exactlog.eos.processing.histories import HistoryFetcher
 from exactlog.eos.processing.interruptions import RestartNeededError
+from exactlog.eos.processing.list_calls import ListCaller
 from exactlog.eos.processing.loop import ProcessingLoop
 from exactlog.eos.processing.positions import PositionTracker
 from exactlog.eos.processing.refill import DatabaseRefill
@@ -46,7 +47,7 @@ def run(job: ProcessorJob, submit: SubmitCoroutine, *, follow: bool) -> None:
         histories = stack.enter_context(closing(HistoryFetcher(job, admin)))
         refill = None
         if job.database is None:
-            caller = HandlerCaller(job, wait)
+            caller = (ListCaller if job.takes_lists else HandlerCaller)(job, wait)
             state = RunState(job, PositionTracker(job, admin, histories, None), caller)
             if job.concurrency > 1:
                 state.pool = stack.enter_context(closing(CallPool(caller, job.handle, submit)))

@@ -1,4 +1,4 @@
-"""Calls the handler for one record at a time, on the thread of the loop."""
+"""Calls the handler for one record or list at a time, on the thread of the loop."""
 
 from time import monotonic
 
@@ -28,14 +28,16 @@ class SerialDispatcher:
         """Handle records until the batch is full or old, so a commit is always due. Raises `RecordFailedError`."""
         assignment = self._assignment
         deadline = 0.0 if is_after_abort else monotonic() + BATCH_DURATION_S_MAX
+        find_ready = assignment.ready_by_partition if self._job.takes_lists else assignment.ready
         try:
-            while (ready := assignment.ready()) and not self._job.is_stopping:
+            while (ready := find_ready()) and not self._job.is_stopping:
                 self._run.positions.check_database_after_outage()
                 room = max(self._job.batch_records_max - assignment.handled_count(), 1)
-                handled, error = self._run.calls.handle([each.record for each in ready[:room]], deadline - monotonic())
-                inbox.finish_first(assignment, ready, handled)
+                records = [each.record for each in ready[:room]]
+                handled, error, _ = self._run.calls.handle(records, deadline - monotonic())
+                count = inbox.finish_first(assignment, ready, handled)
                 if error is not None:
-                    self._handle_failure(ready[len(handled)], error)
+                    self._handle_failure(ready[count], error)
                 if error is None or monotonic() >= deadline:
                     break
         except DatabaseOutageError as outage:

@@ -12,6 +12,7 @@ from exactlog.core.model.errors import ConfigError
 from exactlog.eos.processing.batch import ProcessorTransaction
 from exactlog.eos.processing.certificates import CertificateWatch
 from exactlog.eos.processing.delays import Delays
+from exactlog.eos.processing.list_limits import ListLimits
 from exactlog.eos.processing.metrics import ProcessorMetrics
 from exactlog.eos.processing.status import WaitReasons
 from exactlog.eos.processing.token_file import with_token_file
@@ -97,6 +98,7 @@ class ProcessorJob:
     concurrency: int
     connect_timeout_s: float | None
     waits: WaitReasons
+    takes_lists: bool = False
     is_traced: bool = False
     needs_tombstones: bool = True
     accepts_loss: bool = False
@@ -109,6 +111,7 @@ class ProcessorJob:
     def __post_init__(self) -> None:
         self.certificates = CertificateWatch(self.settings.producer, self.waits)
         self.metrics = ProcessorMetrics(self.group, self.waits)
+        self.list_limits = ListLimits(self.batch_records_max)
 
     def pause(self, seconds: float) -> None:
         """Sleep, but only until a stop."""

@@ -9,6 +9,8 @@ has the rows and the output of exactly the records that `handle` returns. A fail
    or if the handler's unread rows prevent the use of the savepoint.
 3. If the commit itself fails on a deferred constraint, the batch is halved until one record remains.
 
+A batch handler has a savepoint for each list. After path 1, its halves continue in the same transaction.
+
 Once its rows have committed, a record can no longer become a dead letter, because a redrive would write them again. So
 its output is checked against the topic's limits while its savepoint can still be rolled back.
 """
@@ -24,8 +26,9 @@ from exactlog.concurrency.held_tasks import start_task
 from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.batch import Output, partition_of
 from exactlog.eos.processing.calls import CallResults, HandlerCaller
-from exactlog.eos.processing.failures import LETTER_HINT, record_failed
+from exactlog.eos.processing.failures import LETTER_HINT, is_outage, record_failed
 from exactlog.eos.processing.interruptions import DatabaseOutageError, LookupInterruptedError, OutputRejectedError
+from exactlog.eos.processing.list_calls import ListCaller
 from exactlog.eos.processing.output_checks import OutputValidator
 from exactlog.eos.processing.settings import ProcessorJob, RunCoroutine
 from exactlog.eos.processing.sql_progress import SqlProgress
@@ -60,7 +63,7 @@ class SqlHandlerCaller:
             blocking = lambda work: await_only(asyncio.to_thread(work))  # noqa: E731
             finish = lambda work: await_only(start_task(work))  # noqa: E731  each call gets its own context
         self.progress = SqlProgress(self._database, job, enter)
-        self._calls = HandlerCaller(job, finish)
+        self._calls = ListCaller(job, finish, self._undo_list) if job.takes_lists else HandlerCaller(job, finish)
         self.late_sends = self._calls.late_sends
         self._checks = OutputValidator(job, admin, blocking)
         self._attempted = CallResults([])
@@ -74,11 +77,18 @@ class SqlHandlerCaller:
         except RejectedError as rejected:
             cause = rejected.cause
         # The whole transaction was rolled back, so the good records must be handled again.
-        handled, error = self._attempted
+        _, error, failed_count = self._attempted
+        count = self._attempted.record_count
         if error is None:  # the commit failed on a deferred constraint, and halving finds the record
-            return self.handle(records[: len(handled) // 2], seconds) if len(handled) > 1 else CallResults([], cause)
-        again = self.handle(records[: len(handled)], seconds) if handled else CallResults([])
-        return CallResults(again.handled, cause) if len(again.handled) == len(handled) else again
+            return self.handle(records[: count // 2], seconds) if count > 1 else CallResults([], cause)
+        again = self.handle(records[:count], seconds) if count else CallResults([])
+        if again.record_count < count:
+            return again
+        if self._job.takes_lists and not is_outage(self._job, cause):
+            self._job.list_limits.halve(records[count : count + failed_count], cause)
+            if failed_count > 1:
+                return again
+        return CallResults(again.handled, cause, failed_count)
 
     def commit_letter(self, record: object, letter: list[Output]) -> None:
         """Move the position past a failed record, with its dead letter as the output."""
@@ -87,7 +97,7 @@ class SqlHandlerCaller:
         except OutputRejectedError as error:
             raise record_failed(record, error, LETTER_HINT) from error
         self.progress.save(self.progress.after([(record, letter)]))
-        self._job.metrics.count_batch(self._job.delays.age_s(record), [letter])
+        self._job.metrics.count_batch(self._job.delays.age_s(record), 1, [letter])
 
     def _outlast_conflicts(self, records: Sequence[Any], seconds: float) -> CallResults:
         """Commit the first records. Halve them after a conflict, because a shorter transaction meets fewer writers."""
@@ -99,7 +109,7 @@ class SqlHandlerCaller:
             except DatabaseOutageError as outage:
                 if not isinstance(outage.__cause__, SerializationError):
                     raise
-                self._records_max = max(1, (len(self._attempted.handled) + 1) // 2)
+                self._records_max = max(1, (self._attempted.record_count + self._attempted.failed_count) // 2)
                 repeats += 1
                 if repeats > REPEATS_MAX or self._job.is_stopping:
                     raise
@@ -109,7 +119,9 @@ class SqlHandlerCaller:
                 if outcome.handled:
                     outputs = [each for _, each in outcome.handled]
                     age_s = self._job.delays.age_s(records[0])
-                    self._job.metrics.count_batch(age_s, outputs, is_refill=self._job.discards_output)
+                    self._job.metrics.count_batch(
+                        age_s, outcome.record_count, outputs, is_refill=self._job.discards_output
+                    )
                 return outcome
 
     def _commit(self, records: Sequence[Any], seconds: float) -> CallResults:
@@ -118,10 +130,8 @@ class SqlHandlerCaller:
                 self._database.execute(_SAVEPOINT)
                 self._released = None
                 outcome = self._attempted = self._calls.handle(records, seconds, connection, self._keep)
-                if isinstance(outcome.error, LookupInterruptedError):
-                    raise outcome.error
                 if outcome.error is not None:
-                    self._roll_back(cast("Exception", outcome.error), keeps_others=self._can_keep(outcome))
+                    self._roll_back(outcome)
                 else:
                     self._database.execute(f"RELEASE {_SAVEPOINT}")
             if self.late_sends:
@@ -140,15 +150,24 @@ class SqlHandlerCaller:
         self._released = outputs
         self._database.execute_all(_NEXT_SAVEPOINT)
 
+    def _undo_list(self, outcome: CallResults) -> None:
+        self._attempted = outcome
+        self._roll_back(outcome)
+        self._database.execute(_SAVEPOINT)
+
     def _can_keep(self, outcome: CallResults) -> bool:
         """Return whether some records precede a failed one, and the current savepoint separates their rows from its."""
+        if outcome.failed_count > 1 and self._released is None:  # a full rollback would reconnect for each half
+            return True
         if isinstance(outcome.error, self._database.error):  # a statement that failed has created no savepoint
             return bool(outcome.handled)
         return any(outputs is self._released for _, outputs in outcome.handled)
 
-    def _roll_back(self, error: Exception, *, keeps_others: bool) -> None:
-        """Remove a failed record's rows. Raise `RejectedError` to roll back the whole transaction instead."""
-        database = self._database
+    def _roll_back(self, outcome: CallResults) -> None:
+        """Remove a failed call's rows. Raise `RejectedError` to roll back the whole transaction instead."""
+        database, error = self._database, cast("Exception", outcome.error)
+        if isinstance(error, LookupInterruptedError):
+            raise error
         database.take_lost_write(has_failed=True)  # a failed record's writes are discarded anyway
         check_not_interrupted(database, error)
         limit = exceeded_limit(database, error)
@@ -170,5 +189,5 @@ class SqlHandlerCaller:
             if not limit and not database.guard.fatal_limit and database.is_outage(second):
                 raise
             raise RejectedError(error) from second
-        if not keeps_others:  # `lent` also explains an error that a forbidden commit has caused
+        if not self._can_keep(outcome):  # `lent` also explains an error that a forbidden commit has caused
             raise RejectedError(error)

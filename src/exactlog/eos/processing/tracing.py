@@ -10,7 +10,7 @@ from typing import Any, Final
 from opentelemetry import context, propagate, trace
 
 from exactlog import __version__
-from exactlog.eos.processing.batch import Output
+from exactlog.eos.processing.batch import Output, RecordList, headers_of
 from exactlog.eos.processing.failures import describe
 from exactlog.eos.processing.settings import ProcessorJob
 
@@ -31,7 +31,7 @@ class CallTracer:
 
     def begin(self, record: Any, headers: Any) -> "CallSpan":
         operation = "refill" if self._job.discards_output else "process"
-        attributes = {
+        attributes: dict[str, str | int] = {
             "messaging.system": "kafka",
             "messaging.operation.name": operation,
             "messaging.operation.type": "process",
@@ -40,8 +40,15 @@ class CallTracer:
             "messaging.destination.partition.id": str(record.partition()),
             "messaging.kafka.offset": record.offset(),
         }
+        links = []
+        if isinstance(record, RecordList):  # it has no headers, so no record's baggage reaches the output of another
+            attributes["messaging.batch.message_count"] = len(record.records)
+            contexts = (_context_of(each, found) for each in record.records if (found := headers_of(each)))
+            senders = (trace.get_current_span(each).get_span_context() for each in contexts)
+            links = [trace.Link(each) for each in senders if each.is_valid]
         parent = _context_of(record, headers)
-        span = self._tracer.start_span(f"{operation} {record.topic()}", parent, trace.SpanKind.CONSUMER, attributes)
+        name = f"{operation} {record.topic()}"
+        span = self._tracer.start_span(name, parent, trace.SpanKind.CONSUMER, attributes, links)
         return CallSpan(span, parent)
 
 

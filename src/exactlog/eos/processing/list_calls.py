@@ -1,0 +1,97 @@
+"""Calls a batch handler, and halves a list that fails until one record fails alone.
+
+Nothing shows which record of a list an output or a row belongs to. So a list that has succeeded becomes one
+`RecordList`, which is stored, moves with its partition and commits like a single record with the list's last offset.
+No later step can then commit an offset inside the list, which would lose or double a part of the output.
+
+A list has only one partition. The output of a mixed list would have to be stored under one of them, and after a
+rebalance the newer output of the others could overtake it.
+
+A list of one is just its record, so it takes the same path as with `handle=`: retries, a dead letter, or a retry topic.
+"""
+
+from collections.abc import Callable, Sequence
+from time import monotonic
+from typing import Any
+
+from exactlog.core.group.retry_format import retry_step_of
+from exactlog.eos.processing.batch import (
+    BATCH_BYTES_MAX,
+    Handled,
+    Output,
+    RecordList,
+    headers_of,
+    partition_of,
+    records_of,
+)
+from exactlog.eos.processing.calls import CallResults, HandlerCaller
+from exactlog.eos.processing.failures import is_outage
+from exactlog.eos.processing.interruptions import OutputRejectedError
+from exactlog.eos.processing.settings import ProcessorJob, RunCoroutine
+
+
+class ListCaller(HandlerCaller):
+    """Replaces `HandlerCaller` for `handle_batch=`. `undo` removes the rows of a failed call, or raises an error."""
+
+    def __init__(
+        self, job: ProcessorJob, wait: RunCoroutine, undo: Callable[[CallResults], None] = lambda _: None
+    ) -> None:
+        super().__init__(job, wait)
+        self._undo = undo
+        # The handler gets a copy, because it may sort or clear its list.
+        self._handler = lambda record, transaction: job.handle(list(records_of(record)), transaction)
+
+    def handle(
+        self,
+        records: Sequence[Any],
+        seconds: float,
+        db: object = None,
+        after_each: Callable[[list[Output]], None] | None = None,
+    ) -> CallResults:
+        """Make at least one call. Only an outage or a record that fails alone is returned as an error."""
+        job = self._job
+        deadline = monotonic() + seconds
+        handled: list[Handled] = []
+        start = call_bytes = total_bytes = 0
+
+        def keep(outputs: list[Output]) -> None:
+            nonlocal call_bytes
+            call_bytes = sum([len(output[1] or b"") for output in outputs])
+            if call_bytes > BATCH_BYTES_MAX and len(members) > 1:  # stored output could not be divided later
+                raise OutputRejectedError(f"its output has {call_bytes} bytes, and the limit is {BATCH_BYTES_MAX}")
+            if after_each is not None:
+                after_each(outputs)
+
+        while start < len(records):
+            members, call_bytes = self._next_list(records, start), 0
+            outcome = super().handle([RecordList(members) if len(members) > 1 else members[0]], 0, db, keep)
+            if (error := outcome.error) is None:
+                job.list_limits.note_success(partition_of(members[0]), len(members), call_bytes)
+                handled += outcome.handled
+                start += len(members)
+                total_bytes += call_bytes
+            else:
+                outcome = CallResults(handled, error, len(members))
+                if is_outage(job, error):
+                    return outcome
+                if len(members) > 1:
+                    self._undo(outcome)  # first, because it raises the database's own outage
+                job.list_limits.halve(members, error)
+                if len(members) == 1:
+                    return outcome
+            if total_bytes >= BATCH_BYTES_MAX or job.is_stopping or monotonic() >= deadline:
+                break
+        return CallResults(handled)
+
+    def _next_list(self, records: Sequence[Any], start: int) -> Sequence[Any]:
+        """Return the consecutive records of one partition from `start` on. One that is skipped is alone."""
+        topic, index = partition = partition_of(records[start])
+        if retry_step_of(topic) is not None:  # the originals of its neighbors may be in other partitions
+            return records[start : start + 1]
+        members = records[start : start + self._job.list_limits.limit(partition)]
+        for count, record in enumerate(members):
+            if record.partition() != index or record.topic() != topic:
+                return members[:count]
+            if (headers := headers_of(record)) and self._to_show(record, headers) is None:
+                return members[: max(count, 1)]
+        return members
