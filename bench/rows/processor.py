@@ -1,11 +1,13 @@
 """`Processor` against a hand-written loop, its memory with a larger backlog, and the slowest case of a fault sweep."""
 
 import json
+import os
 import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache
+from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
@@ -35,10 +37,12 @@ def fill_topic(
     return topic
 
 
-def run_worker(command: Sequence[str], address: str, source: str, count: int) -> Figures:
+def run_worker(
+    command: Sequence[str], address: str, source: str, count: int, *, packages: Path | None = None
+) -> Figures:
     """Run a module that copies a backlog to a new topic, and return the figures that it prints."""
     target = create_topic(address)
-    figures: Figures = json.loads(_python(*command, address, source, target, str(count)))
+    figures: Figures = json.loads(_python(*command, address, source, target, str(count), packages=packages))
     if end_offset(address, target) < count:
         raise MeasurementError("some orders have no invoice")
     delete_topic(address, target)
@@ -56,11 +60,11 @@ def _server(session: Session) -> PostgreSQL:
     return session.enter_context(PostgreSQL(is_durable=True))
 
 
-def _postgresql(session: Session) -> str:
+def new_postgresql(session: Session) -> str:
     return _server(session).create_database()
 
 
-def _sqlite(session: Session) -> str:
+def new_sqlite(session: Session) -> str:
     return f"sqlite:///{session.enter_context(TemporaryDirectory())}/billing.db"
 
 
@@ -100,9 +104,15 @@ def _slowest_case(session: Session) -> Run:
     return run
 
 
-def _python(module: str, *arguments: str) -> str:
+def _python(module: str, *arguments: str, packages: Path | None = None) -> str:
+    environment = None if packages is None else os.environ | {"PYTHONPATH": str(packages)}
     ran = subprocess.run(
-        [sys.executable, "-m", module, *arguments], cwd=PROJECT, capture_output=True, text=True, check=False
+        [sys.executable, "-m", module, *arguments],
+        cwd=PROJECT,
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=False,
     )
     if ran.returncode:
         raise MeasurementError(f"{module} failed: {ran.stdout}{ran.stderr}")
@@ -110,8 +120,8 @@ def _python(module: str, *arguments: str) -> str:
 
 
 _PROCESSOR: Final = _copying("processor")
-_WITH_SQLITE: Final = _copying("processor", database=_sqlite)
-_WITH_SQLITE_TENFOLD: Final = _copying("processor", times=10, database=_sqlite)
+_WITH_SQLITE: Final = _copying("processor", database=new_sqlite)
+_WITH_SQLITE_TENFOLD: Final = _copying("processor", times=10, database=new_sqlite)
 ROWS: Final = (
     Row(
         "processor",
@@ -143,8 +153,8 @@ ROWS: Final = (
         "processor-postgresql",
         "Bill orders with Processor, and write a row and a total for each to PostgreSQL",
         "records/s",
-        _copying("processor", orders=20_000, database=_postgresql),
-        _copying("by-hand", orders=20_000, database=_postgresql),
+        _copying("processor", orders=20_000, database=new_postgresql),
+        _copying("by-hand", orders=20_000, database=new_postgresql),
         "An at-least-once loop",
     ),
     Row(
@@ -152,7 +162,7 @@ ROWS: Final = (
         "Bill orders with Processor, and write a row and a total for each to SQLite",
         "records/s",
         _WITH_SQLITE,
-        _copying("by-hand", database=_sqlite),
+        _copying("by-hand", database=new_sqlite),
         "An at-least-once loop",
     ),
     *(

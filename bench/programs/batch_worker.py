@@ -1,0 +1,143 @@
+"""Bills orders with one row and one invoice each: in batches, one at a time, with Quix Streams or by hand."""
+
+import json
+import logging
+import sys
+import time
+from contextlib import closing
+from tempfile import TemporaryDirectory
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from confluent_kafka import Consumer, KafkaException, Producer
+
+from bench.programs.processor_worker import BATCH_RECORDS, SETTINGS, TIMEOUT_S, peak_mb
+from bench.programs.sql_processor_worker import connect
+from exactlog.eos import Processor
+
+_TABLE: Final = "CREATE TABLE invoices (id BIGINT PRIMARY KEY, customer TEXT, cents BIGINT)"
+
+
+class Billing:
+    """The work of every side. The clocks run from the order after the `untimed` ones to the last order."""
+
+    def __init__(self, url: str, target: str, *, untimed: int) -> None:
+        self.url = url
+        self.target = target
+        self.calls = 0
+        self.began = self.ended = self.cpu_began = 0.0
+        self._untimed = untimed
+        self._insert = "INSERT INTO invoices VALUES (?, ?, ?)".replace("?", "?" if url.startswith("sqlite") else "%s")
+
+    def invoice(self, order: dict[str, Any]) -> dict[str, Any]:
+        self.ended = time.perf_counter()
+        if self.calls == self._untimed:
+            self.began, self.cpu_began = self.ended, time.process_time()
+        self.calls += 1
+        return {"id": order["id"], "customer": order["customer"], "cents": order["quantity"] * order["unit_cents"]}
+
+    def one(self, order: Any, transaction: Any) -> None:
+        invoice = self.invoice(json.loads(order.value()))
+        if self.url:
+            transaction.db.execute(self._insert, tuple(invoice.values()))
+        transaction.send(self.target, json.dumps(invoice), key=order.key())
+
+    def many(self, form: str, orders: list[Any], db: Any, send: Any) -> None:
+        invoices = [self.invoice(json.loads(order.value())) for order in orders]
+        if form == "copy":
+            with db.cursor().copy("COPY invoices FROM STDIN") as copy:
+                for invoice in invoices:
+                    copy.write_row(tuple(invoice.values()))
+        elif self.url:
+            db.cursor().executemany(self._insert, [tuple(invoice.values()) for invoice in invoices])
+        for order, invoice in zip(orders, invoices, strict=True):
+            send(self.target, json.dumps(invoice), key=order.key())
+
+
+def with_processor(form: str, billing: Billing, address: str, source: str, live_count: int | None) -> None:
+    def one(order: Any, transaction: Any) -> None:
+        billing.one(order, transaction)
+        if billing.calls == live_count:
+            processor.stop()
+
+    def many(orders: list[Any], transaction: Any) -> None:
+        billing.many(form, orders, transaction.db if billing.url else None, transaction.send)
+        if billing.calls == live_count:
+            processor.stop()
+
+    options: dict[str, Any] = {"handle": one} if form == "handle" else {"handle_batch": many}
+    options |= {"database": billing.url or None, "dead_letter_topic": "failed", "retries": 0}
+    processor = Processor({"bootstrap.servers": address, **SETTINGS}, group=billing.target, topics=[source], **options)
+    processor.run(follow=live_count is not None)
+
+
+def by_hand(form: str, billing: Billing, address: str, source: str, count: int) -> None:
+    """Commit the rows, the invoices and then the offsets, so that a crash can repeat the first two."""
+    kafka = {"bootstrap.servers": address, **SETTINGS}
+    producer = Producer({**kafka, "linger.ms": 1})
+    group = {"group.id": billing.target, "auto.offset.reset": "earliest", "enable.auto.commit": False}
+    with closing(connect(billing.url)) as db, closing(Consumer(kafka | group)) as consumer:
+        consumer.subscribe([source])
+        while billing.calls < count:
+            orders = consumer.consume(min(BATCH_RECORDS, count - billing.calls), TIMEOUT_S)
+            if errors := [order.error() for order in orders if order.error()]:
+                raise KafkaException(errors[0])
+            billing.many(form, orders, db, producer.produce)
+            db.commit()
+            producer.flush(TIMEOUT_S)
+            consumer.commit(asynchronous=False)
+
+
+def with_quix(billing: Billing, address: str, source: str, count: int) -> None:
+    """Send the invoices exactly once. The sink writes at least once, so it ignores a repeated row."""
+    from quixstreams import Application  # noqa: PLC0415  only the `PYTHONPATH` of its row has it
+    from quixstreams.sinks.community.postgresql import PostgreSQLSink  # noqa: PLC0415
+
+    url = urlsplit(billing.url)
+    login = (url.hostname, url.port, url.path.lstrip("/"), url.username, url.password or "")
+    options = {"schema_auto_update": False, "include_metadata": False, "on_conflict_do_nothing": True}
+    with TemporaryDirectory() as folder:
+        application = Application(
+            address,
+            consumer_group=billing.target,
+            auto_offset_reset="earliest",
+            processing_guarantee="exactly-once",
+            commit_every=BATCH_RECORDS,
+            commit_interval=0.1,
+            consumer_extra_config=SETTINGS,
+            state_dir=folder,
+            loglevel="ERROR",
+        )
+        invoices = application.dataframe(application.topic(source)).apply(billing.invoice)
+        invoices.to_topic(application.topic(billing.target))
+        invoices.sink(PostgreSQLSink(*login, "invoices", primary_key_columns="id", **options))
+        application.run(count=count, collect=False)
+
+
+def main() -> None:
+    url, side, arrival, total, address, source, target, good = sys.argv[1:]
+    count = int(total)
+    untimed = count // 2 if arrival == "live" else BATCH_RECORDS  # live orders pile up while the worker starts
+    billing = Billing(url, target, untimed=untimed)
+    logging.disable(logging.ERROR)  # each bad order logs its traceback
+    if url:
+        with closing(connect(url)) as db:
+            db.execute(_TABLE)
+            db.commit()
+    if side == "quix":
+        with_quix(billing, address, source, count)
+    elif side.startswith("by-hand-"):
+        by_hand(side.removeprefix("by-hand-"), billing, address, source, count)
+    else:
+        with_processor(side, billing, address, source, count if arrival == "live" else None)
+    cpu_us = (time.process_time() - billing.cpu_began) * 1e6 / (count - untimed)
+    if url:
+        with closing(connect(url)) as db:
+            if db.execute("SELECT count(*) FROM invoices").fetchone() != (int(good),):
+                sys.exit("some orders have no row")
+    rate = (count - untimed) / (billing.ended - billing.began)
+    print(json.dumps({"value": rate, "cpu_us": cpu_us, "peak_mb": peak_mb()}))
+
+
+if __name__ == "__main__":
+    main()
