@@ -9,7 +9,7 @@ import sys
 from tests.simulation import virtual_time
 from tests.simulation.spark.plan import FAULTS, JOBS
 
-_OWN_SEARCHES = ("processor", "exports", "spark")
+_OWN_SEARCHES = ("processor", "proxy", "exports", "spark")
 """These cannot run on virtual time, so each has its own `search` module."""
 
 
@@ -25,8 +25,8 @@ def parse_options():
     parser.add_argument("--digests", action="store_true", help="print a checksum of each seed's steps")
     parser.add_argument("--real-time", action="store_true", help="use real clocks and threads; a replay can differ")
     parser.add_argument("--store", metavar="URL", help="a disposable event journal store; implies --real-time")
+    parser.add_argument("--jobs", type=int, default=8, help="seeds at a time, for processor and proxy (default: 8)")
     processor = parser.add_argument_group("the processor workload, which always runs in real time")
-    processor.add_argument("--jobs", type=int, default=8, help="the number of seeds that run at a time (default: 8)")
     kinds = ["database", "serial", "concurrent", "blocks"]
     processor.add_argument("--only", nargs="+", choices=kinds, help="skip the seeds of all other kinds")
     processor.add_argument("--mixed", action="store_true", help="skip the seeds whose group has only one protocol")

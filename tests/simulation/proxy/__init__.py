@@ -1,0 +1,1 @@
+"""Transactions of real clients, behind a proxy that loses, cuts, stalls and delays their requests."""
