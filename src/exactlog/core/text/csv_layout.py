@@ -7,6 +7,7 @@ decides.
 """
 
 import re
+import shlex
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import islice
@@ -121,7 +122,7 @@ def find_layout(lines: list[str], options: CsvOptions, *, is_last: bool) -> CsvL
         has_spaces,
         tuple(names),
         units_line=data[0].line if data and _is_units(data[0], data[1:]) else None,
-        width_hint=_row_names_hint(first, data, separator) or LAYOUT_HINT,
+        width_hint=_row_names_hint(first, data) or LAYOUT_HINT,
     )
 
 
@@ -250,7 +251,7 @@ def _reject_doubtful_header(lines: list[str], separator: str, rows: list[_Row]) 
         one_column = f"If the file has one column, pass --separator '{'|' if separator == ';' else ';'}'. "
     for name, cells in columns:
         if _resembles(name, cells) or (name in cells and not is_proven):
-            hint = one_column + (_row_names_hint(title, rows, separator) or hint)
+            hint = one_column + (_row_names_hint(title, rows) or hint)
             raise InputError(f"line {header.line} looks like data, not a header: it has {name!r}", hint=hint)
     if is_below_text and not is_proven:
         raise InputError(f"line {header.line} may be the header below a title, or data", hint=one_column + hint)
@@ -278,8 +279,8 @@ def _form(cell: str) -> str | None:
     return re.sub(r"[0-9]+", "9", cell) if kind is None else kind.lastgroup
 
 
-def _row_names_hint(header: _Row, data: Sequence[_Row], separator: str) -> str | None:
-    """Explain a header that has one name too few for every row. `--skip-lines` would make the first row the header.
+def _row_names_hint(header: _Row, data: Sequence[_Row]) -> str | None:
+    """Explain a header that has one name too few for every row.
 
     The reader cannot add the name itself, because an unquoted decimal comma in each row looks the same.
     """
@@ -287,13 +288,12 @@ def _row_names_hint(header: _Row, data: Sequence[_Row], separator: str) -> str |
         return None
     if _labels(data[0], data[1:]):  # That row is the real header, below a title.
         return None
-    names = ["" if "row" in header.cells else "row", *header.cells]
-    corrected = separator.join('"' + name.strip().replace('"', '""') + '"' for name in names)
-    if len(corrected) > _SHOWN_HEADER_LENGTH_MAX:
-        corrected = f"{corrected[:_SHOWN_HEADER_LENGTH_MAX]}..."
+    names = _column_names(["row", *map(str.strip, header.cells)], header.line, allows_duplicates=True)
+    listed = shlex.quote(",".join('"' + name.replace('"', '""') + '"' if "," in name else name for name in names))
+    columns = listed if len(listed) <= _SHOWN_HEADER_LENGTH_MAX else f"with {len(names)} names"
     return (
-        "If the first column holds row names, which R writes without a column name, change the header in line "
-        f"{header.line} to {corrected}"
+        "If the first column holds row names, which R writes without a column name, pass "
+        f"--skip-lines {data[0].line - 1} --columns {columns}"
     )
 
 

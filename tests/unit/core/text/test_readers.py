@@ -236,21 +236,20 @@ def test_unambiguous_title_is_skipped(text):
 
 @pytest.mark.parametrize("size", [1, None])
 @pytest.mark.parametrize(
-    ("header", "row", "corrected"),
+    ("header", "row", "names"),
     [
-        ('"day","ppm"', '"1","2026-03-02",412', '"row","day","ppm"'),
-        ("row\tcity", "ann\tA\tOslo", '""\t"row"\t"city"'),
-        ('"ppm"', '"1",412', '"row","ppm"'),
+        ('"day","ppm"', '"1","2026-03-02",412', "row,day,ppm"),
+        ("row\tcity", "ann\tA\tOslo", "row,row_2,city"),
+        ('"ppm"', '"1",412', "row,ppm"),
     ],
 )
-def test_header_with_one_name_too_few_is_rejected_with_its_correction(header, row, corrected, size):
+def test_header_with_one_name_too_few_is_rejected_with_the_flags_that_read_it(header, row, names, size):
     with pytest.raises(InputError) as caught:
         feed(csv_reader(), f"{header}\n{row}\n{row}\n", size)
 
     assert "row names" in caught.value.hint
-    assert "--skip-lines" not in caught.value.hint
-    assert caught.value.hint.endswith(corrected)
-    assert len(feed(csv_reader(), f"{corrected}\n{row}\n{row}\n", size)) == 2
+    assert caught.value.hint.endswith(f"--skip-lines 1 --columns {names}")
+    assert len(feed(csv_reader(skip_lines=1, columns=tuple(names.split(","))), f"{header}\n{row}\n{row}\n", size)) == 2
 
 
 @pytest.mark.parametrize("text", ["a,b\n1,2\n3,4,5\n", "Sales,March\nid,name,sum\n1,ann,5\n"])
