@@ -16,6 +16,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from exactlog.core.text.decoding import InputError
+from exactlog.pipeline.typed.text_columns import kept
 
 Conversion: TypeAlias = Callable[[pa.Array], pa.Array]
 
@@ -125,4 +126,4 @@ def _period_text(column: pa.Array, *, unit: str, end: str) -> pa.Array:
         texts = pc.binary_join_element_wise(text(last_days - 6, "D"), text(last_days, "D"), "/")
     else:
         texts = text(values, _PERIOD_UNITS[unit])
-    return pc.if_else(counts.is_null(), None, texts)
+    return kept(texts, counts.is_valid())
