@@ -132,6 +132,21 @@ def test_due_timeout_waits_for_a_payment_behind_an_open_transaction(broker, star
     wait_until(lambda: worker.status().waiting_for is None and worker.metrics.snapshot()[OVERDUE] == 0)
 
 
+def test_late_timeout_is_logged_only_if_its_wait_lasts(broker, start, delayed, clock, monkeypatch, *, caplog):
+    monkeypatch.setattr(delay_gate, "LOG_INTERVAL_S", 600)
+    broker.produce("timeouts", "after downtime")
+    clock.ahead_ms = 2 * HALF_HOUR_MS
+    processor(broker, **delayed).run(follow=False)
+    assert "before it handles" not in caplog.text
+
+    monkeypatch.setattr(delay_gate, "LOG_INTERVAL_S", 0.1)
+    other = open_transaction(broker, "orders", "open")
+    broker.produce("timeouts", "held up")
+    start(**delayed)
+    wait_until(lambda: "(it is at 5), before it handles the record at offset 1 of timeouts-0" in caplog.text)
+    other.abort_transaction()
+
+
 def test_due_timeout_waits_for_the_input_of_another_worker(broker, start, delayed, clock):
     broker.produce("timeouts", "timeout")
     is_back = threading.Event()

@@ -141,6 +141,8 @@ class DelayGate:
         if not firsts:
             waits.overdue = self._skewed_since = None
             return
+        if not waits.overdue_s():  # a backlog after downtime is worth no warning if it ends soon
+            self._log_at = monotonic() + LOG_INTERVAL_S
         now_ms = self._delays.now_ms()
         partition = min(firsts, key=lambda each: due_ms(firsts[each]))
         record = firsts[partition]
@@ -157,6 +159,6 @@ class DelayGate:
         else:
             self._skewed_since = None
         waits.overdue = overdue
-        if waits.overdue_s() >= LOG_INTERVAL_S and monotonic() >= self._log_at:
+        if waits.overdue_s() and monotonic() >= self._log_at:
             self._log_at = monotonic() + LOG_INTERVAL_S
             _logger.warning("The processor of group %s waits for %s", self._job.group, overdue.reason)
