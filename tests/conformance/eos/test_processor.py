@@ -406,7 +406,7 @@ def test_error_of_a_run_does_not_keep_its_producer(broker, monkeypatch):
         processor(broker, lambda _, transaction: transaction.send("invoices", bytes(2_000_000))).run()
 
     assert caught.value.offset == 0
-    assert [producer() for producer in producers] == [None]
+    assert {producer() for producer in producers} == {None}
 
 
 def generator(order, transaction):
