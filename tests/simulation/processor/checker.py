@@ -3,8 +3,9 @@
 import json
 from collections import Counter, defaultdict
 
+from exactlog.core.group.retry_format import decode_retry_headers
 from tests.simulation.processor.model import Invoice
-from tests.simulation.processor.plan import INVOICES, LETTERS
+from tests.simulation.processor.plan import EXPIRED, INVOICES, LETTERS
 
 _EXAMPLES_MAX = 4
 
@@ -16,36 +17,59 @@ def check_offsets(committed, placed, finished):
         assert finished[number] or not is_passed, f"an offset passed an unfinished record: {placed[number]}"
 
 
-def check_rows(tables, placed, poison):
+def check_rows(tables, orders):
     """Check a snapshot of the database by itself. This holds at every moment, and a restore could hide a failure."""
     rows = [Invoice(*row) for row in tables["billed"]]
     ends = {(row.topic, row.partition): row.offset for row in sorted(rows)}
     earlier = {
         (topic, partition, offset)
-        for number, (topic, partition, offset) in enumerate(placed)
-        if offset < ends.get((topic, partition), 0) and number not in poison
+        for number, (topic, partition, offset) in enumerate(orders.placed)
+        if offset < ends.get((topic, partition), 0) and number not in orders.poison and number not in orders.retried
     }
     sources = [row.source for row in rows]
     _check_same("rows", found=sources, expected=earlier.union(sources))
     assert tables["total"] == [(len(rows),)], f"an update was lost: {len(rows)} rows have the total {tables['total']}"
     for key, own in _grouped(sorted(rows), lambda row: row.key).items():
         counts = [row.nth for row in own]
-        assert counts == list(range(1, len(own) + 1)), f"a key was handled out of order: {key} has {counts}"
+        assert sorted(counts) == list(range(1, len(own) + 1)), f"an update was lost: {key} has {counts}"
+        counts = [row.nth for row in own if row.number not in orders.retried]
+        assert counts == sorted(counts), f"a key was handled out of order: {key} has {counts}"
 
 
-def check_results(broker, topics, tables):
+def check_results(plan, broker, orders, tables):
     """Check that each input has one letter, or one invoice and its row. The group must have committed everything."""
-    inputs = [(topic, record.partition, record.offset) for topic in topics for record in broker.records(topic)]
+    inputs = [(topic, record.partition, record.offset) for topic in orders.topics for record in broker.records(topic)]
     invoices = _invoices(broker)
     letters = [dict(record.headers) for record in broker.records(LETTERS)]
     _check_same("results", found=[*(each.source for each in invoices), *map(_source_of, letters)], expected=inputs)
     reasons = {letter["__dlq.errors.message"] for letter in letters}
     assert reasons <= {b"ValueError: poison"}, f"a good record became a letter: {reasons}"
     for partition, own in _grouped(invoices, lambda each: (each.topic, each.partition)).items():
-        offsets = [each.offset for each in own]
+        offsets = [each.offset for each in own if each.number not in orders.retried]
         assert offsets == sorted(offsets), f"output is out of order: {partition} has {offsets}"
+    timeouts = [each.number for each in invoices if plan.sets_timeout(each.number)]
+    _check_same("timeouts", found=[int(each.value) for each in broker.records(EXPIRED)], expected=timeouts)
+    _check_steps(plan, broker)
     if tables is not None:
-        _check_same("rows", found=tables["billed"], expected=map(tuple, invoices))
+        width = -1 if plan.steps_s else None  # a refill can put a retry at another place among the records of its key
+        _check_same("rows", found=[row[:width] for row in tables["billed"]], expected=[row[:width] for row in invoices])
+        _check_same("rows of timeouts", found=[number for (number,) in tables["expired"]], expected=timeouts)
+
+
+def _check_steps(plan, broker):
+    """Check that a record passes each step at most once and waits there, and that a letter has passed all steps."""
+    letters = [(_source_of(dict(each.headers)), each) for each in broker.records(LETTERS)]
+    invoices = [(Invoice(*json.loads(each.value)).source, each) for each in broker.records(INVOICES)]
+    next_ms = {source: each.timestamp_ms for source, each in [*letters, *invoices]}
+    later = {source for source, _ in letters}
+    for topic, delay_s in reversed([*zip(plan.retry_topics, plan.steps_s, strict=True)]):
+        retries = [(decode_retry_headers(each.headers)[0][:3], each.timestamp_ms) for each in broker.records(topic)]
+        sources = [source for source, _ in retries]
+        later.update(sources)
+        _check_same("retries", found=sources, expected=later)
+        for source, timestamp_ms in retries:
+            assert next_ms[source] >= timestamp_ms + delay_s * 1000, f"a retry was early: {source} in {topic}"
+        next_ms.update(retries)
 
 
 def check_all_billed(broker, order_count):

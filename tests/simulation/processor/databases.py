@@ -5,10 +5,11 @@ import sqlite3
 import psycopg
 
 POSITIONS = "exactlog_projections"
-_TABLES = (POSITIONS, "billed", "total")
+_TABLES = (POSITIONS, "billed", "total", "expired")
 _SCHEMA = """
     CREATE TABLE billed (topic text, part int, place int, number int, order_key text, nth int);
     CREATE TABLE total AS SELECT 0 AS invoices;
+    CREATE TABLE expired (number int);
 """
 
 

@@ -9,9 +9,11 @@ import signal
 import threading
 import time
 from contextlib import contextmanager
+from itertools import takewhile
 
+from exactlog.eos.processing.delays import OriginalRecord
 from tests.simulation.processor.model import Invoice, Order
-from tests.simulation.processor.plan import INVOICES
+from tests.simulation.processor.plan import EXPIRED, INVOICES, TIMEOUTS
 
 _logger = logging.getLogger("worker")
 
@@ -57,7 +59,7 @@ class Billing:
     @contextmanager
     def _call(self, record):
         order = Order(*json.loads(record.value()))
-        key = record.key()
+        key = None if isinstance(record, OriginalRecord) else record.key()  # a retry has left the order of its key
         with self._lock:
             if key is not None and key in self._running_keys:
                 _fail_seed(f"two calls of key {key} overlap")
@@ -75,20 +77,46 @@ class Billing:
 
     def _bill(self, db, record, order, transaction):
         """Write first and fail afterwards, so that a failed call has output and rows to discard."""
+        if record.topic() == TIMEOUTS:
+            self._expire(db, record, order, transaction)
+            return
         key = (record.key() or b"").decode()
         invoice = Invoice(record.topic(), record.partition(), record.offset(), order.number, key, nth=0)
         if db is not None:
             invoice = _write_rows(db, invoice)
         transaction.send(INVOICES, json.dumps(invoice), partition=record.partition() % 2)
+        if self._plan.sets_timeout(order.number):
+            timeout = Order(order.number, None, "good", 0)
+            transaction.send(TIMEOUTS, json.dumps(timeout), partition=order.number % 2)
         self._signal_if_due()
         if order.behavior == "outage" and random.random() < 0.6:
             raise ConnectionError("outage")
-        if order.behavior == "flaky" and order.number not in self._failed_once:
-            self._failed_once.add(order.number)
+        if order.behavior == "flaky" and self._fails_again(order.number):
             raise ValueError("flaky")
-        self._shared.finished[order.number] = True
+        self._shared.finished[order.number] = self._shared.decided[order.number] = True
         if order.behavior == "poison" and order.number >= self._shared.fixed_below:
             raise ValueError("poison")
+
+    def _fails_again(self, number):
+        if not self._plan.steps_s:
+            is_first = number not in self._failed_once
+            self._failed_once.add(number)
+            return is_first
+        self._shared.finished[number] = True
+        self._shared.failures[number] += 1
+        return self._shared.failures[number] <= len(self._plan.steps_s)
+
+    def _expire(self, db, record, order, transaction):
+        due_at = record.timestamp()[1] / 1000 + self._plan.delay_s
+        if time.time() < due_at:
+            _fail_seed(f"the timeout of order {order.number} is early")
+        for number, placed_at in enumerate(takewhile(bool, self._shared.placed_at)):
+            if placed_at < due_at and not self._shared.decided[number]:
+                _fail_seed(f"the timeout of order {order.number} has overtaken order {number}")
+        if db is not None:
+            getattr(db, "exec_driver_sql", db.execute)(f"INSERT INTO expired VALUES ({order.number})")
+        transaction.send(EXPIRED, str(order.number))
+        self._signal_if_due()
 
     def _signal_if_due(self):
         if self._shared.calls_until_signal > 0:

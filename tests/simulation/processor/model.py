@@ -13,8 +13,8 @@ class Order(NamedTuple):
 
     Attributes:
         previous: the number of the previous order with the same key, or None.
-        behavior: "good" succeeds, and "flaky" fails once in each process. "outage" often raises an error of `wait_on`.
-            "poison" fails until the handler is fixed.
+        behavior: "good" succeeds, and "flaky" fails once in each process, or once for each retry step.
+            "outage" often raises an error of `wait_on`. "poison" fails until the handler is fixed.
         wait_s: how long the handler takes.
     """
 
@@ -43,7 +43,10 @@ class SharedState(ctypes.Structure):
     """Facts that outlast a killed worker. They have no lock, because a worker could be killed while it holds one.
 
     Attributes:
-        finished: for each order, whether a call has succeeded or has found it to be poison.
+        finished: for each order, whether a call has let its partition continue.
+        decided: for each order, whether a call has succeeded or has found it to be poison.
+        failures: with retry steps, how often each flaky order has failed.
+        placed_at: for each order, a time by which the log had it, or 0.
         fixed_below: poison orders with a lower number succeed.
         calls_until_signal: if positive, each call counts it down, and the last one sends `signal` to its own process.
         overlapping_calls: about how many calls began during another call of their process.
@@ -54,6 +57,9 @@ class SharedState(ctypes.Structure):
 
     _fields_ = (
         ("finished", ctypes.c_bool * _ORDERS_MAX),
+        ("decided", ctypes.c_bool * _ORDERS_MAX),
+        ("failures", ctypes.c_int * _ORDERS_MAX),
+        ("placed_at", ctypes.c_double * _ORDERS_MAX),
         ("fixed_below", ctypes.c_int),
         ("calls_until_signal", ctypes.c_int),
         ("signal", ctypes.c_int),

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import time
 from random import Random
 
 from exactlog.broker.faults.response_faults import EXEMPT_CLIENT_ID
@@ -21,13 +22,16 @@ class Orders:
         topics: the number of partitions of each topic.
         placed: the topic, partition and offset of each order, by its number.
         poison: the numbers of the orders that may become letters.
+        retried: the numbers of the orders that may wait in a retry topic, where later ones overtake them.
     """
 
-    def __init__(self, plan, broker):
+    def __init__(self, plan, shared, broker):
         self.topics = {}
         self.placed = []
         self.poison = set()
+        self.retried = set()
         self._plan = plan
+        self._shared = shared
         self._broker = broker
         self._random = Random(f"orders {plan.seed}")
         self._last_of_key = {}
@@ -59,8 +63,9 @@ class Orders:
 
     def are_consumed(self):
         """Return whether the group has committed every record, including redriven ones, and no transaction is open."""
+        topics = [*self.topics, *self._plan.delays_s, *self._plan.retry_topics]
         try:
-            self._broker.wait_until_consumed(GROUP, self.topics, timeout_s=0)
+            self._broker.wait_until_consumed(GROUP, topics, timeout_s=0)
         except TimeoutError:
             return False
         return True
@@ -77,6 +82,7 @@ class Orders:
                 if records := [self._record(number, f"{topic}/{partition}") for number in numbers]:
                     written = await client.produce(topic, records, partition=partition)
                     self.placed += [(topic, partition, each.offset) for each in written]
+                    self._shared.placed_at[numbers.start : numbers.stop] = [time.time()] * len(numbers)
 
     def _record(self, number, key_prefix):
         is_concurrent = self._plan.kind == "concurrent"
@@ -84,10 +90,14 @@ class Orders:
         if is_concurrent and self._random.random() < 0.15:
             key = None
         behavior = "good" if self._plan.kind == "blocks" else self._choose(_BEHAVIORS)
+        if behavior == "good" and self._plan.steps_s and self._random.random() < 0.1:
+            behavior = "flaky"
         wait_s = self._choose(_CONCURRENT_WAITS_S if is_concurrent else _SERIAL_WAITS_S)
         order = Order(number, self._last_of_key.get(key), behavior, wait_s)
         if behavior == "poison":
             self.poison.add(number)
+        if behavior in {"poison", "flaky"} and self._plan.steps_s:
+            self.retried.add(number)
         if key is not None:
             self._last_of_key[key] = number
         return NewRecord(json.dumps(order).encode(), key)

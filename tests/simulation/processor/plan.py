@@ -6,6 +6,8 @@ from random import Random
 GROUP = "billing"
 INVOICES = "invoices"
 LETTERS = "failed"
+TIMEOUTS = "timeouts"
+EXPIRED = "expired"
 TIMEOUT_S = 3
 """The timeout of sessions and transactions. Freezes and outages last for about this long, so that some outlast it."""
 
@@ -30,6 +32,8 @@ class Plan:
         kind: "blocks" is a loop of transaction blocks. "database", "serial" and "concurrent" are processors.
         is_mixed: whether each start of a worker chooses between `protocol` and the consumer protocol.
         keeps_refill: whether a restarted worker always gets `refill=True`, or only after it has asked for that.
+        delay_s: the delay of `TIMEOUTS`, or 0 if the handler sets no timeouts.
+        steps_s: the processor's `retry_delays_s`.
     """
 
     seed: int
@@ -45,10 +49,23 @@ class Plan:
     has_pattern: bool
     keeps_refill: bool
     is_mixed: bool
+    delay_s: float
+    steps_s: tuple[float, ...]
 
     @property
     def subscription(self):
-        return ["^orders.*" if self.has_pattern else "orders"]
+        return ["^orders.*" if self.has_pattern else "orders", *self.delays_s]
+
+    @property
+    def delays_s(self):
+        return {TIMEOUTS: self.delay_s} if self.delay_s else {}
+
+    @property
+    def retry_topics(self):
+        return [f"{GROUP}.exactlog-retry-{step + 1}" for step in range(len(self.steps_s))]
+
+    def sets_timeout(self, number):
+        return bool(self.delay_s) and number % 3 == 0
 
     @property
     def protocols(self):
@@ -91,4 +108,6 @@ def plan_of(seed):
         keeps_refill=random.random() < 0.5,
         # A loop of blocks relies on the broker's ownership check, which a group of both protocols does not have.
         is_mixed=kind != "blocks" and random.random() < _MIXED_SHARES[protocol],
+        delay_s=0 if kind == "blocks" else random.choice([0, 0, 0.2, 2]),
+        steps_s=() if kind == "blocks" else random.choice([(), (), (), (1,), (0, 0.3), (0.2, 1, 0.2)]),
     )

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import os
+import re
 import threading
 import time
 from contextlib import closing
@@ -35,6 +36,8 @@ def run_processor(plan, shared, *, servers, name, url, refill, protocol):
         name=name if plan.is_named else None,
         dead_letter_topic=LETTERS,
         batch_records_max=plan.batch_records_max,
+        delays_s=plan.delays_s,
+        retry_delays_s=plan.steps_s,
         wait_on=ConnectionError,
         database=_database_argument(plan, url),
         **({"concurrency": plan.concurrency} if plan.kind == "concurrent" else {}),
@@ -63,7 +66,7 @@ def _keep_publishing_count(processor, shared):
 
 def _publish_count(processor, shared):
     series = processor.metrics.snapshot().items()
-    count = sum(value for name, value in series if "records_total" in name and "refilled" not in name)
+    count = sum(value for name, value in series if re.search("records_total.*(handled|dead_letter)", name))
     shared.counted[os.getpid() % PROCESSES_MAX] = count
 
 

@@ -62,7 +62,7 @@ class Service:
         if self.database is None:
             return None
         tables = self.database.snapshot()
-        checker.check_rows(tables, self.orders.placed, self.orders.poison)
+        checker.check_rows(tables, self.orders)
         return tables
 
     def _checked_offsets(self):

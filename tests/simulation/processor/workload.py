@@ -14,7 +14,7 @@ from tests.simulation.processor.faults import Faults
 from tests.simulation.processor.launcher import Launcher
 from tests.simulation.processor.model import SharedState
 from tests.simulation.processor.orders import Orders
-from tests.simulation.processor.plan import BROKER_CONFIG, GROUP, INVOICES, LETTERS, TIMEOUT_S
+from tests.simulation.processor.plan import BROKER_CONFIG, EXPIRED, GROUP, INVOICES, LETTERS, TIMEOUT_S, TIMEOUTS
 from tests.simulation.processor.service import Service
 from tests.simulation.processor.supervisor import Supervisor
 
@@ -37,7 +37,7 @@ def run(plan, counts, *, folder, postgresql):
             stack.callback(database.close)
         workers = Supervisor(plan, launcher, counts, servers=broker.bootstrap_servers, url=database and database.url)
         stack.callback(workers.kill_all)
-        service = Service(plan, shared, broker, Orders(plan, broker), workers, database)
+        service = Service(plan, shared, broker, Orders(plan, shared, broker), workers, database)
         stack.callback(service.orders.disconnect)
         try:
             _start(service)
@@ -49,11 +49,14 @@ def run(plan, counts, *, folder, postgresql):
         counts["orders"] = len(service.orders.placed)
         counts["counted records"] = sum(shared.counted)
         counts["letters"] = len(broker.records(LETTERS))
+        counts["timeouts"] = len(broker.records(EXPIRED))
+        counts["delayed retries"] = sum(len(broker.records(topic)) for topic in plan.retry_topics)
         counts["overlapping calls"] = shared.overlapping_calls
 
 
 def _start(service):
-    service.broker.create_topic(INVOICES, partitions=2)
+    for topic in (INVOICES, TIMEOUTS, EXPIRED):
+        service.broker.create_topic(topic, partitions=2)
     service.orders.add_topic("orders", partitions=2)
     service.orders.place_one_in_each_partition()
     service.workers.start_all()
@@ -89,16 +92,16 @@ def _finish(service):
     service.workers.stop_all(signal.SIGTERM)
     service.wait_until(lambda: not service.workers.running, "the workers to stop")
     service.wait_until(service.orders.are_consumed, "the last transactions to end")
-    checker.check_results(service.broker, service.orders.topics, service.checked_snapshot())
+    checker.check_results(service.plan, service.broker, service.orders, service.checked_snapshot())
     checker.check_all_billed(service.broker, len(service.orders.placed))
     if not service.workers.was_restored:  # a restore can undo a SQL commit whose records had counted
-        checker.check_counted_once(service.broker, service.orders.topics, sum(service.shared.counted))
+        checker.check_counted_once(service.broker, [*service.orders.topics, TIMEOUTS], sum(service.shared.counted))
 
 
 def _drain_and_check(service):
     service.orders.place_one_in_each_partition()  # an idle worker notices a restore only at its next record
     service.wait_until(service.orders.are_consumed, "the remaining orders")
-    checker.check_results(service.broker, service.orders.topics, service.checked_snapshot())
+    checker.check_results(service.plan, service.broker, service.orders, service.checked_snapshot())
 
 
 def _log_state(service):
