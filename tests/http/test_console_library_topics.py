@@ -72,6 +72,14 @@ def test_list_labels_both_topics_of_an_empty_region(broker, http, topic):
         assert "Produce a record" not in text_of(http, f"/topics/{name}")
 
 
+def test_list_labels_a_retry_topic(broker, http, topic):
+    for name in (f"{topic}.exactlog-retry-2", f"{topic}.exactlog-retry-old"):
+        broker.create_topic(name)
+
+    assert f"retry 2 of {topic}" in text_of(http, f"/topics?search={topic}.exactlog-retry-2")
+    assert f"of {topic}" not in text_of(http, f"/topics?search={topic}.exactlog-retry-old")
+
+
 def test_lists_label_the_groups_that_are_not_consumers(broker, http, topic):
     name = f"{topic}-job"
     for group in (name, f"exactlog-reader-{name}", f"exactlog-sink-{name}", f"{name}.exactlog-redrive"):

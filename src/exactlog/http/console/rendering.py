@@ -12,6 +12,7 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from exactlog import __version__
 from exactlog.core.group.limits import purpose_label
+from exactlog.core.group.retry_format import retry_step_of
 from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.http.console import change_events, charts, formats
 from exactlog.http.console.rights import Rights
@@ -153,5 +154,6 @@ def _environment() -> Environment:
         change_events.summary,
     )
     environment.filters.update({function.__name__: function for function in filters})
-    environment.globals.update(version=__version__, missing=formats.MISSING, charts=charts, purpose_label=purpose_label)
+    environment.globals.update(version=__version__, missing=formats.MISSING, charts=charts)
+    environment.globals.update(purpose_label=purpose_label, retry_step_of=retry_step_of)
     return environment
