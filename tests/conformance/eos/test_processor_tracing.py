@@ -116,6 +116,23 @@ def test_dead_letter_and_its_redrive_stay_in_the_trace(broker, spans):
     assert [ids_in(header) for [header] in parents(broker)] == [ids_of(spans()[1])]
 
 
+def test_retry_and_timeout_stay_in_the_trace(broker, spans):
+    order_alone(broker, "2", traceparent=PARENT)
+    broker.create_topic("timeouts")
+    options = {"topics": ["orders", "timeouts"], "delays_s": {"timeouts": 600}, "retry_delays_s": [600]}
+
+    def set_timeout(record, transaction):
+        transaction.send("timeouts" if record.topic() == "orders" else "invoices", record.value())
+
+    for handle in (fail_at_two, set_timeout, set_timeout):
+        processor(broker, handle, tracing=True, clock=broker.clock, **options).run(follow=False)
+        broker.clock.advance_ms(700_000)
+
+    assert [span.name.split()[1] for span in spans()] == ["orders", "billing.exactlog-retry-1", "timeouts"]
+    assert [span.parent.span_id for span in spans()] == [PARENT_ID, PARENT_ID, spans()[1].context.span_id]
+    assert [span.context.trace_id for span in spans()] == [TRACE_ID] * 3
+
+
 def test_output_that_a_database_has_stored_keeps_its_trace(broker, spans, books):
     first, second = (processor(broker, books.bill, database=books.url, tracing=True) for _ in range(2))
     with broker.faults.fail("Produce", "TOPIC_AUTHORIZATION_FAILED"), pytest.raises(FatalError):

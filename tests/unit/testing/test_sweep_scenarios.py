@@ -57,6 +57,18 @@ def bill(order, transaction):
 kafka = {"bootstrap.servers": sys.argv[1]}
 Processor(kafka, group="billing", topics="orders", handle=bill, database="sqlite:///shop.db").run()
 """
+WORKER_WITH_A_RETRY_STEP = """
+import sys
+from confluent_kafka import Message
+from exactlog.eos import Processor
+
+def bill(order, transaction):
+    if order.value() == b"a" and isinstance(order, Message):  # only in the first call
+        raise TimeoutError
+    transaction.send("invoices", order.value())
+
+Processor(sys.argv[2], group="billing", topics="orders", handle=bill, name="worker", retry_delays_s=[2]).run()
+"""
 
 
 @pytest.fixture
@@ -94,6 +106,12 @@ def test_processor_with_concurrent_calls_or_lists_bills_once(bill, calls, fault)
     invoices, sweep = bill(calls, fault, BATCH_WORKER if calls == "lists" else CONCURRENT_WORKER)
 
     assert (invoices, sweep._skip_reason()) == (b"abc", None)
+
+
+def test_sweep_waits_for_a_record_in_a_retry_topic(bill):
+    invoices, _ = bill("", "restart", WORKER_WITH_A_RETRY_STEP)
+
+    assert invoices == b"bca"
 
 
 def test_worker_that_ignores_its_offsets_bills_twice_after_a_restart(bill):
