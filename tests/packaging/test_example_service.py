@@ -47,6 +47,15 @@ def test_example_suite_passes(tmp_path):
 
 
 @pytest.mark.slow
+def test_suite_of_the_shop_passes(tmp_path):
+    shutil.copytree(EXAMPLE.with_name("shop"), tmp_path, dirs_exist_ok=True)
+
+    ran = subprocess.run([sys.executable, "-m", "pytest"], cwd=tmp_path, capture_output=True, text=True, check=False)
+
+    assert ran.returncode == 0, ran.stdout
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("loop", ["HandWritten", "SyncBlock", "AiokafkaBlock"])
 def test_right_loop_passes_the_sweep_under_xdist(tmp_path, loop):
     shown = run_example(tmp_path, loop, "-n2", "-k", SWEEP)

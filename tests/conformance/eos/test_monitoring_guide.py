@@ -36,6 +36,7 @@ from tests.support.waiting import TIMEOUT_S, wait_until
 broker = processors.broker
 
 GUIDE = PROJECT / "docs/monitor-a-service.md"
+OVERDUE = 'exactlog_processor_overdue_seconds{group="billing"}'
 HANDLED = 'exactlog_processor_records_total{group="billing",outcome="handled"}'
 
 
@@ -240,6 +241,25 @@ def test_alerts_fire_for_a_new_worker_without_its_database_but_not_for_one_witho
             cut_off = scrape_both(broker, waiting)
 
     check_alerts(tmp_path, healthy, cut_off, expected=["BillingIsFailing", "BillingHasNoOffsets"])
+
+
+@pytest.mark.peer
+def test_alerts_ignore_records_that_wait_for_a_day_and_fire_for_late_ones(tmp_path):
+    with Broker(http=True) as broker:
+        Judge(broker.bootstrap_servers).fill("timeouts", [b"1"] * 1_001)
+        broker.produce("orders", "2")
+        delays = {"topics": ["orders", "timeouts"], "delays_s": {"timeouts": 86_400}, "retry_delays_s": [86_400]}
+        billing = processor(broker, fail_at_two, **delays)
+        billing.run(follow=False)
+        healthy = scrape_both(broker, billing)
+    lags = {name: value for name, value in healthy.items() if name.startswith("kafka_consumergroup_lag_sum")}
+    assert OVERDUE in healthy
+    assert sorted(map(float, lags.values())) == [0, 1, 1_001]
+
+    check_alerts(tmp_path, healthy, healthy | {OVERDUE: "301"}, expected=["BillingIsOverdue"])
+    for_days = {name: f"{value}x1600" for name, value in healthy.items() if name.startswith("kafka_consumergroup")}
+    stopped = {name: value for name, value in for_days.items() if "retry" not in name}
+    check_firing(tmp_path, stopped, {"24h10m": [], "25h10m": ["BillingDelayIsStalled"]})
 
 
 # --- traces -----------------------------------------------------------------------------------------------------------
