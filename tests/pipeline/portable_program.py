@@ -40,6 +40,8 @@ def run_steps(spark, bootstrap, folder):
     results["threads"] = run_in_threads(spark, bootstrap, folder, finish)
     plain = stream().format("exactlog").options(**where, topic="plain", txnAppId="c", valueFormat="json")
     results["plain"] = finish(plain, "plain")
+    numbers = spark.range(0, 400, 1, 8).selectExpr("string(id) AS value", "'one' AS key")
+    numbers.write.format("exactlog").mode("append").save(**where, topic="ordered")
     results["limit"] = finish(stream(maxOffsetsPerTrigger=9).format("noop"), "limit")
     results["exported"] = export_delta(spark, **where, topics=["orders"], target=folder / "lake", schema="infer").rows
     (folder / "results.json").write_text(json.dumps(results))

@@ -50,6 +50,7 @@ def check_steps(python, folder, *arguments, **environment):
         }, done.stderr
         for topic in ("written", "streamed", "plain"):
             assert committed_values(broker.bootstrap_servers, topic) == VALUES
+        assert [int(record.value) for record in broker.records("ordered")] == list(range(400))
         assert committed_values(broker.bootstrap_servers, "lines") == [b"a"]
         for topic in ("left", "right"):
             assert committed_values(broker.bootstrap_servers, topic) == [b"a", b"b"]

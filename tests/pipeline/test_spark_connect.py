@@ -13,7 +13,7 @@ from exactlog.testing import Broker
 from tests.architecture.snippets import USUAL_PORT, blocks
 from tests.peers.gate import skip_without_peer
 from tests.peers.toolchain import PROJECT, PeerMissingError, require_tools
-from tests.support.written_topics import committed_values
+from tests.support.written_topics import committed_in, committed_values
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(1200), pytest.mark.xdist_group("own_spark")]
 
@@ -28,6 +28,7 @@ config = {
     "spark.connect.grpc.binding.address": "127.0.0.1",
     "spark.connect.grpc.binding.port": sys.argv[1],
     "spark.sql.pipelines.maxFlowRetryAttempts": "0",
+    "spark.io.encryption.enabled": "true",  # The rows of a plain write then pass through the driver, as on a cluster.
 }
 with session("local[2]", config=config):
     print("ready", flush=True)
@@ -40,6 +41,36 @@ def cup_orders():
     return orders.where("item = 'cup'").select("id", "item")
 """
 SECOND_SINK = 'dp.create_sink("cup", "exactlog", {**broker, "topic": "tea-1", "txnAppId": "cup", "keyColumn": "id"})\n'
+# An order with n parts becomes n rows of 500 KB that cannot be compressed.
+LARGE_ROWS = """
+def large_rows(spark, address):
+    orders = spark.readStream.format("exactlog").load(bootstrap=address, topics="orders", valueSchema="parts INT")
+    parts = orders.selectExpr("offset", "explode(sequence(1, parts)) AS part")
+    noise = "aes_encrypt(repeat(string(part % 10), 500000), repeat('k', 16), 'CBC')"
+    return parts.selectExpr("concat(offset, '.', part) AS key", f"{noise} AS value")
+"""
+LARGE_FLOW = """
+from pyspark import pipelines as dp
+from pyspark.sql import SparkSession
+
+options = {options}
+dp.create_sink("out", "exactlog", options)
+dp.append_flow(target="out", name="large")(lambda: large_rows(SparkSession.active(), options["bootstrap"]))
+"""
+LARGE_STREAM = """
+import os, sys
+from pyspark.sql import SparkSession
+from exactlog.pipeline import exactly_once_sink, register
+
+spark, address = SparkSession.builder.getOrCreate(), sys.argv[1]
+register(spark)
+writer = large_rows(spark, address).writeStream.option("checkpointLocation", os.path.abspath("checkpoint"))
+if sys.argv[2] == "format":
+    writer = writer.format("exactlog").options(bootstrap=address, topic="out", txnAppId="out")
+else:
+    writer = writer.foreachBatch(exactly_once_sink(bootstrap=address, topic="out", txn_app_id="out"))
+writer.trigger(availableNow=True).start().awaitTermination()
+"""
 LOOKUPS = """
 import os, sys
 from confluent_kafka import Producer
@@ -162,6 +193,38 @@ def test_declarative_pipeline_of_the_guide_is_exact_and_its_rules_are_checked(se
 
     assert sorted(ids_in("tea-1")) == [1, 2, 3, 4]
     assert ids_in("tea-2") == [1, 3, 4]
+
+
+@pytest.mark.parametrize("kind", ["pipeline", "stream"])
+def test_micro_batch_above_the_drivers_limit_continues_by_following_the_error(server, broker, tmp_path, kind):
+    def run(*, follows_hint=False):
+        if kind == "stream":
+            way = "sink" if follows_hint else "format"
+            return run_client(server, tmp_path, "-c", LARGE_ROWS + LARGE_STREAM, broker.bootstrap_servers, way)
+        options = {"bootstrap": broker.bootstrap_servers, "topic": "out", "txnAppId": "out"}
+        options |= {"stagingLocation": str(tmp_path / "staged")} if follows_hint else {}
+        (tmp_path / "flows.py").write_text(LARGE_ROWS + LARGE_FLOW.format(options=options))
+        return run_client(server, tmp_path, "-m", "pyspark.pipelines.cli", "run")
+
+    def keys():
+        return [each.record.key.decode() for each in committed_in(broker.bootstrap_servers, "out")[0]]
+
+    spec = f"name: large\nstorage: file://{tmp_path}/storage\nlibraries:\n  - glob:\n      include: flows.py\n"
+    (tmp_path / "spark-pipeline.yml").write_text(spec)
+    broker.produce("orders", {"parts": 2})
+    small = run()
+    assert small.returncode == 0, small.stdout
+    broker.produce("orders", {"parts": 290})
+    large = run()
+    assert large.returncode == 1, large.stdout
+    assert all(name in large.stdout for name in ("WriteTooLargeError", "exactly_once_sink", "stagingLocation"))
+    assert keys() == ["0.1", "0.2"]
+
+    continued = run(follows_hint=True)
+
+    assert continued.returncode == 0, continued.stdout
+    assert keys() == ["0.1", "0.2", *(f"1.{part}" for part in range(1, 291))]
+    assert list(tmp_path.glob("staged/*")) == []
 
 
 def test_export_to_a_path_warns_only_if_the_server_has_another_default_file_system(server, broker, tmp_path):
