@@ -150,6 +150,10 @@ def _typed_field(session: Session, topic: str) -> DataFrame:
     return _load(session, "exactlog", topic, valueSchema="dep_delay INT")
 
 
+def _inferred(session: Session, topic: str) -> DataFrame:
+    return _load(session, "exactlog", topic, valueSchema="infer")
+
+
 def _registered(session: Session, topic: str) -> DataFrame:
     url = {"schema.registry.url": spark_broker(session).ready["http_url"]}
     return _load(session, "exactlog", topic, valueSchema="registry", **url)
@@ -276,6 +280,14 @@ ROWS: Final = (
         _JSON,
         _reading(_from_json, "JSON"),
         _KAFKA_SOURCE,
+    ),
+    Row(
+        "spark-inferred",
+        "Read of JSON in Spark with inferred types",
+        "rows/s",
+        _reading(_inferred, "JSON"),
+        _JSON,
+        "A stated schema",
     ),
     *(
         Row(
