@@ -45,7 +45,8 @@ def trimmed(tmp_path_factory):
 
 
 def read(spark, path, *, schema=None, **options):
-    reader = spark.read.format("exactlog").option("path", str(path))
+    """Read up to the transactions that the generated logs leave open."""
+    reader = spark.read.format("exactlog").options(path=str(path), waitForTransactions="false")
     for name, value in options.items():
         reader = reader.option(name, value)
     return (reader.schema(schema) if schema else reader).load()
@@ -180,7 +181,8 @@ def test_all_queries_of_a_frame_see_the_log_that_its_first_query_saw(spark):
 
 
 def test_source_works_as_a_sql_view(spark, log):
-    spark.sql(f"CREATE OR REPLACE TEMPORARY VIEW log_in_sql USING exactlog OPTIONS (path '{log}', topics 'orders')")
+    options = f"path '{log}', topics 'orders', waitForTransactions 'false'"
+    spark.sql(f"CREATE OR REPLACE TEMPORARY VIEW log_in_sql USING exactlog OPTIONS ({options})")
     rows = whole_rows(log, ["orders"])
 
     found = spark.sql(
@@ -252,7 +254,9 @@ def test_directory_reads_the_same_with_a_running_killed_or_restarted_broker(spar
             everything = rows_of(read(spark, tmp_path, isolation="read_uncommitted", includeControl="true"))
             assert beside == naive_rows(tmp_path)
             assert everything == naive_rows(tmp_path, committed=False, control=True)
-            from_broker = spark.read.format("exactlog").option("bootstrap", broker.bootstrap_servers).load()
+            from_broker = spark.read.format("exactlog").load(
+                bootstrap=broker.bootstrap_servers, waitForTransactions="false"
+            )
             unversioned = {"delta_version": None, "origin_id": None}
             assert rows_of(from_broker) == [row | unversioned for row in beside]
             broker.kill()

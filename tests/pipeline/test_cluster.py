@@ -38,7 +38,7 @@ from exactlog.pipeline import explain, export_delta, session
 log, place = sys.argv[1], Path(sys.argv[2])
 spark = session(app_name="cluster")
 rows = spark.read.format("exactlog").schema("topic string, partition int, offset bigint, value binary")
-rows = rows.option("path", log).option("isolation", "read_committed").load()
+rows = rows.option("path", log).option("isolation", "read_committed").load(waitForTransactions="false")
 
 
 def slowly(batches):

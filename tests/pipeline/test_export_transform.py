@@ -1,6 +1,7 @@
 """Exports with a function or a query between the log and the table."""
 
 import json
+import re
 from functools import partial
 
 import pyarrow as pa
@@ -13,6 +14,7 @@ from exactlog.cli.main import main
 from exactlog.errors import ExactlogError, InvalidOptionError, SchemaDiffersError, TableRuleError, TargetError
 from exactlog.log import open_partition
 from exactlog.pipeline import export_delta, load_files, read_arrow
+from exactlog.pipeline.typed.value_schema import ValueSchemaError
 from exactlog.testing import Broker
 from tests.support.export_targets import KINDS, Delta
 
@@ -50,7 +52,10 @@ def test_changed_query_affects_only_new_records_and_keeps_the_inferred_types(spa
     assert run(transform=query).rows == 1
     assert kind.rows().column_names[:3] == ["id", "card", "total"]
     append(log, {"id": 3, "total": "lots"})
-    report = run(transform=query)
+    with pytest.raises(ValueSchemaError, match="field total") as raised:
+        run(transform=query)
+    _, same_types = re.findall('"(.*?)"', raised.value.hint)
+    report = run(transform=query, schema=same_types)
     assert (report.rows, report.corrupt, report.batches) == (0, 1, 1)
     append(log, {"id": 4, "total": 1, "note": "new"})
 
@@ -61,6 +66,21 @@ def test_changed_query_affects_only_new_records_and_keeps_the_inferred_types(spa
         assert cells(kind, "note") == [(None,), ("new",)]
     with pytest.raises(SchemaDiffersError, match="total"):
         run(transform="SELECT id, string(total) AS total FROM records")
+
+
+def test_inferred_number_widens_and_text_stops_the_export_until_the_transform_converts_it(export, log, tmp_path):
+    query = "SELECT id, total FROM records WHERE total > 100"
+    export(schema="infer", transform=query)
+    append(log, {"id": 3, "total": 100.5})
+    export(schema="infer", transform=query)
+    append(log, {"id": 4, "total": "1,250.00"})
+    with pytest.raises(ValueSchemaError, match="field total") as raised:
+        export(schema="infer", transform=query)
+    with_text, _ = re.findall('"(.*?)"', raised.value.hint)
+
+    export(schema=with_text, transform="SELECT id, double(replace(total, ',')) AS total FROM records")
+
+    assert cells(Delta(tmp_path / "lake"), "id", "total") == [(2, 150), (3, 100.5), (4, 1250)]
 
 
 @pytest.mark.parametrize("name", [pytest.param("delta", marks=pytest.mark.quick), "iceberg"])

@@ -65,8 +65,8 @@ def streamed(rows, name):
 results = {
     "official": told(official(spark.read)),
     "official uncommitted": told(official(spark.read, "read_uncommitted")),
-    "ours by path": told(ours(spark.read, path=data_dir)),
-    "ours by broker": told(ours(spark.read, bootstrap=bootstrap)),
+    "ours by path": told(ours(spark.read, path=data_dir, waitForTransactions="false")),
+    "ours by broker": told(ours(spark.read, bootstrap=bootstrap, waitForTransactions="false")),
     "ours uncommitted": told(ours(spark.read, path=data_dir, isolation="read_uncommitted")),
     "official stream": streamed(official(spark.readStream), "official"),
     "our stream by path": streamed(ours(spark.readStream, path=data_dir), "by_path"),
@@ -230,5 +230,5 @@ def test_only_hidden_records_and_values_that_do_not_fit_cause_warnings(found):
     (other,) = [line for line in found["warnings"] if not line.startswith(hidden)]
     # Only two of the 47 committed values are JSON.
     assert other.startswith("45 value(s) do not fit the schema")
-    # Two batch reads and four exports end at the open transaction. Streams do not warn.
-    assert len(found["warnings"]) == 1 + 2 + 4, found["warnings"]
+    # Four exports end at the open transaction. Streams do not warn.
+    assert len(found["warnings"]) == 1 + 4, found["warnings"]

@@ -5,6 +5,7 @@ import json
 import pytest
 from confluent_kafka import Producer
 
+from exactlog.pipeline import register_tables
 from exactlog.pipeline.read.catalog_tables import table_schema
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
 from exactlog.testing import Broker
@@ -21,7 +22,7 @@ def test_lookups_follow_or_stay_fixed_in_each_micro_batch(spark, tmp_path, caplo
 
     def handle(joined, number):
         inside = lookup("subscribe")
-        counts = [each.count() for each in (joined, outside, snapshot, lookup("topics"), inside)]
+        counts = [each.count() for each in (joined, outside, by_topics, snapshot, lookup("topics"), inside)]
         broker.produce("customers", f"customer {number + 1}")
         seen.append([*counts, inside.count()])
 
@@ -32,9 +33,11 @@ def test_lookups_follow_or_stay_fixed_in_each_micro_batch(spark, tmp_path, caplo
     with Broker() as broker:
         broker.create_topic("customers", config={"retention.ms": 86_400_000})
         outside = lookup("subscribe")
-        snapshot = lookup("topics")
+        by_topics = lookup("topics")
         assert outside.count() == 0
         broker.produce("customers", "customer 0")
+        register_tables(spark, bootstrap=broker.bootstrap_servers, prefix="view_")
+        snapshot = spark.table("view_customers")
         spark.sql(f"CREATE TABLE lookups USING exactlog OPTIONS (bootstrap '{broker.bootstrap_servers}')")
         try:
             stream = (
@@ -45,7 +48,7 @@ def test_lookups_follow_or_stay_fixed_in_each_micro_batch(spark, tmp_path, caplo
         finally:
             spark.sql("DROP TABLE lookups")
 
-    assert seen == [[1, 1, 1, 1, 1, 1], [2, 2, 1, 2, 2, 2]]
+    assert seen == [[1, 1, 1, 1, 1, 1, 1], [2, 2, 2, 1, 2, 2, 2]]
     wait_until(lambda: "snapshot of customers" in caplog.text)
     assert caplog.text.count("snapshot of customers") == 1
     assert caplog.text.count("customers as a lookup") == 1

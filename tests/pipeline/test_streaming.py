@@ -264,7 +264,7 @@ def test_streamed_columns_match_a_batch_read(spark, stream, tmp_path):
     for seed in range(3):
         root = tmp_path / f"log-{seed}"
         write_log(root, seed=seed)
-        whole = spark.read.format("exactlog").option("path", str(root)).load()
+        whole = spark.read.format("exactlog").load(str(root), waitForTransactions="false")
         schema = ", ".join(f"`{field.name}` {field.dataType.simpleString()}" for field in whole.schema)
         run = stream(
             "path",

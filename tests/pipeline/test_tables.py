@@ -16,6 +16,7 @@ from tests.support.transactions import BrokerWriter
 pytestmark = pytest.mark.peer
 
 PLACES = (TopicPartition("orders", 0), TopicPartition("orders", 1), TopicPartition("pay.ments", 0))
+UP_TO_OPEN_TRANSACTIONS = {"waitForTransactions": "false"}
 
 
 @pytest.fixture(scope="module")
@@ -80,7 +81,7 @@ def profiled(frame):
 
 @pytest.mark.quick
 def test_each_topic_is_a_view_with_all_its_partitions(spark, log):
-    names = register_tables(spark, path=log, prefix="t1_")
+    names = register_tables(spark, path=log, prefix="t1_", options=UP_TO_OPEN_TRANSACTIONS)
 
     assert names == {"orders": "t1_orders", "pay.ments": "t1_pay_ments"}
     for topic, name in names.items():
@@ -90,7 +91,7 @@ def test_each_topic_is_a_view_with_all_its_partitions(spark, log):
 
 
 def test_tables_can_be_joined_and_filtered(spark, log):
-    register_tables(spark, path=log, prefix="t2_")
+    register_tables(spark, path=log, prefix="t2_", options=UP_TO_OPEN_TRANSACTIONS)
 
     (row,) = spark.sql(
         "SELECT count(*) AS n FROM t2_orders o ANTI JOIN t2_pay_ments p ON o.offset = p.offset WHERE o.partition = 0"
@@ -169,7 +170,7 @@ def test_failed_registration_creates_no_view(spark, log, tmp_path):
 
 
 def test_unknown_column_is_explained(spark, log):
-    register_tables(spark, path=log, prefix="t7_")
+    register_tables(spark, path=log, prefix="t7_", options=UP_TO_OPEN_TRANSACTIONS)
 
     with pytest.raises(PySparkException) as raised:
         spark.sql("SELECT ofset FROM t7_orders")

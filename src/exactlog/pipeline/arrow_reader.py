@@ -28,6 +28,7 @@ _OWN_WORDS: Final = {
     ACCEPT_LOSS: "To continue without the missing records, pass fail_on_data_loss=False.",
     "timestampAsOf": "timestamp_as_of",
     "versionAsOf": "version_as_of",
+    "waitForTransactions=false": "wait_for_transactions=False",
     "waitForTransactions": "wait_for_transactions",
 }
 
@@ -68,7 +69,7 @@ def read_arrow(
         timestamp_as_of: read the log as it was at this time: ISO 8601, epoch milliseconds or `-1h`. Requires `path`.
         fail_on_data_loss: whether to fail if records are deleted before the stream reaches them.
         wait_for_transactions: how long to wait, such as `15m`, if an open transaction hides committed records. The
-            read then fails. By default it waits five seconds, and then logs a warning. False does neither.
+            read then fails. The default is a minute. False returns only the records before the transaction.
         value_format: how the values are written, as for `export_delta`. `unwrap="journal"` returns a row for each event
             of a topic of event journals.
 
@@ -108,7 +109,7 @@ def read_arrow(
         options = parse_read_options(options_of_log(path, bootstrap, topics) | given | stated.options())
         plan = ColumnPlan(registry_plan(options))
         try:
-            available = pa.schema(parse_fields(default_schema(options, plan.registry)))
+            available = pa.schema(parse_fields(default_schema(options, plan.registry, is_batch=True)))
         except ValueSchemaError as error:
             if not (fields and is_untyped):
                 raise

@@ -61,13 +61,14 @@ class ExactlogDataSource(DataSource):
     def streamReader(self, schema: "StructType") -> DataSourceStreamReader:  # noqa: N802  Spark's name
         freeze_modules()  # Spark calls this in a reused worker for each micro-batch.
         options = with_table_options(self.options, schema)
+        is_table = options is not self.options
         if has_admission_control():
             from exactlog.pipeline.read.limited_stream_reader import StreamReader  # noqa: PLC0415  needs Spark 4.2
 
-            return StreamReader(schema, options, plan=self._plan)
+            return StreamReader(schema, options, plan=self._plan, is_table=is_table)
         from exactlog.pipeline.read.stream_reader import UnlimitedStreamReader  # noqa: PLC0415  imported on demand
 
-        return UnlimitedStreamReader(schema, options, plan=self._plan)
+        return UnlimitedStreamReader(schema, options, plan=self._plan, is_table=is_table)
 
     def writer(self, schema: "StructType", overwrite: bool) -> DataSourceWriter:  # noqa: FBT001  Spark's signature
         from exactlog.pipeline.write.batch_writer import BatchWriter  # noqa: PLC0415  imported on demand

@@ -2,12 +2,13 @@
 
 import logging
 import re
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Unpack
 
+import msgspec
 from msgspec.structs import replace
 
 from exactlog.core.model.errors import ExactlogError
@@ -20,9 +21,8 @@ from exactlog.pipeline.read.backup_source import choose_cut
 from exactlog.pipeline.read.hidden_records import batch_extents
 from exactlog.pipeline.read.library_topics import find_journals
 from exactlog.pipeline.read.lost_records import GuardedSource
-from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.planning import plan_tasks
-from exactlog.pipeline.read.read_options import ReadOptions, options_of_log, parse_read_options
+from exactlog.pipeline.read.read_options import VIEW_EXTENTS, ReadOptions, options_of_log, parse_read_options
 from exactlog.pipeline.read.renamed_columns import rename_warnings
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
@@ -166,18 +166,15 @@ def create_views(
         value_schema = parsed.value_format.implied_schema
     typed = {}
     with closing(open_source(parsed)) as source:
-        extents = batch_extents(source, parsed, _log.warning)
-        moment_ms = source.moment_ms if isinstance(source, PathSource) else None
+        extents = batch_extents(source, parsed)
         journals = find_journals(source, extents, _log.warning) if parsed.unwraps_journals else {}
     shared = {name: value for name, value in options.items() if name.lower() not in _SET_FOR_EACH_VIEW}
-    shared["waitForTransactions"] = "false"  # A view ends at these extents, so no later transaction hides its rows.
     try:
         for topic, name in names.items():
             of_topic = {each: extent for each, extent in extents.items() if each.topic == topic}
             schema = value_schema.get(topic) if isinstance(value_schema, Mapping) else value_schema
             own = {"subscribe" if parsed.has_kafka_columns else "topics": topic}
-            if moment_ms is not None and any(map(_passes_open_transaction, of_topic.values())):
-                own["timestampAsOf"] = str(moment_ms)  # End offsets alone would show it once it commits.
+            own[VIEW_EXTENTS] = msgspec.json.encode(list(of_topic.items())).decode()
             read = replace(parsed, topics=(topic,), value_schema=schema or parsed.value_schema)
             # A topic without any record yet gets the columns of events, unless the registry may know its fields.
             is_unwrapped = journals.get(topic, read.unwraps_journals and not read.registry_parts)
@@ -193,16 +190,10 @@ def create_views(
             elif stated.key_schema is not None:
                 own |= ValueFormat(registry=stated.registry, key_schema=stated.key_schema).options()
             rows = spark.read.format("exactlog").options(**shared, **own).load()
-            finish(rows.where(_is_below(of_topic, _fields_of(rows))), name).createOrReplaceTempView(name)
+            finish(rows, name).createOrReplaceTempView(name)
     except Exception as error:
         raise explain(error) from error
     return typed
-
-
-def _passes_open_transaction(extent: Extent) -> bool:
-    """Return whether an extent has records of a transaction whose marker it lacks."""
-    unmarked = () if extent.cutoff is None else extent.cutoff.open_transactions
-    return any(each.first_offset < extent.end_offset for each in unmarked)
 
 
 def describe_corrupt(spark: "SparkSession", view: str, options: ReadOptions) -> str | None:
@@ -371,13 +362,6 @@ def _plan(options: ReadOptions) -> tuple[list[tuple[object, ...]], list[CountedS
             if open_end.start_offset < open_end.end_offset:
                 counted.append(CountedSlice(open_end, is_decided=False))
     return rows, counted
-
-
-def _is_below(extents: Mapping[TopicPartition, Extent], field_names: Collection[str]) -> str:
-    """Build the SQL condition that limits a view to these end offsets, because Spark plans the scan only later."""
-    partition, offset = (log_column_name(name, field_names) for name in ("partition", "offset"))
-    cases = " ".join(f"WHEN {name.partition} THEN `{offset}` < {each.end_offset}" for name, each in extents.items())
-    return f"CASE `{partition}` {cases} ELSE false END" if cases else "false"
 
 
 def _joined(rows: "DataFrame", counts: "DataFrame") -> "DataFrame":

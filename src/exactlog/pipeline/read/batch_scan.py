@@ -1,6 +1,9 @@
 """Plans and reads a fixed range of a log, for Spark's tasks and for `read_arrow`.
 
 The plan fixes the offsets and the version of each partition, so all tasks see one state of it.
+
+A broker has no versions, so compaction can change that state: a record after the planned end can replace a key's only
+record before it. The read would then lack a key that always had a value, so each task checks for that at its end.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -8,24 +11,27 @@ from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import msgspec
 from msgspec.structs import replace
 
+from exactlog.core.model.errors import LogChangedError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.backup_source import choose_cut
 from exactlog.pipeline.read.bounds import bounded_extents, check_start, with_new_partitions
 from exactlog.pipeline.read.broker_source import BrokerSource
 from exactlog.pipeline.read.hidden_records import batch_extents
 from exactlog.pipeline.read.library_topics import find_journals
-from exactlog.pipeline.read.lost_records import GuardedSource
+from exactlog.pipeline.read.lost_records import ACCEPT_LOSS, GuardedSource, warn_of_loss
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.pinned_extents import pinned, pinned_extents
 from exactlog.pipeline.read.planning import narrow, plan_tasks
 from exactlog.pipeline.read.read_options import ReadOptions, absolute_path
 from exactlog.pipeline.read.row_layout import RowLayout
-from exactlog.pipeline.read.source import Extent, Slice, Source
+from exactlog.pipeline.read.source import Extent, Slice, Source, name_partition
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.read.time_range import extents_since, rows_in_range
 from exactlog.pipeline.worker_warnings import warn_from_worker
+from exactlog.type_preparation import prepared
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -38,7 +44,7 @@ class BatchScan:
 
     Args:
         frame_id: identifies a DataFrame, so that all its plans use the same extents. None reads the current ones.
-        warn: receives the warning that an open transaction hides committed records.
+        warn: receives the warnings of the plan.
     """
 
     def __init__(
@@ -120,7 +126,16 @@ class BatchScan:
 
     def _rows(self, source: Source, pieces: Sequence[Slice]) -> "Iterator[pa.RecordBatch]":
         select = partial(rows_in_range, options=self.options) if self.options.has_time_range else None
-        return self._layout.read(source, pieces, options=self.options, select=select)
+        yield from self._layout.read(source, pieces, options=self.options, select=select)
+        if (piece := next((each for each in pieces if _may_lack_keys(source, each)), None)) is not None:
+            problem = f"{name_partition(piece)}, was compacted beyond the end of this read, which may now lack keys"
+            if self.options.fail_on_data_loss:
+                raise LogChangedError(
+                    problem,
+                    hint="Load the topic again, or refresh its view. To use one read for longer, raise the topic's "
+                    f"min.compaction.lag.ms. {ACCEPT_LOSS}",
+                )
+            warn_of_loss(problem)
 
     @property
     def _counts_rows(self) -> bool:
@@ -130,7 +145,11 @@ class BatchScan:
         return GuardedSource(source, fail_on_data_loss=self.options.fail_on_data_loss)
 
     def _extents(self, source: BrokerSource | PathSource, options: ReadOptions) -> Mapping[TopicPartition, Extent]:
-        extents = batch_extents(source, options, self._warn)
+        if options.view_extents is None:
+            extents = batch_extents(source, options)
+        else:
+            kind = prepared(list[tuple[TopicPartition, Extent]])
+            extents = dict(msgspec.json.decode(options.view_extents, type=kind))
         if not isinstance(source, PathSource):
             return extents_since(source, bounded_extents(options, extents, source), options)
         if isinstance(version := options.starting_version, int) and version:  # Version 0 means earliest.
@@ -142,9 +161,23 @@ class BatchScan:
     def _pieces(self, source: Source, extents: Mapping[TopicPartition, Extent]) -> Iterator[Slice]:
         """Yield the slice to read from each partition."""
         journals = find_journals(source, extents, self._warn) if self.options.unwraps_journals else {}
+        is_present = self.options.path is None and not self.options.names_end_or_version
         for topic_partition, extent in extents.items():
             start, end = extent.start_offset, extent.end_offset
             if start < end:
                 first_row = 0 if self._counts_rows else None
                 piece = Slice(*topic_partition, start, end, extent.version, first_row, extent.size_bytes, extent.cutoff)
-                yield replace(piece, is_unwrapped=journals.get(piece.topic, False))
+                is_unwrapped = journals.get(piece.topic, False)
+                yield replace(piece, is_unwrapped=is_unwrapped, planned_end=end if is_present else None)
+
+
+def _may_lack_keys(source: Source, piece: Slice) -> bool:
+    """Return whether compaction has passed the planned end, and the slice now has offsets without a row."""
+    if piece.planned_end is None:
+        return False
+    name = TopicPartition(piece.topic, piece.partition)
+    history = source.histories([name])[name]
+    if history.compacted_end <= piece.planned_end:
+        return False
+    start = min(max(piece.start_offset, history.start_offset), piece.end_offset)  # `GuardedSource` deals with a trim.
+    return start < piece.end_offset and source.count_rows(replace(piece, start_offset=start)) < piece.end_offset - start

@@ -1,7 +1,8 @@
 """Keeps a batch read from stopping short in silence.
 
 A read_committed read ends at each partition's oldest open transaction, so it lacks the records that other writers have
-committed after that offset. The read waits for those records, and then warns or fails.
+committed after that offset. The read waits for those records, and then fails. Only an export may
+continue without them, because its next run gets them.
 
 Only records that were committed when the read was planned count. On a busy topic some transaction is always open, but
 each short one ends within the wait, and later ones hide only later records.
@@ -26,22 +27,30 @@ from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Extent, Slice, VisibleBatch
 from exactlog.pipeline.read.source_factory import open_source
 
-WAIT_MS_DEFAULT: Final = 5_000
+_WAIT_MS: Final = 60_000
+"""The default transaction timeout of Kafka's clients, after which the broker aborts an abandoned transaction."""
+_WAIT_BEFORE_WARNING_MS: Final = 5_000
 _POLL_S: Final = 0.1
 _POLL_S_MAX: Final = 2.0
 _IDLE_MS: Final = 60_000
-_OPTION: Final = "waitForTransactions (wait_for_transactions, --wait-for-transactions)"
+_OPTION: Final = "wait_for_transactions (--wait-for-transactions)"
 
 Extents = Mapping[TopicPartition, Extent]
 
 
 def complete_extents(
-    source: BrokerSource | PathSource, options: ReadOptions, load: Callable[[], Extents], warn: Callable[[str], None]
+    source: BrokerSource | PathSource,
+    options: ReadOptions,
+    load: Callable[[], Extents],
+    warn: Callable[[str], None] | None = None,
 ) -> Extents:
-    """Return the result of `load` once no open transaction hides requested records, or after a warning.
+    """Return the result of `load` once no open transaction hides requested records.
+
+    Args:
+        warn: replaces the error unless the user has set a wait. Pass it only if a later run resumes at these ends.
 
     Raises:
-        OpenTransactionError: records are still hidden after `waitForTransactions`.
+        OpenTransactionError: records are still hidden after the wait.
     """
     extents = load()
     if not _is_checked(options):
@@ -49,25 +58,32 @@ def complete_extents(
     log_ends = source.log_ends(extents)
     if all(extents[name].end_offset >= end for name, end in log_ends.items()):
         return extents
-    wait_ms = WAIT_MS_DEFAULT if options.transaction_wait_ms is None else options.transaction_wait_ms
-    deadline = time.monotonic() + wait_ms / 1000
+    wait_ms = options.transaction_wait_ms
+    is_default = wait_ms is None
+    if wait_ms is None:
+        wait_ms = _WAIT_MS if warn is None else _WAIT_BEFORE_WARNING_MS
+    began = time.monotonic()
+    deadline = began + wait_ms / 1000
     pause_s = _POLL_S
     with closing(_Tails(options, log_ends)) as tails:
         # These extents are newer than the log ends, so only a transaction can keep them below those.
         while blocked := tails.blocked(extents := load()):
             left_s = deadline - time.monotonic()
-            if left_s <= 0 or (options.transaction_wait_ms is None and _is_idle(source, blocked)):
-                _report(tails.describe(blocked, extents), options, warn)
+            if left_s <= 0 or (is_default and _is_idle(source, blocked)):
+                problem = tails.describe(blocked, extents)
+                if warn is None or not is_default:
+                    raise _incomplete(problem, waited_s=time.monotonic() - began)
+                warn(f"this read is incomplete: {problem}. To wait longer and then fail, set {_OPTION}, such as 15m.")
                 break
             time.sleep(min(pause_s, left_s))
             pause_s = min(1.5 * pause_s, _POLL_S_MAX)
     return extents
 
 
-def batch_extents(source: BrokerSource | PathSource, options: ReadOptions, warn: Callable[[str], None]) -> Extents:
+def batch_extents(source: BrokerSource | PathSource, options: ReadOptions) -> Extents:
     """Return the `complete_extents` of a read that does not resume at their end."""
     load = source.extents_at_one_moment if isinstance(source, PathSource) else source.extents
-    return complete_extents(source, options, load, warn)
+    return complete_extents(source, options, load)
 
 
 def _is_checked(options: ReadOptions) -> bool:
@@ -78,19 +94,17 @@ def _is_checked(options: ReadOptions) -> bool:
 
 
 def _is_idle(source: BrokerSource | PathSource, blocked: list[TopicPartition]) -> bool:
-    """Return whether a short wait is pointless, as in a directory whose broker has stopped."""
+    """Return whether the default wait is pointless, as in a directory whose broker has stopped."""
     now_ms = time.time_ns() // 10**6
     return isinstance(source, PathSource) and all(now_ms - source.written_ms(name) > _IDLE_MS for name in blocked)
 
 
-def _report(problem: str, options: ReadOptions, warn: Callable[[str], None]) -> None:
-    if options.transaction_wait_ms is None:
-        warn(f"this read is incomplete: {problem}. To wait longer and then fail, set {_OPTION}, for example to 15m.")
-        return
-    raise OpenTransactionError(
-        f"the read would be incomplete after a wait of {options.transaction_wait_ms / 1000:g} s: {problem}",
-        hint="Repeat the read when the transaction has ended, or wait longer. `exactlog txn list` shows it. If its "
-        "writer was killed, run that writer again, or use `exactlog txn abort`.",
+def _incomplete(problem: str, *, waited_s: float) -> OpenTransactionError:
+    return OpenTransactionError(
+        f"the read would be incomplete after a wait of {waited_s:.0f} s: {problem}",
+        hint="Repeat the read when the transaction has ended. `exactlog txn list` shows it. If its writer was killed, "
+        "run that writer again, or use `exactlog txn abort`. To wait longer, set waitForTransactions to a duration "
+        "such as 15m. To read only the records before the transaction, set waitForTransactions=false.",
     )
 
 

@@ -5,7 +5,7 @@ a later purge hides it. So one task reads a whole partition, and reads it twice.
 the actions' headers, and the second decodes the events. A single pass would have to hold every event until the end.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Final, TypeAlias
 
@@ -67,20 +67,19 @@ def effective_events(
     return _events(decided(_actions(source, piece, report)), outcomes.first_seq_nr, report)
 
 
-def sampled_events(source: Source, pieces: Sequence[Slice]) -> Iterator[JournalEvent]:
-    """Yield the events from which a partition's fields are inferred. Its last slice must end where the read ends.
+def events_for_inference(source: Source, piece: Slice) -> Iterator[JournalEvent]:
+    """Yield the events from which a partition's fields are inferred. The slice must end where the read ends.
 
     An event that has no row must not decide a column's type. But the outcomes cost a pass over the whole partition, so
-    a sample with gaps pays for them only if there is a purge. It otherwise includes the lost appends, which normally
-    have the same fields as their retries.
+    a slice that starts later pays for them only if there is a purge. It otherwise includes the lost appends, which
+    normally have the same fields as their retries.
     """
-    name = TopicPartition(pieces[0].topic, pieces[0].partition)
-    whole = replace(pieces[-1], start_offset=source.histories([name])[name].start_offset)
-    is_complete = sum(each.end_offset - each.start_offset for each in pieces) >= whole.end_offset - whole.start_offset
+    name = TopicPartition(piece.topic, piece.partition)
+    whole = replace(piece, start_offset=source.histories([name])[name].start_offset)
+    is_complete = piece.start_offset <= whole.start_offset
     is_exact = is_complete or any(_PURGE_MEMBER in batch.records for batch in source.batches(whole))
     outcomes = PartitionOutcomes(_actions(source, whole, _leave_to_the_read) if is_exact else ())
-    for piece in pieces:
-        yield from _events(_actions(source, piece, _leave_to_the_read), outcomes.first_seq_nr, _leave_to_the_read)
+    yield from _events(_actions(source, piece, _leave_to_the_read), outcomes.first_seq_nr, _leave_to_the_read)
 
 
 def _undecided_journals(piece: Slice, options: ReadOptions) -> dict[str, int]:

@@ -38,8 +38,15 @@ if TYPE_CHECKING:
 class StreamReader(BaseStreamReader, SupportsTriggerAvailableNow):
     """A stream reader with admission control."""
 
-    def __init__(self, schema: "StructType", options: Mapping[str, str], *, plan: ColumnPlan | None = None) -> None:
-        super().__init__(schema, options, plan=plan)
+    def __init__(
+        self,
+        schema: "StructType",
+        options: Mapping[str, str],
+        *,
+        plan: ColumnPlan | None = None,
+        is_table: bool = False,
+    ) -> None:
+        super().__init__(schema, options, plan=plan, is_table=is_table)
         self._turn = 0
         self._lags: list[int] = []  # of each partition, after the batch that was planned last
         self._triggered_at: float | None = None

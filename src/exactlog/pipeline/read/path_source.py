@@ -66,7 +66,6 @@ class PathSource:
 
     Attributes:
         topic_ids: the ids of the topics that `extents` found. A recreated topic has a new id.
-        moment_ms: the time that `extents_at_one_moment` chose, if it needed one.
 
     Args:
         options: what to read. A stream must clear `starting_version`, which would otherwise apply to every call.
@@ -82,7 +81,6 @@ class PathSource:
         self._reader = DirectoryReader()
         self._partitions: dict[Path, TopicPartition] = {}  # The requested partitions that `extents` found.
         self.topic_ids: dict[str, str] = {}
-        self.moment_ms: int | None = None
         self._reads_tails = options.version_as_of is None and options.ending_version is None
         self._time_ms = options.timestamp_as_of_ms
 
@@ -111,7 +109,6 @@ class PathSource:
             return extents
         with correcting_advice(self._path):
             views = views_at_one_moment(self._reader, list(map(self._directory_of, extents)))
-            self.moment_ms = next((view.time_ms for view in views if view.time_ms is not None), None)
             return {
                 name: self._extent_of(name, view, view.start_offset) for name, view in zip(extents, views, strict=True)
             }

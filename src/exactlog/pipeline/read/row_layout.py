@@ -6,25 +6,25 @@ events are unwrapped, then the log's columns without `value`. With `keySchema`, 
 
 Only a schema that the user gave drops fields. Otherwise a record with a field that has no column is marked as corrupt,
 which keeps its bytes. A stream stops instead if the record's schema declares the field, because a restart adds it.
+
+A type that was inferred never turns a value into NULL. A value that arrives after the inference and needs another type
+stops the read.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import closing
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import pyarrow as pa
 from msgspec.structs import replace
 
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.read.arrow_rows import read_rows
-from exactlog.pipeline.read.hidden_records import batch_extents
 from exactlog.pipeline.read.library_topics import RawReadCheck
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.renamed_columns import rename_warnings
 from exactlog.pipeline.read.schema_check import check_schema, require_nullable
 from exactlog.pipeline.read.source import Slice, Source
-from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.schema import (
     APPEND_COLUMN_NAMES,
     CODEC,
@@ -59,6 +59,14 @@ if TYPE_CHECKING:
     from exactlog.pipeline.typed.records import RecordDecoder
     from exactlog.pipeline.typed.registry.keys import KeyDecoder
 
+_OR_STATED: Final = 'which infers the types from all records, or set valueSchema to "{wider}".'
+_IN_BATCH: Final = f"Load the topic again, {_OR_STATED}"
+_IN_TABLE: Final = f"Create the table again, {_OR_STATED}"
+_IN_STREAM: Final = (
+    f"This micro-batch was not committed. Restart the program with the same checkpoint, {_OR_STATED} If Spark's state "
+    'or your sink cannot take the new type, "{same}" continues, and has such values only in _corrupt_record.'
+)
+
 
 class ColumnPlan(NamedTuple):
     """Says that `default_schema` chose the columns of a read, and with which result of `registry_plan`."""
@@ -80,15 +88,19 @@ def registry_plan(options: ReadOptions) -> RegistryPlan | None:
     return plan_registry(options)
 
 
-def default_schema(options: ReadOptions, plan: RegistryPlan | None = None) -> str:
-    """Return the DDL of a read that has no schema of its own. Raises `ValueSchemaError`."""
+def default_schema(options: ReadOptions, plan: RegistryPlan | None = None, *, is_batch: bool = False) -> str:
+    """Return the DDL of a read that has no schema of its own. Raises `ValueSchemaError`.
+
+    Args:
+        is_batch: whether the read is certainly not a stream. Spark does not say that when it requests the schema.
+    """
     plan = plan or registry_plan(options)
     all_columns = _log_columns(options, None if options.value_format.key_schema is None else _planned_ddl(plan, "key"))
     columns = [column for column in all_columns if options.include_headers or column.name != "headers"]
     if options.value_schema is None:
         return ddl_of(columns)
     ddl = _planned_ddl(plan, "value") if is_from_registry(options.value_schema) else options.value_schema
-    if is_inferred(ddl) and not (ddl := _sampled_ddl(options)):
+    if is_inferred(ddl) and not (ddl := _inferred_ddl(options, is_batch=is_batch)):
         return ddl_of(columns)
     fields = split_fields(ddl)
     typed = ", ".join(f"{quote(name)} {text}" for name, text in fields.items())
@@ -105,6 +117,7 @@ class RowLayout:
     Args:
         nulls: log columns that are NULL instead of being read.
         plan: None if the user gave the schema.
+        is_table: whether the schema is that of `CREATE TABLE`, which the user did not give although it has no plan.
         is_stream: whether a field that the registry's schemas have gained is an error.
         is_nested: whether to return the fields in the struct `value`. The log's columns then keep their names.
         selected: the columns to return, by their names in the result. None returns all.
@@ -121,6 +134,7 @@ class RowLayout:
         *,
         nulls: Collection[str] = (),
         plan: ColumnPlan | None = None,
+        is_table: bool = False,
         is_stream: bool = False,
         is_nested: bool = False,
         selected: Sequence[str] | None = None,
@@ -153,6 +167,9 @@ class RowLayout:
             self.schema = pa.schema([("value", pa.struct(self._value_type)), *renamed])
         self._plan = registry_plan(options) if plan is None else plan.registry
         self._is_projection, self._is_stream = plan is None, is_stream
+        self._after_misfit = None
+        if is_inferred(options.value_schema) and (plan is not None or is_table):
+            self._after_misfit = _IN_TABLE if is_table else _IN_STREAM if is_stream else _IN_BATCH
         if selected is not None:
             others = self._select(selected, others, has_no_sample=has_no_sample)
         self._read_type = self._log_type(others)
@@ -226,6 +243,8 @@ class RowLayout:
             if decoder is not None:
                 reported = len(spellings)
                 typed = decoder.decode(read["value"], read.get("headers"))
+                if self._after_misfit is not None:
+                    decoder.require_fit(typed.corrupt, where=where, hint=self._after_misfit)
                 if new := list(spellings.items())[reported:]:  # Not after the loop, which a LIMIT never finishes.
                     self._warn_once(f"in {_topics(pieces)}, {spellings_warning(new)}")
                 columns = dict(zip(self._value_type.names, typed.columns, strict=True))
@@ -372,16 +391,15 @@ def _field_names(schema: pa.Schema, options: ReadOptions) -> Collection[str]:
     return names
 
 
-def _sampled_ddl(options: ReadOptions) -> str:
+def _inferred_ddl(options: ReadOptions, *, is_batch: bool) -> str:
     """Return the inferred fields, or an empty text if the topics are empty or their events are not objects."""
-    from exactlog.pipeline.read.inference import is_empty, sample_fields  # noqa: PLC0415  only inference needs these
+    from exactlog.pipeline.read.inference import all_fields, is_empty  # noqa: PLC0415  only inference needs these
     from exactlog.pipeline.typed.shapes import fields_ddl  # noqa: PLC0415
 
-    if options.transaction_wait_ms is not None:  # The hidden records may have other fields.
-        with closing(open_source(options)) as source:
-            batch_extents(source, options, warn_from_worker)
-    options = replace(options, starting_version=None)
-    ddl = fields_ddl(sample_fields(options), unknown="string")
+    # The records that an open transaction hides may have other types, but a stream must not wait for them here.
+    waits = options.waits_for_transactions and (is_batch or options.transaction_wait_ms is not None)
+    options = replace(options, waits_for_transactions=waits, starting_version=None)
+    ddl = fields_ddl(all_fields(options), unknown="string")
     if not ddl and not options.unwraps_journals and not is_empty(options):
         raise _cannot_infer()
     return ddl
@@ -389,6 +407,6 @@ def _sampled_ddl(options: ReadOptions) -> str:
 
 def _cannot_infer() -> ValueSchemaError:
     return ValueSchemaError(
-        "cannot infer the value schema: the sampled records hold no JSON object with a field",
+        "cannot infer the value schema: the records hold no JSON object with a field",
         hint="Give valueSchema as DDL, or as registry for Avro or Protobuf, or leave it out to read bytes.",
     )

@@ -47,6 +47,7 @@ class Slice(Struct, frozen=True):
         size_bytes: its size, for planning.
         cutoff: that of its extent. If it is None, a read as of a time searches for it again.
         is_unwrapped: whether its rows are the events of journals, instead of its records.
+        planned_end: the end of its partition, if a batch read of a broker's present records has planned it.
     """
 
     topic: str
@@ -58,6 +59,7 @@ class Slice(Struct, frozen=True):
     size_bytes: int = 0
     cutoff: Cutoff | None = None
     is_unwrapped: bool = False
+    planned_end: int | None = None
 
 
 class VisibleBatch(Struct, frozen=True):

@@ -94,12 +94,12 @@ class StaticSide:
         return pinned_extents(f"{self._number}-{self._run}-{self._frame_id}", load, folder=folder)
 
     def warn_of_snapshot(self, topics: Sequence[str]) -> None:
-        """Warn once that the stream sees no newer records."""
+        """Warn once that the stream sees no newer records in a view."""
         if self.is_long_lived() and self._is_first(f"{self._frame_id}-warned"):
             warn_from_worker(
-                f"a stream uses a snapshot of {', '.join(topics) or 'all topics'}, so it sees no later records there. "
-                "To read them in each micro-batch, load with the option subscribe instead of topics, or use CREATE "
-                "TABLE. To keep the snapshot without this warning, set an end such as until."
+                f"a stream uses a view that is a snapshot of {', '.join(topics)}, so it sees no later records there. "
+                "To read them in each micro-batch, use load() or CREATE TABLE instead of register_tables. To keep the "
+                "snapshot without this warning, set an end such as until."
             )
 
     def warn_of_retention(self, options: ReadOptions, partitions: Iterable[TopicPartition]) -> None:

@@ -88,7 +88,7 @@ class BaseStreamReader(DataSourceStreamReader):
         schema: the requested columns.
         options: the options of `read_options`. Names are case-insensitive.
         can_count_rows: whether `row_seq` is computed. Otherwise it is NULL.
-        plan: see `RowLayout`.
+        plan, is_table: see `RowLayout`.
 
     Raises:
         InvalidOptionError, InvalidSchemaError: the options or the schema are invalid.
@@ -101,11 +101,13 @@ class BaseStreamReader(DataSourceStreamReader):
         *,
         can_count_rows: bool = True,
         plan: ColumnPlan | None = None,
+        is_table: bool = False,
     ) -> None:
         with preserve_hints():
             parsed = parse_read_options(options, is_stream=True)
+            nulls = () if can_count_rows else (ROW_COLUMN,)
             self._layout = RowLayout(
-                arrow_schema(schema), parsed, nulls=() if can_count_rows else (ROW_COLUMN,), plan=plan, is_stream=True
+                arrow_schema(schema), parsed, nulls=nulls, plan=plan, is_table=is_table, is_stream=True
             )
         if parsed.path is not None:
             parsed = replace(parsed, path=absolute_path(parsed.path))
@@ -401,8 +403,15 @@ class UnlimitedStreamReader(BaseStreamReader):
     its start.
     """
 
-    def __init__(self, schema: "StructType", options: Mapping[str, str], *, plan: ColumnPlan | None = None) -> None:
-        super().__init__(schema, options, can_count_rows=False, plan=plan)
+    def __init__(
+        self,
+        schema: "StructType",
+        options: Mapping[str, str],
+        *,
+        plan: ColumnPlan | None = None,
+        is_table: bool = False,
+    ) -> None:
+        super().__init__(schema, options, can_count_rows=False, plan=plan, is_table=is_table)
         self._begun: dict[TopicPartition, int] | None = None
         self._previous = StreamOffset(positions={})
         limit = next((name for name in options if name.lower().endswith("pertrigger")), None)

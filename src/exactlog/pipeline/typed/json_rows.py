@@ -7,7 +7,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from exactlog.pipeline.typed.advice import advise_cell, shortened
-from exactlog.pipeline.typed.cells import dump
+from exactlog.pipeline.typed.cells import MISFITS, dump
 from exactlog.pipeline.typed.ddl import type_name
 from exactlog.pipeline.typed.debezium import EVENT_FACTS, Change, ChangeReader
 from exactlog.pipeline.typed.decode import ValueDecoder
@@ -58,6 +58,16 @@ class JsonRows:
         events = pa.array([change.facts for change in changes], EVENT_FACTS)
         return Rows(columns, pc.or_(is_corrupt, has_problem), is_deleted, events)
 
+    def first_misfit(self, values: Iterable[bytes]) -> tuple[str, str] | None:
+        """Return the name of the first field whose cell needs another type, and a description of that cell."""
+        for value in values:
+            change = Change(value) if self._changes is None else self._changes.read(value)
+            found = (change.problem is None and load_object(change.row or b"")) or {}
+            for field in self._values.misfits(found):
+                if _fits_string(found[field.name]):
+                    return field.name, _misfit_reason(field, found[field.name])
+        return None
+
     def explain(self, value: bytes) -> str:
         """Show a corrupt value, say why it does not fit, and name the option that may help."""
         change = Change(value) if self._changes is None else self._changes.read(value)
@@ -67,7 +77,7 @@ class JsonRows:
             return f"{shown} ({shortened(change.problem or 'it is not one JSON object in UTF-8')})"
         for field in self._values.misfits(found):
             cell = found[field.name]
-            reason = shortened(f"field {field.name} has {_shown(cell)}, which does not fit {type_name(field.type)}")
+            reason = _misfit_reason(field, cell)
             is_time = pa.types.is_timestamp(field.type)
             advice = advise_cell(cell, self._format, is_time=is_time) if isinstance(cell, str) else None
             return f"{shown} ({reason}{f'; {advice}' if advice else ''})"
@@ -75,6 +85,19 @@ class JsonRows:
             return f"{shown} ({shortened(unsent)})"
         unknown = self._values.unknown_field(found)
         return shown if unknown is None else f"{shown} ({no_column_reason([unknown])})"
+
+
+def _fits_string(cell: Json) -> bool:
+    """Return False for a lone surrogate or an extreme depth, which no type can hold."""
+    try:
+        dump(cell).encode()
+    except MISFITS:
+        return False
+    return True
+
+
+def _misfit_reason(field: pa.Field, cell: Json) -> str:
+    return shortened(f"field {field.name} has {_shown(cell)}, which does not fit {type_name(field.type)}")
 
 
 def _shown(cell: Json) -> str:

@@ -7,6 +7,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from exactlog.pipeline.typed.advice import advise_columns, shortened
+from exactlog.pipeline.typed.ddl import ddl_type
 from exactlog.pipeline.typed.debezium import ChangeReader
 from exactlog.pipeline.typed.infer import widen
 from exactlog.pipeline.typed.json_objects import load_object, select_objects
@@ -17,6 +18,7 @@ from exactlog.pipeline.typed.spellings import OtherSpellings
 from exactlog.pipeline.typed.text_columns import kept
 from exactlog.pipeline.typed.types_header_format import declarations_in, parse_declaration
 from exactlog.pipeline.typed.value_conventions import ValueFormat
+from exactlog.pipeline.typed.value_schema import ValueSchemaError, quote
 
 
 class TypedRows(NamedTuple):
@@ -62,6 +64,7 @@ class RecordDecoder:
         self._json = JsonRows(
             schema, value_format, is_inferred=is_inferred, marks_unknown=marks_unknown, spellings=spellings
         )
+        self._schema = schema
         self._framed = None
         if registry is not None:
             from exactlog.pipeline.typed.registry.decoder import FramedDecoder  # noqa: PLC0415  JSON does not need it
@@ -90,6 +93,24 @@ class RecordDecoder:
             is_corrupt = pc.or_(is_corrupt, pc.greater(unsent_counts, 0))
         corrupt = kept(values, is_corrupt)
         return TypedRows(list(rows.columns), corrupt, rows.is_deleted, rows.is_corrupt, rows.events)
+
+    def require_fit(self, corrupt: pa.Array, *, where: str, hint: str) -> None:
+        """Raise `ValueSchemaError` if a JSON value in `_corrupt_record` has a field that needs another type.
+
+        Args:
+            hint: a template. `{same}` is the present schema as DDL, and `{wider}` has STRING for that field.
+        """
+        if self._framed is None and (misfit := self._json.first_misfit(corrupt.drop_null().to_pylist())):
+            name, reason = misfit
+            types = {field.name: ddl_type(field.type) for field in self._schema}
+            same, wider = (
+                ", ".join(f"{quote(field)} {text}" for field, text in each.items())
+                for each in (types, types | {name: "string"})
+            )
+            raise ValueSchemaError(
+                f"a value in {where} needs another type than the inferred one: {reason}",
+                hint=hint.format(same=same, wider=wider),
+            )
 
     def explain(self, value: bytes) -> str:
         """Show a corrupt JSON value, say why it does not fit, and name the option that may help."""

@@ -183,7 +183,7 @@ def reusing(
 
 async def open_target(client: Client, topic: str, options: WriteOptions) -> int:
     """Return the partition count of the target, which is created if it is missing and the broker allows that."""
-    if options.timestamp_column is not None:  # The default retention would delete a backfill within minutes.
+    if options.timestamp_column is not None:  # A broker's retention would delete a backfill within minutes.
         await create_if_missing(client, topic=topic, warn=warn_from_worker)
     return await client.partition_count(topic)
 

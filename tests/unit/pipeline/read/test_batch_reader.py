@@ -14,6 +14,6 @@ COLUMNS = ["topic", "partition", "offset", "row_seq"]
 def test_read_of_a_generated_log_cuts_no_transaction(tmp_path, seed):
     write_log(tmp_path, seed=seed)
 
-    found = read_arrow(path=tmp_path, columns=COLUMNS).read_all().to_pylist()
+    found = read_arrow(path=tmp_path, columns=COLUMNS, wait_for_transactions=False).read_all().to_pylist()
 
     assert found == [{name: row[name] for name in COLUMNS} for row in whole_rows(tmp_path)]

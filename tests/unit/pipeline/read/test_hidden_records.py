@@ -1,4 +1,4 @@
-"""A batch read behind an open transaction waits, and then warns or fails."""
+"""A batch read behind an open transaction waits, and then fails."""
 
 import time
 from datetime import timedelta
@@ -8,6 +8,7 @@ import pytest
 from confluent_kafka import Producer
 
 from exactlog.pipeline import Connection, export_parquet, read_arrow, register_tables
+from exactlog.pipeline.data_source import ExactlogDataSource
 from exactlog.pipeline.errors import InvalidOptionError, OpenTransactionError
 from exactlog.pipeline.read import hidden_records
 from exactlog.pipeline.read.batch_reader import BatchReader
@@ -65,14 +66,35 @@ def values(log, **options):
     return read_arrow(**log, **options).read_all()["value"].to_pylist()
 
 
-def test_read_waits_and_then_warns_of_a_hidden_record(log, writer, waits, caplog):
+def test_read_waits_a_minute_and_then_fails_at_a_hidden_record(log, writer, waits):
+    writer.plain(b"hidden")
+    problem = f"producer 7 hides committed records after offset 1 of topic {log['topics'][0]}, partition 1"
+
+    with pytest.raises(OpenTransactionError, match=problem) as raised:
+        values(log)
+
+    assert waits.waited_s == pytest.approx(60)
+    assert "wait_for_transactions=False" in raised.value.hint
+
+
+def test_read_of_an_idle_directory_fails_without_a_wait(broker, topic, writer, waits):
+    writer.plain(b"hidden")
+    waits.time_ns = lambda: time.time_ns() + 120 * 10**9
+
+    with pytest.raises(OpenTransactionError):
+        values({"path": broker.data_dir, "topics": [topic]})
+
+    assert waits.waited_s == 0
+
+
+def test_export_warns_of_a_hidden_record_and_gets_it_in_its_next_run(log, writer, tmp_path, caplog):
     writer.plain(b"hidden")
 
-    assert values(log) == [b"before"]
+    first = export_parquet(SparkInProcess(), **log, target=tmp_path / "table")
+    writer.abort(7)
+    second = export_parquet(SparkInProcess(), **log, target=tmp_path / "table")
 
-    assert waits.waited_s == pytest.approx(5)
-    (warning,) = caplog.messages
-    assert f"producer 7 hides committed records after offset 1 of topic {log['topics'][0]}, partition 1" in warning
+    assert (first.rows, second.rows, caplog.text.count("this read is incomplete")) == (1, 1, 1)
 
 
 def test_read_with_a_wait_fails_at_a_hidden_transaction(log, writer, waits):
@@ -101,7 +123,7 @@ def test_open_and_aborted_records_cause_no_wait(log, writer):
     writer.commit(8)
     writer.write(8, b"open too")
 
-    assert values(log, wait_for_transactions="0s") == [b"before"]
+    assert values(log) == [b"before"]
 
 
 def test_only_a_hidden_record_in_the_time_range_counts(log, writer):
@@ -130,10 +152,19 @@ def test_inference_sees_the_awaited_records(log, writer, waits):
     writer.plain(b'{"id": 1}')
     waits.events.append(lambda: writer.abort(7))
 
-    assert read_arrow(**log, columns=["id"], wait_for_transactions="1m").read_all()["id"].to_pylist() == [None, 1]
+    assert read_arrow(**log, columns=["id"]).read_all()["id"].to_pylist() == [None, 1]
 
 
-def test_false_turns_the_wait_and_the_warning_off(log, writer, waits, caplog):
+def test_inference_does_not_hold_up_a_stream(broker, topic, writer, waits):
+    broker.produce(topic, {"id": 1}, partition=0)
+    writer.plain(b"hidden")
+    source = ExactlogDataSource({"bootstrap": broker.bootstrap_servers, "topics": topic, "valueSchema": "infer"})
+
+    assert source.schema().startswith("`id` bigint")
+    assert waits.waited_s == 0
+
+
+def test_false_returns_the_records_before_the_transaction_immediately(log, writer, waits, caplog):
     writer.plain(b"hidden")
 
     assert values(log, wait_for_transactions=False) == [b"before"]
@@ -144,7 +175,7 @@ def test_views_and_exports_fail_too(log, writer, tmp_path):
     writer.plain(b"hidden")
 
     with pytest.raises(OpenTransactionError):
-        register_tables(SparkInProcess(), **log, options={"waitForTransactions": "0s"})
+        register_tables(SparkInProcess(), **log)
     with pytest.raises(OpenTransactionError):
         export_parquet(SparkInProcess(), **log, target=tmp_path / "table", wait_for_transactions="0s")
 

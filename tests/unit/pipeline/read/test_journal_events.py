@@ -180,9 +180,7 @@ def test_partition_is_one_task_so_that_a_later_purge_is_seen(broker):
     assert [batch["offset"].to_pylist() for batch in scan.read(scan.plan())] == [[2]]
 
 
-@pytest.mark.parametrize("sampled_offsets", [1, 10_000])
-def test_purged_event_does_not_decide_a_type(broker, journals, monkeypatch, sampled_offsets):
-    monkeypatch.setattr("exactlog.pipeline.read.inference.SAMPLED_OFFSETS", sampled_offsets)
+def test_purged_event_does_not_decide_a_type(broker, journals):
     journals[TOPIC, "test"].append([{"cents": "free", "seq_nr": 3}])
     journals[TOPIC, "test"].purge()
     journals[TOPIC, "ann"].append([{"cents": 900}])

@@ -132,8 +132,8 @@ def begin_transfer(writer, topic, amounts):
     assert writer.flush(60) == 0
 
 
-def amounts_in(broker, topic):
-    return list(map(int, read_arrow(path=broker.data_dir, topics=[topic]).read_all()["value"].to_pylist()))
+def amounts_in(broker, topic, **options):
+    return list(map(int, read_arrow(path=broker.data_dir, topics=[topic], **options).read_all()["value"].to_pylist()))
 
 
 def test_transfer_after_an_open_transaction_in_one_partition_is_whole(broker):
@@ -155,7 +155,7 @@ def test_read_passes_an_open_transaction_only_as_far_as_whole_transactions_need(
     for producer_id in (1, 2, 3):
         writer.commit(1000 + producer_id)
 
-    assert amounts_in(broker, "chain") == [-1, -2, 1, 2]
+    assert amounts_in(broker, "chain", wait_for_transactions=False) == [-1, -2, 1, 2]
 
 
 def test_transfer_that_commits_between_the_views_of_two_partitions_is_whole(broker, monkeypatch):

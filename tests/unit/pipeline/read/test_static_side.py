@@ -1,14 +1,17 @@
 """A batch read whose tasks are planned once, and then run in each micro-batch of a stream. It needs no JVM."""
 
+import msgspec
 import pytest
 from pyspark import SparkFiles, TaskContext, cloudpickle
 from pyspark.sql.types import StructType
 
-from exactlog.core.model.errors import OffsetOutOfRangeError
+from exactlog.core.model.errors import LogChangedError, OffsetOutOfRangeError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.log import compact_topics
 from exactlog.pipeline.data_source import ExactlogDataSource
 from exactlog.pipeline.read.catalog_tables import table_schema
+from exactlog.pipeline.read.read_options import VIEW_EXTENTS
+from exactlog.pipeline.read.source import Extent
 from exactlog.pipeline.write.sink_transaction import driver_client
 from exactlog.pipeline.write.write_options import WriteOptions
 from exactlog.testing import Broker
@@ -76,6 +79,10 @@ def grow(broker, count):
     administer(broker, lambda client: client.create_partitions(TOPIC, count))
 
 
+def view_up_to(end_offset):
+    return {VIEW_EXTENTS: msgspec.json.encode([(TopicPartition(TOPIC, 0), Extent(0, end_offset))]).decode()}
+
+
 def compact(broker):
     broker.stop()
     compact_topics(broker.data_dir)
@@ -83,10 +90,12 @@ def compact(broker):
 
 
 @both_sources
-@pytest.mark.parametrize("planned", [0, 4])
-def test_read_follows_appends_trims_compaction_and_new_partitions(broker, source, planned, capsys, tmp_path):
+@pytest.mark.parametrize(("selector", "planned"), [("subscribe", 0), ("subscribe", 4), ("topics", 4)])
+def test_read_follows_appends_trims_compaction_and_new_partitions(
+    broker, source, selector, planned, *, capsys, tmp_path
+):
     write(broker, *range(planned))
-    frame = Frame({**source, "subscribe": TOPIC, "maxRecordsPerPartition": "2"})
+    frame = Frame({**source, selector: TOPIC, "maxRecordsPerPartition": "2"})
     write(broker, *range(planned, 6))
     assert (frame.column(0), frame.column(None)) == ([0, 1, 2, 3, 4, 5], list(range(planned)))
 
@@ -185,10 +194,56 @@ def test_restarted_micro_batch_reads_the_current_records(broker, source):
 
 @pytest.mark.parametrize("is_in_function", [False, True])
 @pytest.mark.parametrize("values", [[], [0, 1]])
-def test_snapshot_in_a_stream_warns_once(broker, source, values, is_in_function, capsys):
+def test_view_in_a_stream_stays_a_snapshot_and_warns_once(broker, source, values, is_in_function, capsys):
     write(broker, *values)
-    frame = Frame({**source, "topics": TOPIC, "maxRecordsPerPartition": "1"})
     write(broker, 2)
+    frame = Frame({**source, "topics": TOPIC, "maxRecordsPerPartition": "1", **view_up_to(len(values))})
 
     assert [frame.column(number, is_in_function=is_in_function) for number in range(3)] == [values] * 3
-    assert capsys.readouterr().err.count("subscribe") == 1
+    assert capsys.readouterr().err.count("a snapshot of customers") == 1
+
+
+def replace_keys_and_compact(broker):
+    write(broker, 10, 11, 5, 6, 7, 8)
+    compact(broker)
+
+
+@pytest.mark.parametrize("micro_batch", [None, 0])
+def test_read_fails_if_compaction_has_taken_its_keys(broker, source, micro_batch):
+    write(broker, 0, 1, 2)
+    frame = Frame({**source, "topics": TOPIC, "maxRecordsPerPartition": "1"})
+    assert frame.column(micro_batch) == [0, 1, 2]
+
+    replace_keys_and_compact(broker)
+
+    with pytest.raises(LogChangedError):
+        frame.column(micro_batch)
+
+
+def test_view_fails_if_compaction_takes_its_keys_before_its_first_query(broker, source):
+    write(broker, 0, 1, 2)
+    replace_keys_and_compact(broker)
+
+    with pytest.raises(LogChangedError):
+        Frame({**source, "topics": TOPIC, **view_up_to(3)}).column(None)
+
+
+@pytest.mark.parametrize("options", [{"failOnDataLoss": "false"}, {"endingOffsets": '{"customers": {"0": 3}}'}])
+def test_read_that_accepts_loss_or_names_its_end_returns_the_remaining_records(broker, source, options, capsys):
+    write(broker, 0, 1, 2)
+    frame = Frame({**source, "topics": TOPIC, **options})
+
+    replace_keys_and_compact(broker)
+
+    assert frame.column(None) == [2]
+    assert ("data loss" in capsys.readouterr().err) == ("failOnDataLoss" in options)
+
+
+def test_compaction_that_takes_no_record_of_a_read_does_not_fail_it(broker, source):
+    write(broker, 0, 1, 2)
+    frame = Frame({**source, "topics": TOPIC})
+
+    write(broker, 3, 13, 5, 6, 7, 8)
+    compact(broker)
+
+    assert frame.column(None) == [0, 1, 2]

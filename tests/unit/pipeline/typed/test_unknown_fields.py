@@ -33,8 +33,7 @@ OPEN = {"properties": {"id": {"type": "integer"}}}
 def schemas(monkeypatch):
     lookup = Schemas()
     monkeypatch.setattr(registry_schemas, "open_lookup", lambda _: lookup)
-    for module in (registry_schemas, inference):
-        monkeypatch.setattr(module, "SAMPLED_OFFSETS", 1)
+    monkeypatch.setattr(registry_schemas, "SAMPLED_OFFSETS", 1)
     return lookup
 
 

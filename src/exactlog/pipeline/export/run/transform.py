@@ -196,6 +196,7 @@ def _build_rows(
             if not counts.row_counts:  # Spark sends the accumulator, with these counts, when the task ends.
                 totals.add({tuple(records[name][0].as_py() for name in ("topic", "partition", "offset")): counts})
             rows = columns.build(records)
+            columns.require_fit(rows)
             counts.row_counts.update(count_by_partition(pa.table(records), LogNames()))
             counts.corrupt_count += columns.is_corrupt(rows).true_count
             counts.corrupt_example = counts.corrupt_example or columns.corrupt_example(rows)
