@@ -148,8 +148,8 @@ class BatchScan:
         if options.view_extents is None:
             extents = batch_extents(source, options)
         else:
-            kind = prepared(list[tuple[TopicPartition, Extent]])
-            extents = dict(msgspec.json.decode(options.view_extents, type=kind))
+            kind = list[tuple[TopicPartition, Extent]]
+            extents = dict(msgspec.json.decode(options.view_extents, type=prepared(kind)))
         if not isinstance(source, PathSource):
             return extents_since(source, bounded_extents(options, extents, source), options)
         if isinstance(version := options.starting_version, int) and version:  # Version 0 means earliest.
