@@ -140,6 +140,9 @@ jobs:
           - spark
           - demo
           - deploy
+          - peer-servers
+          - peer-contracts
+          - peer-searches
           - peers
           - interruptions
           - permissions
