@@ -11,9 +11,8 @@ from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.record_format import Record as StoredRecord
 from exactlog.core.text.json_depth import is_too_deep
-from exactlog.http.limits import JSON_DEPTH_MAX, RECORD_BYTES_PER_READ_MAX
+from exactlog.http.limits import JSON_DEPTH_MAX, RECORD_BYTES_PER_READ_MAX, size_of
 from exactlog.http.models import Base64, Content, Decoded, Encoded, Record, RecordInput, Stored
-from exactlog.http.operations.log_scan import size_of
 from exactlog.http.problems import ProblemError, invalid
 
 _LONG_ESCAPES: Final = bytes(byte for byte in range(32) if byte not in b"\b\t\n\f\r")

@@ -28,6 +28,7 @@ from exactlog.core.record.record_format import Record, decompress_in_steps
 from exactlog.http import limits
 from exactlog.http.caller import Caller
 from exactlog.http.event_ids import history_of
+from exactlog.http.limits import size_of
 from exactlog.http.operations.log_scan import (
     Batch,
     Found,
@@ -37,7 +38,6 @@ from exactlog.http.operations.log_scan import (
     header_at,
     memory_of,
     records_of,
-    size_of,
 )
 from exactlog.http.operations.reads import STATES, check_online, readable_end
 from exactlog.http.operations.record_decoding import RecordDecoder

@@ -17,7 +17,7 @@ from exactlog.core.record.batch_format import BATCH_OVERHEAD, BatchHeader
 from exactlog.core.record.control_record_format import decode_marker
 from exactlog.core.record.record_format import Record
 from exactlog.core.record.record_scan import RecordCursor, build_records
-from exactlog.http.limits import RECORD_BYTES_PER_READ_MAX
+from exactlog.http.limits import RECORD_BYTES_PER_READ_MAX, size_of
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.segments.lookup import segment_of
 
@@ -46,12 +46,6 @@ class Batch(Struct, frozen=True, gc=False):
     header: BatchHeader
     state: State
     stored: memoryview
-
-
-def size_of(record: Record) -> int:
-    """Estimate a record's share of a response."""
-    headers = sum(len(name) + len(value or b"") + 8 for name, value in record.headers)
-    return len(record.key or b"") + len(record.value or b"") + headers
 
 
 def memory_of(found: Iterable[Found]) -> int:

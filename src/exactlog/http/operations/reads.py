@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from exactlog.broker.state.fetch_budget import Hold
 from exactlog.core.model.errors import NotFoundError
-from exactlog.http.limits import RECORD_BYTES_PER_READ_MAX, STREAMS_MAX
+from exactlog.http.limits import RECORD_BYTES_PER_READ_MAX, STREAMS_MAX, size_of
 from exactlog.http.models import Isolation
 from exactlog.http.operations.log_scan import (
     ALL_STATES,
@@ -19,7 +19,6 @@ from exactlog.http.operations.log_scan import (
     RECORD_OBJECT_BYTES,
     Found,
     scan,
-    size_of,
 )
 from exactlog.http.problems import ProblemError, unavailable
 from exactlog.storage.fs.cached_reads import when_cached

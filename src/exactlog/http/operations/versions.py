@@ -15,9 +15,9 @@ from exactlog.core.model.errors import VersionExpiredError, VersionUnknownError
 from exactlog.core.model.ids import DeltaVersion, TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.http.caller import Caller
-from exactlog.http.limits import RECORD_BYTES_PER_READ_MAX
+from exactlog.http.limits import RECORD_BYTES_PER_READ_MAX, size_of
 from exactlog.http.models import Isolation, Version, VersionList
-from exactlog.http.operations.log_scan import Found, size_of
+from exactlog.http.operations.log_scan import Found
 from exactlog.http.operations.reads import Page, publish
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.table_reader import TableReader
