@@ -20,6 +20,7 @@ from tests.support.raw_client import batch_of, fetch_request
 from tests.support.raw_shares import (
     ACCEPT,
     GAP,
+    KAFKA_DEFAULTS,
     REJECT,
     RELEASE,
     RENEW,
@@ -37,12 +38,20 @@ WAIT_MS = 3_000
 """Kafka loads a share partition in the background, so a fetch that expects records must be able to wait."""
 
 
+def _use_kafkas_defaults(peer, group):
+    """Set the keys whose defaults differ. Apache Kafka rejects those that it does not have."""
+    shared = {key: value for key, value in KAFKA_DEFAULTS.items() if key not in OWN_SETTINGS}
+    assert peer.quietly(settings_request(group, shared)).responses[0].error_code == 0
+    peer.quietly(settings_request(group, KAFKA_DEFAULTS))
+
+
 def _ready_member(peer, *batches):
     """Return a member that has not joined, of a group that starts at offset 0 of a new topic."""
     topic = assignable_topic(peer)
     for size in batches:
         peer.produce(topic, batch_of(*[b"job"] * size))
     member = ShareMember(None, topic, group=peer.name("group"), member_id="one")
+    _use_kafkas_defaults(peer, member.group)
     assert peer.quietly(alter_share_offsets(member.group, topic, 0)).error_code == 0
     return member
 
@@ -142,6 +151,7 @@ def _a_group_has_one_type(peer):
 @scenario(ApiKey.SHARE_GROUP_HEARTBEAT)
 def _group_settings(peer):
     group = peer.name("group")
+    _use_kafkas_defaults(peer, group)
     _configure(peer, group, "auto_offset_reset", "by_duration:P1DT2H")
     peer.ask(_settings_of(group, *(key.name for key in GroupConfig.declared_keys if key.name not in OWN_SETTINGS)))
     for name, value in (
