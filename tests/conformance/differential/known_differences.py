@@ -87,6 +87,7 @@ POLICY_TWICE = "cleanup.policy=delete,delete is rejected"
 SERVED_APIS = "unsupported APIs are not listed"
 STABLE_START = "the last stable offset is never below the log start offset"
 RETENTION = "the default retention is shown as log.retention.ms"
+KEEPS_RECORDS = "the default retention is unlimited"
 SYNONYMS = "a default's synonym is the topic key if the broker has no such key"
 UNKNOWN_VERSION = "ApiVersions in an unknown version lists all APIs"
 VALIDATED_ID = "a validate-only CreateTopics returns no topic id"
@@ -213,6 +214,10 @@ CONFIGS = (
     _known("CreateTopics", MIN_ISR, "*", "*/configs/min.insync.replicas/config_source", theirs="3", ours="5"),
     _known("CreateTopics", NORMALISED, "topics with settings*", "*/configs/*/value"),
     _known("CreateTopics", POLICY_TWICE, "a policy named twice", "1.CreateTopics/*"),
+    *(
+        _known(api, KEEPS_RECORDS, "*", "*/configs/retention.ms/value", theirs="604800000", ours="-1")
+        for api in ("CreateTopics", "DescribeConfigs")
+    ),
     _known("DescribeConfigs", MIN_ISR, "*", "*/configs/min.insync.replicas/*", theirs="3", ours="5"),
     _known("DescribeConfigs", MESSAGES, "*", "*/error_message", theirs="", ours="<text>"),
     _known("DescribeConfigs", RETENTION, "one setting of the broker", "*/log.retention.ms/value", theirs="None"),
