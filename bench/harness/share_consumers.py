@@ -106,7 +106,10 @@ def _fail_some(consumer: ShareConsumer, *, one_in: int) -> int:
     accepted = 0
     while not accepted and (messages := consumer.poll(_IDLE_S)):
         for message in messages:
-            is_done = message.offset() % one_in != 0
+            offset = message.offset()
+            if offset is None:
+                raise MeasurementError("a record has no offset")
+            is_done = offset % one_in != 0
             consumer.acknowledge(message, AcknowledgeType.ACCEPT if is_done else AcknowledgeType.RELEASE)
             accepted += is_done
         if any(consumer.commit_sync().values()):
