@@ -13,7 +13,7 @@ from exactlog.core.model.errors import ExactlogError
 
 # A larger record cannot be sent. The limit also bounds memory use on input without line ends.
 ITEM_LENGTH_MAX: Final = 64 * 1024 * 1024
-ENCODING_HINT: Final = "Name the encoding with --encoding, such as windows-1252, utf-16-le or utf-8."
+ENCODING_HINT: Final = "Name the encoding with --encoding, such as windows-1252, mac-roman, utf-16-le or utf-8."
 
 _HEAD_BYTES: Final = 4
 """`json.detect_encoding` reads this many."""
