@@ -143,7 +143,7 @@ def test_browser_redrives_edits_and_deletes_a_job(queue, page, expect, tmp_path)
 
     page.goto(f"/topics/{queue.letter_topic.name}/record?partition=0&offset=0")
     press(page, "Edit and resend…", "link")
-    expect(page.locator(".notice.warning").first).to_contain_text(f"{queue.topic.name}. It was already resent")
+    expect(page.locator(".notice.warning:visible").first).to_contain_text(f"{queue.topic.name}. It was already resent")
     check_screen(page, tmp_path / "letter")
     press(page, "Resend again")
     expect(page.get_by_role("status")).to_contain_text("was written")
