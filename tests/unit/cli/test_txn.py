@@ -90,7 +90,8 @@ class ToldClient:
     async def list_committed_offsets(self, group_id):
         return {place: CommittedOffset(offset, 0, "") for place, offset in self.committed[group_id].items()}
 
-    async def consume(self, starts, *, ends):
+    async def consume(self, starts, *, ends, isolation):
+        assert isolation is IsolationLevel.READ_UNCOMMITTED  # the first record of an open transaction
         if starts == {B: 1}:
             raise OffsetOutOfRangeError("orders-1", oldest=6)
         yield type("Found", (), {"record": type("Record", (), {"timestamp_ms": 86_400_000})})
