@@ -7,6 +7,7 @@ signature reads as it was written, on every Python.
 import ast
 import builtins
 import re
+from collections import Counter
 from collections.abc import Container, Iterator
 from functools import cache
 from pathlib import Path
@@ -64,6 +65,12 @@ RELATED = {
     "exactlog.testing": ("exactlog.testing.faults", "exactlog.testing.check", "exactlog.testing.workload"),
 }
 """The classes and modules that a package's users meet, although it does not export them."""
+ENUM_ITEMS_MAX = 20
+"""An enum with more members gets one paragraph of names instead of a list."""
+SHARING_FUNCTIONS_MIN = 3
+"""An optional keyword that this many functions of a page declare alike is spelled out once."""
+ORDINARY_ERROR_PARAMETERS = {"self", "message", "hint", "kafka_error"}
+"""An error's constructor with no other parameter is omitted, because `ExactlogError` describes these."""
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -91,15 +98,25 @@ class Entry(NamedTuple):
 def render(package: str, page: str) -> str:
     """Return a package's page with current signatures and summaries. Errors link to their own page."""
     blocks = [page.partition(MARKER)[0] + MARKER]
+    sections = _sections(package)
     first_classes: dict[Definition, str] = {}
-    for title, entries in _sections(package).items():
+    shared_keywords = _shared_keywords([entry.definition().node for entries in sections.values() for entry in entries])
+    for title, entries in sections.items():
         blocks.append(f"## {title}")
         errors = [entry for entry in entries if package != ERRORS and entry.definition() in _exported(ERRORS)]
         blocks.append(", ".join(f"[`{entry.name}`](errors.md#{entry.name.lower()})" for entry in errors))
         for entry in entries:
-            if entry not in errors:
-                heading = entry.name if entry.module == package else f"{entry.module}.{entry.name}"
-                blocks += [f"### {heading}", *_describe(entry, first_classes)]
+            if entry in errors:
+                continue
+            blocks.append(f"### {entry.name}" if entry.module == package else f"### {entry.module}.{entry.name}")
+            first = _first_exporter(entry.definition())
+            if first is None or first == entry.module or package == ERRORS:
+                blocks += _describe(entry, first_classes, shared_keywords)
+            else:
+                blocks.append(f"See [{first}.{entry.name}]({PAGES[first].name}#{entry.name.lower()}).")
+    if shared_keywords:
+        blocks[1:1] = ["A keyword that is shown as `name=...` is one of the [shared keywords](#shared-keywords)."]
+        blocks += ["## Shared keywords", "\n".join(f"- `{shared_keywords[name]}`" for name in sorted(shared_keywords))]
     return "\n\n".join(filter(None, blocks)) + "\n"
 
 
@@ -223,22 +240,101 @@ def _exported(*packages: str) -> set[Definition]:
     return {Entry(package, name).definition() for package in packages for name in _public_names(package)}
 
 
-def _describe(entry: Entry, first_classes: dict[Definition, str]) -> Iterator[str]:
+def _first_exporter(definition: Definition) -> str | None:
+    """Return the package whose page describes a definition that several packages may export."""
+    return next((package for package in PAGES if definition in _exported(package)), None)
+
+
+def _optional_keywords(function: Function) -> dict[str, str]:
+    """Return the declarations of a function's keyword-only parameters that have a default, by name."""
+    return {
+        keyword.arg: f"{ast.unparse(keyword)}={ast.unparse(default)}"
+        for keyword, default in zip(function.args.kwonlyargs, function.args.kw_defaults, strict=True)
+        if default
+    }
+
+
+def _shared_keywords(nodes: list[ast.stmt]) -> dict[str, str]:
+    """Return the declarations that many of these functions have, by name. A name keeps its most frequent one."""
+    counts = Counter(item for node in nodes if isinstance(node, Function) for item in _optional_keywords(node).items())
+    return dict(item for item, count in reversed(counts.most_common()) if count >= SHARING_FUNCTIONS_MIN)
+
+
+def _describe(entry: Entry, first_classes: dict[Definition, str], shared_keywords: dict[str, str]) -> Iterator[str]:
     """Yield the blocks of an entry. `first_classes` maps each member that the page has described to its class."""
     found = entry.definition()
-    if (signature := _signature(found.node)) != f"class {entry.name}":  # the heading says as much
+    signature = _signature(found.node)
+    if isinstance(found.node, Function):
+        for name, declaration in _optional_keywords(found.node).items():
+            if shared_keywords.get(name) == declaration:
+                signature = signature.replace(f", {declaration}", f", {name}=...")
+    if signature != f"class {entry.name}":  # the heading says as much
         yield f"`{signature}`"
     yield found.summary
+    members = _listed_members(entry)
+    if signature.endswith("Enum)") and len(members) > ENUM_ITEMS_MAX:
+        constants = {name: members.pop(name).node for name in list(members) if name.isupper()}
+        yield _enum_paragraph(constants)
+    model, originals = _model(entry)
     items = []
     shared: dict[str, list[str]] = {}
-    for name, member in _members(found, skipped_bases=_exported(*PAGES)).items():  # those have their own entries
-        if member.is_internal or (name.startswith("_") and name not in {"__init__", "__getitem__"}):
-            continue
-        if (first := first_classes.setdefault(member, entry.name)) == entry.name:
-            items.append(_list_item(member))
-        else:
+    for name, member in members.items():
+        if (first := first_classes.setdefault(member, entry.name)) != entry.name:
             shared.setdefault(first, []).append(f"`{name}`")
+        elif name not in originals:
+            items.append(_list_item(member))
+        elif difference := _difference(member, originals[name]):
+            items.append(difference)
+        else:
+            shared.setdefault(model, []).append(f"`{name}`")
     yield "\n".join([*items, *(f"- As in `{first}`: {', '.join(names)}" for first, names in shared.items())])
+
+
+def _listed_members(entry: Entry) -> dict[str, Definition]:
+    """Return the public members of an entry, except those of bases that have entries of their own."""
+    members = {
+        name: member
+        for name, member in _members(entry.definition(), skipped_bases=_exported(*PAGES)).items()
+        if not member.is_internal and (not name.startswith("_") or name in {"__init__", "__getitem__"})
+    }
+    match members.get("__init__"):
+        case Definition(node=ast.FunctionDef(args=args)) if _is_error(*entry) and entry.name != "ExactlogError":
+            if {each.arg for each in args.args + args.kwonlyargs} <= ORDINARY_ERROR_PARAMETERS:
+                del members["__init__"]
+    return members
+
+
+def _enum_paragraph(constants: dict[str, ast.stmt]) -> str:
+    """List the names of a long enum, and state the rule that gives their values."""
+    names = ", ".join(f"`{name}`" for name in constants)
+    values = [ast.literal_eval(node.value) for node in constants.values() if isinstance(node, ast.Assign)]
+    if values == [name.lower().replace("_", "-") for name in constants]:
+        return f"Each value is its name in lower case, with hyphens: {names}."
+    if values == list(range(values[0], values[0] + len(constants))):
+        return f"The members are numbered from {values[0]}, in this order: {names}."
+    return ", ".join(f"`{name}={value!r}`" for name, value in zip(constants, values, strict=True))
+
+
+def _model(entry: Entry) -> tuple[str, dict[str, Definition]]:
+    """Return the name and the members of the class that an entry's summary says it wraps or implements, if any."""
+    if named := re.match(r"(?:A|Implements) `(\w+)`", entry.definition().summary):
+        return named[1], _members(model) if (model := _find(entry.module, named[1])) else {}
+    return "", {}
+
+
+def _difference(member: Definition, original: Definition) -> str:
+    """Return the list item of a member that mirrors another class's, or an empty text if it adds nothing to that."""
+    if isinstance(member.node, ast.Assign):  # a wrapper that a call builds from the original
+        return ""
+    if not (isinstance(member.node, Function) and isinstance(original.node, Function)):
+        return _list_item(member)
+    parameters = _parameters(member.node)
+    if parameters != _parameters(original.node):
+        return _list_item(member)
+    has_own_summary = member.summary != original.summary and not re.fullmatch(r"(See `[\w.]+`\.)?", member.summary)
+    if has_own_summary or _result(member.node) != _result(original.node):
+        return _list_item(member).replace(f"({parameters})", "(...)" if parameters else "()")
+    return ""
 
 
 def _list_item(member: Definition) -> str:
@@ -252,15 +348,22 @@ def _signature(node: ast.stmt) -> str:
         return f"class {node.name}({bases})" if bases else f"class {node.name}"
     if not isinstance(node, Function):
         return ast.unparse(node)
-    result = ast.unparse(node.returns) if node.returns else "None"
+    result = _result(node)
     decorators = [ast.unparse(decorator) for decorator in node.decorator_list]
     if any(decorator.endswith("property") for decorator in decorators):
         return f"{node.name}: {result}"
     words = [f"@{decorator}" for decorator in decorators if decorator.endswith(("method", "contextmanager"))]
     words.append("async def" if isinstance(node, ast.AsyncFunctionDef) else "def")
-    parameters = re.sub(r"^(self|cls)\b(, /)?(, )?", "", ast.unparse(node.args))
-    words.append(f"{node.name}({parameters})" + ("" if node.name == "__init__" else f" -> {result}"))
+    words.append(f"{node.name}({_parameters(node)})" + ("" if node.name == "__init__" else f" -> {result}"))
     return " ".join(words)
+
+
+def _parameters(function: Function) -> str:
+    return re.sub(r"^(self|cls)\b(, /)?(, )?", "", ast.unparse(function.args))
+
+
+def _result(function: Function) -> str:
+    return ast.unparse(function.returns) if function.returns else "None"
 
 
 def main() -> None:

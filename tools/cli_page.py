@@ -7,6 +7,7 @@ import argparse
 import inspect
 import re
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -29,11 +30,11 @@ def render(page: str) -> str:
     if not marker:
         raise ValueError(f"{PAGE.name} lacks the line {MARKER}")
     blocks = [introduction + marker]
+    describers: dict[str, list[str]] = {}
     for name, command in _children(cli):
         blocks.append(f"## {name}")
-        first_commands: dict[str, str] = {}
         for path, leaf in _leaves(name, command):
-            blocks += _section(path, leaf, first_commands)
+            blocks += _section(path, leaf, describers)
     return "\n\n".join(blocks) + "\n"
 
 
@@ -55,10 +56,10 @@ def _leaves(path: str, command: click.Command) -> Iterator[tuple[str, click.Comm
         yield path, command
 
 
-def _section(path: str, command: click.Command, first_commands: dict[str, str]) -> Iterator[str]:
+def _section(path: str, command: click.Command, describers: dict[str, list[str]]) -> Iterator[str]:
     """Yield the blocks that describe a command: its usage, its help and a table of its own options.
 
-    `first_commands` maps each row of the group's earlier tables to its command. Such an option gets a link instead.
+    `describers` maps each row of the earlier tables to the commands that have it. A link can replace such a row.
     """
     if " " in path:
         yield f"### {path}"
@@ -72,19 +73,22 @@ def _section(path: str, command: click.Command, first_commands: dict[str, str]) 
     options = [each for each in command.params if isinstance(each, click.Option) and not isinstance(each, GlobalOption)]
     rows = []
     shared: dict[str, list[str]] = {}
-    for option in options:
-        if option.hidden:
-            continue
-        row = _row(option, context)
-        if (first := first_commands.setdefault(row, path)) == path:
-            rows.append(row)
+    names = {_row(option, context): f"`{max(option.opts, key=len)}`" for option in options if not option.hidden}
+    in_common = Counter(other for row in names for other in describers.get(row, ()))
+    for row, name in names.items():
+        others = describers.setdefault(row, [])
+        in_group = [other for other in others if other.partition(" ")[0] == path.partition(" ")[0]]
+        # One or two options are not worth a jump to another group.
+        if sources := in_group or [other for other in others if in_common[other] > 2]:
+            shared.setdefault(sources[0], []).append(name)
         else:
-            shared.setdefault(first, []).append(f"`{max(option.opts, key=len)}`")
+            others.append(path)
+            rows.append(row)
     if rows:
         yield "\n".join(["| Option | Meaning |", "|---|---|", *rows])
     if shared:
         yield " ".join(
-            f"As for [{first}](#{first.replace(' ', '-')}): {', '.join(names)}." for first, names in shared.items()
+            f"As for [{first}](#{first.replace(' ', '-')}): {', '.join(flags)}." for first, flags in shared.items()
         )
 
 

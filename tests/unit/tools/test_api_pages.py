@@ -52,3 +52,32 @@ def test_inherited_member_and_error_are_described_once():
     assert re.search(r"- As in `\w+`: .*`use_offsets`", page)
     assert "[`AbortableError`](errors.md#abortableerror)" in page
     assert "class AbortableError" not in page
+
+
+def test_wrapper_shows_only_what_differs_from_its_model():
+    wrapper = api_pages.render("exactlog.wal", "").partition("### SyncRegion\n")[2].partition("\n### ")[0]
+
+    assert re.search(r"- As in `Region`: .*`mark_deleted`.*`is_fenced`", wrapper)
+    assert "`def write(...) -> int`\\\n  See `Region`. `apply` may block." in wrapper
+    assert "`def read(...) -> Iterator[WalEntry[Any]]`" in wrapper
+
+
+def test_type_that_two_packages_export_is_described_on_one_page():
+    assert "`class NewRecord(" in api_pages.render("exactlog.client", "")
+    assert "### NewRecord\n\nSee [exactlog.client.NewRecord](client.md#newrecord)." in api_pages.render(
+        "exactlog.log", ""
+    )
+
+
+def test_keyword_of_many_functions_is_spelled_out_once():
+    page = api_pages.render("exactlog.pipeline", "")
+
+    assert page.count("is_stopping: Callable[[], bool]=lambda: False") == 1
+    assert ", is_stopping=...)" in page
+
+
+def test_long_enum_lists_its_names_and_the_rule_of_its_values():
+    page = api_pages.render("exactlog.testing", "")
+
+    assert "numbered from -1, in this order: `UNKNOWN_SERVER_ERROR`, `NONE`, `OFFSET_OUT_OF_RANGE`," in page
+    assert "in lower case, with hyphens: `ABORTED_READ`, `EARLY_READ`," in page

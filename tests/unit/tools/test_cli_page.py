@@ -44,6 +44,13 @@ def test_option_that_commands_of_a_group_share_is_described_once():
     assert re.search(r"As for \[cluster (\S+)\]\(#cluster-\1\): [^\n]*`--tls-key`", group)
 
 
+def test_only_several_options_are_worth_a_link_to_another_group():
+    page = cli_page.render(cli_page.MARKER)
+
+    assert page.count("| `--skip-footer N` |") == 1
+    assert page.count("| `--yes` | Confirm the deletion. |") > 1
+
+
 @pytest.mark.parametrize(("arguments", "code", "is_rewritten"), [(["--check"], 1, False), ([], 0, True)])
 def test_stale_page_is_reported_or_rewritten(tmp_path, monkeypatch, arguments, code, is_rewritten):
     page = tmp_path / "cli.md"
