@@ -15,6 +15,8 @@ Blocks in other languages do not run. A comment before a block changes what happ
 - `<!-- continues -->` runs a Python block in the process of the previous one, like the next cell of a notebook. The
   process waits while any shell blocks between the two run.
 
+`<!-- page not run: the reason -->` skips every block of its page that has no comment of its own.
+
 Port 9092 is replaced by a free port, which also becomes the default. After a command that ends with `&`, the script
 waits until that port accepts connections. Port 8080 is replaced by another free port.
 """
@@ -33,6 +35,7 @@ fence = re.compile(
     r"^```(?P<language>\w*)\n(?P<text>.*?)^```$",
     re.MULTILINE | re.DOTALL,
 )
+page_not_run = re.compile(r"^<!-- page not run: (?P<reason>[^>]+) -->$", re.MULTILINE)
 output_fence = re.compile(r"\n+```text\n(?P<text>.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
@@ -58,14 +61,17 @@ class Command(NamedTuple):
 
 def blocks(page_text: str) -> Iterator[Block]:
     """Yield the fenced blocks of a page, in order."""
+    page_comment = page_not_run.search(page_text)
     for match in fence.finditer(page_text):
         line = page_text.count("\n", 0, match.start("text")) + 1
         output = output_fence.match(page_text, match.end())
+        would_run = match["language"] in {"sh", "console", "python"} and not (match["file"] or match["continues"])
+        page_reason = page_comment["reason"] if page_comment and would_run else ""
         yield Block(
             line,
             match["language"],
             match["text"],
-            match["reason"] or "",
+            match["reason"] or page_reason,
             output=output["text"] if output else None,
             file_name=match["file"] or "",
             continues=bool(match["continues"]),

@@ -103,6 +103,12 @@ def test_transcript_is_split_into_commands_and_output() -> None:
     assert list(commands(block)) == [Command(1, "echo a \\\n   b\n", "a b\n"), Command(1, "true\n", "")]
 
 
+def test_page_comment_skips_each_program_without_a_comment_of_its_own() -> None:
+    page = "<!-- page not run: Spark -->\n```sh\nls\n```\n```text\na\n```\n<!-- not run: pip -->\n```sh\nls\n```\n"
+
+    assert [block.reason_not_to_run for block in blocks(page)] == ["Spark", "", "pip"]
+
+
 def test_a_transcript_without_any_output_is_not_compared() -> None:
     block = Block(1, "console", "$ echo a\n$ echo b\n", "")
 

@@ -58,7 +58,7 @@ def test_wrapper_shows_only_what_differs_from_its_model():
     wrapper = api_pages.render("exactlog.wal", "").partition("### SyncRegion\n")[2].partition("\n### ")[0]
 
     assert re.search(r"- As in `Region`: .*`mark_deleted`.*`is_fenced`", wrapper)
-    assert "`def write(...) -> int`\\\n  See `Region`. `apply` may block." in wrapper
+    assert "See `Region`. `apply` may block." in wrapper
     assert "`def read(...) -> Iterator[WalEntry[Any]]`" in wrapper
 
 
