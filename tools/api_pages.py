@@ -268,10 +268,16 @@ def _describe(entry: Entry, first_classes: dict[Definition, str], shared_keyword
         for name, declaration in _optional_keywords(found.node).items():
             if shared_keywords.get(name) == declaration:
                 signature = signature.replace(f", {declaration}", f", {name}=...")
-    if signature != f"class {entry.name}":  # the heading says as much
-        yield f"`{signature}`"
-    yield found.summary
     members = _listed_members(entry)
+    match members.get("code"):
+        case Definition(node=ast.Assign(value=ast.Constant(value=str(code)))) if _is_error(*entry):
+            del members["code"]
+            bases = signature.partition("(")[2].removesuffix(")").replace(", ", "` and `")
+            yield f"Base `{bases}`, code `{code}`. {found.summary}"
+        case _:
+            if signature != f"class {entry.name}":  # the heading says as much
+                yield f"`{signature}`"
+            yield found.summary
     if signature.endswith("Enum)") and len(members) > ENUM_ITEMS_MAX:
         constants = {name: members.pop(name).node for name in list(members) if name.isupper()}
         yield _enum_paragraph(constants)

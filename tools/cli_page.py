@@ -57,9 +57,9 @@ def _leaves(path: str, command: click.Command) -> Iterator[tuple[str, click.Comm
 
 
 def _section(path: str, command: click.Command, describers: dict[str, list[str]]) -> Iterator[str]:
-    """Yield the blocks that describe a command: its usage, its help and a table of its own options.
+    """Yield the blocks that describe a command: its usage, its help and a list of its own options.
 
-    `describers` maps each row of the earlier tables to the commands that have it. A link can replace such a row.
+    `describers` maps each row of the earlier lists to the commands that have it. A link can replace such a row.
     """
     if " " in path:
         yield f"### {path}"
@@ -85,7 +85,7 @@ def _section(path: str, command: click.Command, describers: dict[str, list[str]]
             others.append(path)
             rows.append(row)
     if rows:
-        yield "\n".join(["| Option | Meaning |", "|---|---|", *rows])
+        yield "\n".join(rows)
     if shared:
         yield " ".join(
             f"As for [{first}](#{first.replace(' ', '-')}): {', '.join(flags)}." for first, flags in shared.items()
@@ -99,8 +99,7 @@ def _row(option: click.Option, context: click.Context) -> str:
     meaning = _as_markdown(option.help or "")
     if default := option.get_help_extra(context).get("default"):
         meaning += f" Default: {default}."
-    cells = [cell.replace("|", "\\|") for cell in (f"`{names}`", meaning)]
-    return f"| {' | '.join(cells)} |"
+    return f"- `{names}`: {meaning}"
 
 
 def _as_markdown(text: str) -> str:

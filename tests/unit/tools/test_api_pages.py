@@ -20,7 +20,7 @@ def test_page_keeps_its_introduction_and_lists_methods_with_their_summaries():
 
     assert page.startswith("By hand.\n")
     assert "Outdated." not in page
-    assert "### DamageError\n\n`class DamageError(ExactlogError)`\n\nStored data is corrupt." in page
+    assert "### DamageError\n\nBase `ExactlogError`, code `damage`. Stored data is corrupt." in page
     assert "- `def __init__(message: str, *, hint: str='')`\n- `hint: str`\\\n  Advice on" in page
 
 
@@ -51,7 +51,7 @@ def test_inherited_member_and_error_are_described_once():
     assert page.count("def use_offsets(") == 1
     assert re.search(r"- As in `\w+`: .*`use_offsets`", page)
     assert "[`AbortableError`](errors.md#abortableerror)" in page
-    assert "class AbortableError" not in page
+    assert "### AbortableError" not in page
 
 
 def test_wrapper_shows_only_what_differs_from_its_model():

@@ -34,21 +34,21 @@ def test_reference_has_every_option_with_its_help():
         for option in command.params:
             if isinstance(option, click.Option) and not (option.hidden or isinstance(option, GlobalOption)):
                 assert option.help, f"{path} {option.opts[0]} has no help"
-                assert f"| `{option.opts[0]}" in section
+                assert f"- `{option.opts[0]}" in section
 
 
 def test_option_that_commands_of_a_group_share_is_described_once():
     group = cli_page.render(cli_page.MARKER).partition("\n## cluster\n")[2].partition("\n## ")[0]
 
-    assert group.count("| `--tls-key FILE` |") == 1
+    assert group.count("- `--tls-key FILE`:") == 1
     assert re.search(r"As for \[cluster (\S+)\]\(#cluster-\1\): [^\n]*`--tls-key`", group)
 
 
 def test_only_several_options_are_worth_a_link_to_another_group():
     page = cli_page.render(cli_page.MARKER)
 
-    assert page.count("| `--skip-footer N` |") == 1
-    assert page.count("| `--yes` | Confirm the deletion. |") > 1
+    assert page.count("- `--skip-footer N`:") == 1
+    assert page.count("- `--yes`: Confirm the deletion.") > 1
 
 
 @pytest.mark.parametrize(("arguments", "code", "is_rewritten"), [(["--check"], 1, False), ([], 0, True)])
