@@ -15,6 +15,7 @@ from tests.architecture.tree import PROJECT
 GUIDES = PROJECT / "docs"
 PACKAGES = ("client", "eos", "journal", "log", "pipeline", "testing", "wal")
 PACKAGES_BY_PAGE = {
+    "batches.md": ("eos",),
     "changing-events.md": ("journal",),
     "client.md": ("client",),
     "erasure.md": ("journal",),
