@@ -260,14 +260,19 @@ def _shared_keywords(nodes: list[ast.stmt]) -> dict[str, str]:
     return dict(item for item, count in reversed(counts.most_common()) if count >= SHARING_FUNCTIONS_MIN)
 
 
+def _short_signature(node: ast.stmt, shared_keywords: dict[str, str]) -> str:
+    signature = _signature(node)
+    if isinstance(node, Function):
+        for name, declaration in _optional_keywords(node).items():
+            if shared_keywords.get(name) == declaration:
+                signature = signature.replace(f", {declaration}", f", {name}=...")
+    return signature
+
+
 def _describe(entry: Entry, first_classes: dict[Definition, str], shared_keywords: dict[str, str]) -> Iterator[str]:
     """Yield the blocks of an entry. `first_classes` maps each member that the page has described to its class."""
     found = entry.definition()
-    signature = _signature(found.node)
-    if isinstance(found.node, Function):
-        for name, declaration in _optional_keywords(found.node).items():
-            if shared_keywords.get(name) == declaration:
-                signature = signature.replace(f", {declaration}", f", {name}=...")
+    signature = _short_signature(found.node, shared_keywords)
     members = _listed_members(entry)
     match members.get("code"):
         case Definition(node=ast.Assign(value=ast.Constant(value=str(code)))) if _is_error(*entry):
@@ -279,8 +284,7 @@ def _describe(entry: Entry, first_classes: dict[Definition, str], shared_keyword
                 yield f"`{signature}`"
             yield found.summary
     if signature.endswith("Enum)") and len(members) > ENUM_ITEMS_MAX:
-        constants = {name: members.pop(name).node for name in list(members) if name.isupper()}
-        yield _enum_paragraph(constants)
+        yield _enum_paragraph({name: members.pop(name).node for name in list(members) if name.isupper()})
     model, originals = _model(entry)
     items = []
     shared: dict[str, list[str]] = {}
