@@ -24,7 +24,7 @@ from exactlog.core.group.share.dead_letter_format import DeadLetter, copy_of, de
 from exactlog.core.group.share.redrive_progress_format import RedriveProgress, encode_redrive_progress
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import ConfigError, KafkaError, NotFoundError
+from exactlog.core.model.errors import ConfigError, FencedError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.core.record.batch_builder import NewRecord
@@ -81,9 +81,16 @@ class Redrive:
         """Resend the jobs."""
         with self._explaining_denials():
             await self._report_interruption()
-            async with self._client.transactional_producer(self._progress_id) as producer:
-                await producer.init()  # before the progress is read, because this ends an earlier run's transaction
-                await self._run(producer)
+            try:
+                async with self._client.transactional_producer(self._progress_id) as producer:
+                    await producer.init()  # before the progress is read, because this ends an earlier run's transaction
+                    await self._run(producer)
+            except FencedError as error:
+                error.hint = (
+                    "Another redrive or a correction in the console has started, or the transaction has timed out. "
+                    "Repeat the redrive, which sends no letter twice."
+                )
+                raise
 
     def check_no_rejected_source(self) -> None:
         """Raise `ConfigError` if the run has skipped letters because an old record would harm their topic."""

@@ -1,6 +1,7 @@
 """`exactlog group` describes, redrives and moves a share group."""
 
 import json
+from types import SimpleNamespace
 
 import pytest
 
@@ -174,9 +175,42 @@ def test_redrive_names_the_other_groups_of_the_topic(run, queue, redrive):
     run("group", "reset-offsets", "audit", queue.topic.name, "--to", "start")
     run("group", "reset-offsets", "unrelated", queue.letter_topic.name, "--to", "start")
     ShareMember(queue.raw, queue.topic, group="mail").heartbeat(0)
+    queue.fail(b"job")
     ran = redrive("--dry-run")
     assert ran.value["other_groups"] == ["audit", "mail"]
     assert "audit, mail" in ran.err
+
+
+def test_redrive_in_a_script_needs_yes_only_if_another_group_would_get_a_job(run, queue, redrive):
+    run("group", "reset-offsets", "billing", queue.topic.name, "--to", "start")
+    assert counts(redrive()) == [0, 0, 0]
+    queue.fail(b"order")
+
+    rejected = redrive()
+
+    assert (rejected.code, "--yes" in rejected.err, queue.jobs()) == (2, True, [b"order"])
+    assert counts(redrive("--yes")) == [1, 0, 0]
+    assert counts(redrive()) == [0, 0, 0]
+
+
+@pytest.mark.parametrize("is_confirmed", [True, False])
+def test_redrive_on_a_terminal_asks_about_other_groups(run, queue, redrive, monkeypatch, is_confirmed):
+    run("group", "reset-offsets", "billing", queue.topic.name, "--to", "start")
+    queue.fail(b"order")
+    terminal = SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True))
+    monkeypatch.setattr("exactlog.cli.commands.group_redrive.sys", terminal)
+    monkeypatch.setattr("click.confirm", lambda *_, **__: is_confirmed)
+
+    assert (redrive().code, queue.jobs()) == ((0, [b"order"] * 2) if is_confirmed else (2, [b"order"]))
+
+
+def test_fenced_redrive_says_that_it_can_be_repeated(queue, redrive):
+    queue.fail(b"job")
+    queue.broker.faults.fail("EndTxn", "PRODUCER_FENCED", times=1)
+
+    assert "Repeat the redrive" in redrive().error["hint"]
+    assert counts(redrive()) == [1, 0, 0]
+    assert queue.jobs() == [b"job"] * 2
 
 
 def test_redrive_without_a_dead_letter_topic_fails(queue, redrive):

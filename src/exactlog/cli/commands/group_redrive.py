@@ -41,7 +41,7 @@ def redrive(
     """Send the dead letters of GROUP, a share group or a Processor's group, back to their partitions, each one once.
 
     The workers can keep running. A resent job is a new record, so the command first names the other groups that would
-    read it. If there are any, a Processor's redrive needs --yes, and a share group's asks on a terminal. A dead letter
+    read it. If there are any, it needs --yes, or for a share group a confirmation on a terminal. A dead letter
     without a copy is resent from its source topic, unless it has expired there.
 
     A reader without a group, such as a Spark query or an export, gets both the failed record and the resent one.
@@ -52,8 +52,8 @@ def redrive(
     async def prepare(client: Client) -> tuple[RedrivePlan, list[GroupListing]]:
         plan = await plan_redrive(client, group_id, topic)
         readers = await other_readers(client, group_id, plan.sources, settings.say)
-        if plan.is_share_group or not readers:
-            return plan, list(readers)
+        if not readers:
+            return plan, []
         trial = Redrive(client, plan, lambda _: None, start=start)  # the real run has the details
         await trial.preview()
         return plan, [reader for reader, topics in readers.items() if topics & trial.topics]
@@ -99,5 +99,8 @@ def _confirm(plan: RedrivePlan) -> None:
             "docs/reference/redrive.md#after-a-rename instead. Any other consumer gets them a second time. Add --yes "
             "to confirm.",
         )
-    if sys.stdin.isatty() and not click.confirm("Resend the jobs to the other groups too?", err=True):
-        raise InvalidUsageError("the redrive was not confirmed, so nothing was sent")
+    if not (sys.stdin.isatty() and click.confirm("Resend the jobs to the other groups too?", err=True)):
+        raise InvalidUsageError(
+            f"other groups read the topics of {plan.group_id}, so nothing was sent",
+            hint="They would handle the resent jobs a second time. Add --yes to confirm.",
+        )
