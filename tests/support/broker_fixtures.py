@@ -7,8 +7,12 @@ from tests.support.raw_client import RawClient
 
 NO_RETENTION = {"retention.check.interval.ms": 2**31 - 1}
 """Disables retention, which could otherwise delete a test's old records when time passes or a test moves the clock."""
-KAFKA_EXPIRY = {"retention.ms": 7 * 86_400_000, "offsets.retention.minutes": 7 * 24 * 60}
-"""Apache Kafka's defaults, under which records and idle groups expire after a week."""
+KAFKA_EXPIRY = {
+    "retention.ms": 7 * 86_400_000,
+    "offsets.retention.minutes": 7 * 24 * 60,
+    "transactional.id.expiration.ms": 7 * 86_400_000,
+}
+"""Apache Kafka's defaults, under which records, idle groups and idle transactional ids expire after a week."""
 CHECKS_REPLICAS = {"replication.factor.check.enable": True}
 """Makes a test broker reject too many replicas, as a server and Apache Kafka do."""
 

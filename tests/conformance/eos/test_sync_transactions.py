@@ -11,6 +11,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.eos import AbortableError, FatalError, FencedError, transaction_sync
 from exactlog.testing import Broker
 from tests.conformance.eos.client_adapters import ALL, PATIENCE_S, QUIET, ConfluentFace, Shop
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 
 pytestmark = pytest.mark.xdist_group("kafka")
 
@@ -144,8 +145,22 @@ def test_send_waits_while_the_producer_queue_is_full(shop, bootstrap):
     assert shop.sent() == [b"many"] * 100
 
 
+def test_idle_producer_keeps_its_id_under_the_default_settings():
+    with Broker() as broker:
+        producer = Producer({**broker.client_config(), **QUIET, "transactional.id": "accounts"})
+        for year in (b"2025", b"2026"):
+            with transaction_sync(producer) as txn:
+                txn.send("closings", year)
+            broker.clock.advance_ms(365 * 86_400_000)
+
+        assert [each.value for each in broker.records("closings")] == [b"2025", b"2026"]
+
+
 def test_block_without_output_asks_for_a_new_producer_after_its_id_expired():
-    with Broker() as broker, closing(Consumer({**broker.client_config(), **QUIET, "group.id": "filter"})) as consumer:
+    with (
+        Broker(config=KAFKA_EXPIRY) as broker,
+        closing(Consumer({**broker.client_config(), **QUIET, "group.id": "filter"})) as consumer,
+    ):
         broker.create_topic("orders")
         consumer.assign([TopicPartition("orders", 0)])
         producer = Producer({**broker.client_config(), **QUIET, "transactional.id": "filter"})
@@ -159,7 +174,7 @@ def test_block_without_output_asks_for_a_new_producer_after_its_id_expired():
 
 
 def test_block_with_output_names_its_expired_id_and_can_be_repeated():
-    with Broker() as broker:
+    with Broker(config=KAFKA_EXPIRY | {"retention.ms": -1}) as broker:
         producer = Producer({**broker.client_config(), **QUIET, "transactional.id": "shop"})
         transaction_sync(producer).run(lambda txn: txn.send("orders", b"a"))
         broker.clock.advance_ms(8 * 86_400_000)

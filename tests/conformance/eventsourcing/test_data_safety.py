@@ -13,13 +13,13 @@ from eventsourcing.persistence import DatabaseError, DataError, InterfaceError, 
 from exactlog.client import connect
 from exactlog.journal import Journals
 from exactlog.testing import Broker
-from tests.support.broker_fixtures import CHECKS_REPLICAS
+from tests.support.broker_fixtures import CHECKS_REPLICAS, KAFKA_EXPIRY
 from tests.support.waiting import async_wait_until
 
 
 @pytest.fixture(scope="module")
 def own_broker():
-    with Broker(config={"in.memory": True, **CHECKS_REPLICAS}) as broker:
+    with Broker(config={"in.memory": True, **CHECKS_REPLICAS, **KAFKA_EXPIRY}) as broker:
         yield broker
 
 

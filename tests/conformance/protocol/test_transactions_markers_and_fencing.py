@@ -13,6 +13,7 @@ from exactlog.core.protocol.messages.init_producer_id import InitProducerIdReque
 from exactlog.storage import fault_points
 from exactlog.testing import Broker
 from exactlog.testing.faults import armed
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.isolated_reader import COMMITTED, read_on, values
 from tests.support.raw_client import ConnectionClosed, RawClient, sequenced
@@ -27,9 +28,9 @@ MARKERS = "txn.end.after_prepare"
 
 
 @pytest.fixture
-def faulty():
+def faulty(request):
     """A dedicated broker whose disk and clock the test controls."""
-    with FaultyBroker() as faulty:
+    with FaultyBroker(getattr(request, "param", None)) as faulty:
         yield faulty
 
 
@@ -323,6 +324,7 @@ def test_failed_state_write_consumes_no_epoch(faulty, raw, topic, producer):
     assert values(read_on(raw, topic)) == [b"value", b"more"]
 
 
+@pytest.mark.parametrize("faulty", [KAFKA_EXPIRY], indirect=True)
 def test_zombie_with_an_expired_id_cannot_continue(faulty, raw, topic):
     """KAFKA-18019: a zombie recovered from INVALID_PRODUCER_ID_MAPPING and did its work twice."""
     zombie = begun(raw)

@@ -21,6 +21,7 @@ from exactlog.core.protocol.messages.offset_fetch import OffsetFetchRequest, Off
 from exactlog.core.transaction.requests import ErrorOutcome
 from exactlog.core.transaction.shard import TransactionShard
 from exactlog.testing import Broker
+from tests.support.broker_fixtures import KAFKA_EXPIRY
 from tests.support.forgotten_commits import forget
 from tests.support.isolated_reader import COMMITTED, read_on, values
 from tests.support.raw_client import RawClient
@@ -47,7 +48,7 @@ def broker(request, tmp_path):
     The commit journal stores a group commit for all partitions or none, so it creates no orphans, but it may find some.
     """
     config = {"commit.engine": "files"} if "restart_on_either" in request.fixturenames else {}
-    with Broker(data_dir=tmp_path, config=config) as running:
+    with Broker(data_dir=tmp_path, config=config | getattr(request, "param", {})) as running:
         yield running
 
 
@@ -281,6 +282,7 @@ def test_timed_out_transaction_is_aborted_and_its_producer_fenced(broker, ask, i
     assert broker.metrics()["exactlog_transactions_timed_out_total"] == 1
 
 
+@pytest.mark.parametrize("broker", [KAFKA_EXPIRY], indirect=True)
 def test_unused_transactional_id_expires(broker, ask):
     topic, producer = ask(begin)
     ask(lambda raw: over(raw, producer).end(COMMIT))

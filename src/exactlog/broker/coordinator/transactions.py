@@ -28,7 +28,7 @@ from exactlog.broker.timers import Timers
 from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.concurrency.held_tasks import start_task
 from exactlog.core.config.broker_configs import BrokerConfig
-from exactlog.core.config.definition import InvalidConfig
+from exactlog.core.config.definition import INT_MAX, InvalidConfig
 from exactlog.core.config.topic_configs import TopicConfig, validate_topic_config
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.decisions import Decision, Effect, Outcome
@@ -57,7 +57,7 @@ _logger = logging.getLogger(__name__)
 TransactionRunner = ShardRunner[TransactionShard]
 
 _EXPIRY: Final = "transactional-ids-expiry"
-_EXPIRY_CHECK_MS: Final = 3_600_000  # The same as Apache Kafka. The expiration itself defaults to a week.
+_EXPIRY_CHECK_MS: Final = 3_600_000  # The same as Apache Kafka.
 
 
 class TransactionCoordinator(Shards[TransactionShard]):
@@ -108,6 +108,8 @@ class TransactionCoordinator(Shards[TransactionShard]):
             on_effect=self.write_markers,
             make_buffer=KeepLatestBuffer,
         )
+        # The key's highest value is under 25 days, which a monthly job would exceed. So that value means no limit.
+        self._has_id_expiry = config.transactional_id_expiration_ms != INT_MAX
         self.is_enabled = config.transactions_enabled
         self.markers = MarkerWriter(topics=topics, groups=groups, timers=timers, clock=clock)
         self.writes = TransactionWrites(self)
@@ -320,7 +322,8 @@ class TransactionCoordinator(Shards[TransactionShard]):
     def _on_shard_loaded(self, runner: TransactionRunner) -> None:
         runner.partition.is_leading = True  # A round must write an outcome before the markers that depend on it.
         self._orphans.recheck()
-        self._expire_regularly(runner)
+        if self._has_id_expiry:
+            self._expire_regularly(runner)
 
     def _expire_regularly(self, runner: TransactionRunner) -> None:
         self._timers.set((_EXPIRY, runner), _EXPIRY_CHECK_MS, partial(self._expire, runner))

@@ -95,7 +95,7 @@ SHARE_MEMBER_ID_LENGTH_MAX: Final = 36  # as in Kafka: the text of a UUID
 
 # --- transactions, in one partition of __transaction_state ----------------------------------------------------
 TRANSACTIONAL_IDS_MAX: Final = 100_000  # unlimited in Kafka; about 1 KB each, and the longest idle expire first
-TRANSACTIONAL_ID_LENGTH_MAX: Final = 1_000  # characters. An id is kept for a week; Kafka allows 32,767 bytes
+TRANSACTIONAL_ID_LENGTH_MAX: Final = 1_000  # characters. Idle ids stay in memory; Kafka allows 32,767 bytes
 OPEN_TRANSACTIONS_MAX: Final = 50_000  # each holds back the last stable offset of its partitions
 OPEN_TRANSACTION_PARTITIONS_MAX: Final = 500_000  # about 100 bytes each: 50 MB in total
 DEFERRED_REQUESTS_PER_TRANSACTION_MAX: Final = 1_000  # deferred requests, each with a timer; a client sends 5
