@@ -188,6 +188,38 @@ def test_due_timeout_waits_for_each_retry_of_earlier_input(broker, start, delaye
     assert invoices(broker) == [*ORDERS, b"timeout"]
 
 
+def failing_last_order(times):
+    errors = [ValueError()] * times
+
+    def handle(record, transaction):
+        if record.value() == ORDERS[-1] and errors:
+            raise errors.pop()
+        copy(record, transaction)
+
+    return handle
+
+
+def test_run_without_follow_returns_if_a_timeout_waits_for_a_retry_on_a_test_clock(broker, delayed, clock):
+    broker.produce("timeouts", "timeout")
+    clock.ahead_ms = HALF_HOUR_MS
+    worker = processor(broker, handle=failing_last_order(2), retry_delays_s=[600, 600], **delayed)
+
+    for expected in (ORDERS[:-1], ORDERS[:-1], [*ORDERS, b"timeout"]):
+        worker.run(follow=False)
+        assert invoices(broker) == expected
+        clock.ahead_ms += 600_000
+
+
+@pytest.mark.parametrize(("test_clock", "step_s"), [(None, 2), (WorkerClock(), 0)], ids=["real clock", "due retry"])
+def test_run_without_follow_waits_for_the_retry_that_holds_up_a_timeout(broker, delayed, test_clock, step_s):
+    broker.produce("timeouts", "timeout")
+    options = delayed | {"delays_s": {"timeouts": 0}, "retry_delays_s": [step_s], "clock": test_clock}
+
+    processor(broker, handle=failing_last_order(1), **options).run(follow=False)
+
+    assert invoices(broker) == [*ORDERS, b"timeout"]
+
+
 def test_due_timeout_stops_waiting_for_a_deleted_topic(broker, start, delayed, clock, monkeypatch):
     monkeypatch.setattr(delay_gate, "_RESAMPLE_S", 0)
     broker.produce("timeouts", "timeout")

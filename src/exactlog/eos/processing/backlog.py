@@ -8,6 +8,7 @@ from confluent_kafka import Consumer, TopicPartition
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.assignment import Assignment
+from exactlog.eos.processing.delay_gate import DelayGate
 from exactlog.eos.processing.settings import ProcessorJob, selects
 from exactlog.eos.processing.stable_offsets import stable_offsets
 
@@ -36,12 +37,12 @@ class InitialBacklog:
                     self._ends[partition] = end
                     self._find_due_end(consumer, partition)
 
-    def is_consumed(self, consumer: Consumer, assignment: Assignment) -> bool:
+    def is_consumed(self, consumer: Consumer, assignment: Assignment, gate: DelayGate) -> bool:
         """Return whether the group has committed the backlog. A busy processor checks only once a second."""
         is_idle = assignment.is_caught_up and assignment.is_idle()
         if self._ends and (is_idle or monotonic() >= self._next_check):
             for each in stable_offsets(consumer, self._ends) or ():
-                if each.offset >= self._end_of((each.topic, each.partition), assignment):
+                if each.offset >= self._end_of((each.topic, each.partition), assignment, gate):
                     del self._ends[each.topic, each.partition]
             self._next_check = monotonic() + _CHECK_INTERVAL_S
         return not self._ends
@@ -53,7 +54,7 @@ class InitialBacklog:
             if 0 <= first.offset < self._ends[key]:
                 self._due_ends[key] = first.offset
 
-    def _end_of(self, key: PartitionKey, assignment: Assignment) -> int:
+    def _end_of(self, key: PartitionKey, assignment: Assignment, gate: DelayGate) -> int:
         """Return where a partition's backlog ends. With a delay, that is at the first record that was not due.
 
         Only its owner knows that record. A search by time can also stop at a marker or an aborted record before it.
@@ -61,6 +62,8 @@ class InitialBacklog:
         end = self._ends[key]
         if (partition := assignment.partitions.get(key)) is None:
             return self._due_ends.get(key, end)
-        if partition.waiting and self._delays.due_ms(partition.waiting[0]) > self._began_ms:
+        if partition.waiting and (
+            self._delays.due_ms(partition.waiting[0]) > self._began_ms or gate.waits_for_test_clock(partition)
+        ):
             return min(end, int(partition.waiting[0].offset()))
         return end

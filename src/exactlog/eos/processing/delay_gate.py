@@ -83,6 +83,21 @@ class DelayGate:
         self._report(partitions)
         return released
 
+    def waits_for_test_clock(self, partition: PartitionState) -> bool:
+        """Return whether a partition's due timeout waits for a retry that a test's clock has yet to make due.
+
+        A test advances its clock only after a run with `follow=False` has returned, so that run must not wait. With
+        the real clock it must, or runs that each have a new failure would never handle a timeout.
+        """
+        now_ms, ends = self._delays.now_ms(), self._ends or {}
+        if not self._delays.has_test_clock or not self._needs_barrier(partition, now_ms):
+            return False
+        return any(
+            each.waiting[0].offset() < ends.get(each.key, 0) and self._delays.due_ms(each.waiting[0]) > now_ms
+            for each in self._assignment.delayed
+            if each.waiting
+        )
+
     def _needs_barrier(self, partition: PartitionState, now_ms: int) -> bool:
         if not partition.waiting or partition.key[0] not in self._delays.topics_ms:
             return False

@@ -35,6 +35,10 @@ class Delays:
         self._group = str(group)
         self._clock = clock
 
+    @property
+    def has_test_clock(self) -> bool:
+        return self._clock is not None
+
     def now_ms(self) -> int:
         return int(time() * 1000) if self._clock is None else self._clock.now_ms()
 

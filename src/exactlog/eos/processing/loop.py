@@ -174,7 +174,7 @@ class ProcessingLoop:
             return False
         if self._unstarted() or any(each.unsaved is not None for each in self._assignment):
             return False
-        return backlog.is_consumed(self._clients.consumer, self._assignment)
+        return backlog.is_consumed(self._clients.consumer, self._assignment, self._gate)
 
     # --- rebalances ---------------------------------------------------------------------------------------------------
 
