@@ -30,6 +30,7 @@ def parse_options():
     kinds = ["database", "serial", "concurrent", "blocks"]
     processor.add_argument("--only", nargs="+", choices=kinds, help="skip the seeds of all other kinds")
     processor.add_argument("--mixed", action="store_true", help="skip the seeds whose group has only one protocol")
+    processor.add_argument("--lists", action="store_true", help="skip the seeds without a batch handler")
     spark = parser.add_argument_group("the spark workload, which always runs in real time")
     spark.add_argument("--job", nargs="+", choices=JOBS, default=JOBS, help="skip the seeds of all other jobs")
     spark.add_argument("--fault", nargs="+", choices=FAULTS, default=FAULTS, help="skip the seeds of all other faults")
@@ -37,6 +38,8 @@ def parse_options():
     options = parser.parse_args()
     if options.mixed and options.only == ["blocks"]:
         parser.error("no seed of blocks mixes the protocols")
+    if options.lists and options.only and not {"database", "serial"} & set(options.only):
+        parser.error("only seeds of the kinds database and serial have a batch handler")
     if not any(fault in JOBS[job] for job in options.job for fault in options.fault):
         parser.error("no job of --job has a fault of --fault")
     if options.jobs < 1:

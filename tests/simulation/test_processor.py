@@ -25,3 +25,11 @@ def test_fixed_seeds_without_a_database_pass():
 def test_fixed_seeds_with_both_protocols_pass():
     output = simulate("processor", "--seed", 100, "--seeds", 3, "--mixed", "--only", "serial", "concurrent")
     assert output.count(" and consumer") == 3
+
+
+@pytest.mark.parametrize("kind", ["serial", pytest.param("database", marks=pytest.mark.peer)])
+def test_fixed_seeds_with_a_batch_handler_pass(kind):
+    if kind == "database":
+        with skip_without_peer():
+            postgresql_programs()
+    assert "3 seeds with lists" in simulate("processor", "--seed", 200, "--seeds", 3, "--lists", "--only", kind)

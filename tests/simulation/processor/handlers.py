@@ -29,6 +29,29 @@ class Billing:
         self._lock = threading.Lock()
         self._running_keys = []
         self._failed_once = set()
+        self._is_service_up = False
+
+    def argument(self):
+        """Return the handler as an argument of `Processor`."""
+        if self._plan.takes_lists:
+            return {"handle_batch": self._handle_list_async if self._plan.is_async else self._handle_list}
+        return {"handle": self.handle_async if self._plan.is_async else self.handle}
+
+    def _handle_list(self, records, transaction):
+        self._begin_list(records)
+        for record in records:
+            self.handle(record, transaction)
+
+    async def _handle_list_async(self, records, transaction):
+        self._begin_list(records)
+        for record in records:
+            await self.handle_async(record, transaction)
+
+    def _begin_list(self, records):
+        positions = [(each.topic(), each.partition(), each.offset()) for each in records]
+        if len({each[:2] for each in positions}) != 1 or positions != sorted(set(positions)):
+            _fail_seed(f"a list has the records {positions}")
+        self._is_service_up = random.random() < 0.4  # a long list would hardly ever pass a draw for each order
 
     def handle(self, record, transaction):
         with self._call(record) as order:
@@ -89,7 +112,7 @@ class Billing:
             timeout = Order(order.number, None, "good", 0)
             transaction.send(TIMEOUTS, json.dumps(timeout), partition=order.number % 2)
         self._signal_if_due()
-        if order.behavior == "outage" and random.random() < 0.6:
+        if order.behavior == "outage" and not self._is_service_up and random.random() < 0.6:
             raise ConnectionError("outage")
         if order.behavior == "flaky" and self._fails_again(order.number):
             raise ValueError("flaky")

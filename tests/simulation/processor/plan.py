@@ -34,6 +34,7 @@ class Plan:
         keeps_refill: whether a restarted worker always gets `refill=True`, or only after it has asked for that.
         delay_s: the delay of `TIMEOUTS`, or 0 if the handler sets no timeouts.
         steps_s: the processor's `retry_delays_s`.
+        takes_lists: whether the processor has a batch handler.
     """
 
     seed: int
@@ -51,6 +52,7 @@ class Plan:
     is_mixed: bool
     delay_s: float
     steps_s: tuple[float, ...]
+    takes_lists: bool
 
     @property
     def subscription(self):
@@ -110,4 +112,5 @@ def plan_of(seed):
         is_mixed=kind != "blocks" and random.random() < _MIXED_SHARES[protocol],
         delay_s=0 if kind == "blocks" else random.choice([0, 0, 0.2, 2]),
         steps_s=() if kind == "blocks" else random.choice([(), (), (), (1,), (0, 0.3), (0.2, 1, 0.2)]),
+        takes_lists=kind in {"database", "serial"} and random.random() < 0.4,
     )

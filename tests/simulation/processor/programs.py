@@ -32,7 +32,7 @@ def run_processor(plan, shared, *, servers, name, url, refill, protocol):
         producer_settings | consumer_settings,
         group=GROUP,
         topics=plan.subscription,
-        handle=billing.handle_async if plan.is_async else billing.handle,
+        **billing.argument(),
         name=name if plan.is_named else None,
         dead_letter_topic=LETTERS,
         batch_records_max=plan.batch_records_max,

@@ -64,6 +64,7 @@ def search(options):
 def _plans(options):
     plans = (plan for plan in map(plan_of, itertools.count(options.seed)) if plan.kind in (options.only or [plan.kind]))
     plans = (plan for plan in plans if plan.is_mixed or not options.mixed)
+    plans = (plan for plan in plans if plan.takes_lists or not options.lists)
     if options.seeds is not None:
         return itertools.islice(plans, options.seeds)
     end = time.monotonic() + 60 * options.minutes
@@ -92,6 +93,7 @@ class _Seed:
         plan = self.plan
         log = self._log.read_text(errors="replace")
         counts.update(["seeds", f"{plan.kind} seeds"], refills=log.count("has refilled"))
+        counts["seeds with lists"] += plan.takes_lists
         if has_passed := self._counts.exists():
             counts.update(json.loads(self._counts.read_text()))
             result = "passed"
