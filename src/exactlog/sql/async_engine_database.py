@@ -7,6 +7,7 @@ for ordinary engines runs unchanged, in a greenlet on the event loop instead of 
 import asyncio
 import inspect
 import os
+import re
 import socket
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -33,6 +34,11 @@ Result = TypeVar("Result")
 _CLOSE_TIMEOUT_S: Final = 5.0
 _NO_MATCHING_SERVER: Final = "TargetServerAttributeNotMatched"
 """asyncpg's error if no server fits `target_session_attrs`. Like an `OSError`, it has no SQLSTATE."""
+_LOST_BETWEEN_STATEMENTS: Final = re.compile(r"connection is closed|another operation \(2\) is in progress")
+"""asyncpg's messages if the server has ended an idle connection. Operation 2 is the receipt of the server's last error.
+
+They have no SQLSTATE, and their classes also stand for a caller's mistakes.
+"""
 
 
 def async_engine_database(engine: AsyncEngine) -> Database:
@@ -160,6 +166,8 @@ class _Asyncpg(_AsyncDatabase, PostgresEngine):
             return super()._connect(connect)
         except Exception as error:
             cause = error.orig.__cause__ if isinstance(error, exc.DBAPIError) and error.orig else error
+            if _LOST_BETWEEN_STATEMENTS.search(str(cause)):
+                cause = ConnectionError("the server closed the new connection")
             if not isinstance(cause, OSError) and type(cause).__name__ != _NO_MATCHING_SERVER:
                 raise
             reason = str(cause) or "the server did not respond in time"

@@ -24,6 +24,7 @@ from exactlog.eos.processing.processor_format import (
 )
 from exactlog.errors import ConfigError, DecodeError, LogChangedError
 from exactlog.sql import guard
+from exactlog.sql.errors import StoreRejectedError
 from exactlog.testing import Broker
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import ORDERS, configure, copy, final_invoices, invoices, processor
@@ -104,6 +105,41 @@ def test_failed_record_leaves_no_rows_and_repeats_no_neighbour(broker, books, dr
 
     assert_only_order_two_failed(broker, books)
     assert books.calls == [0, 1, 2, 2, 3, 4]
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize("books", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("turns", range(5))
+def test_asyncpg_connection_that_is_lost_while_it_opens_is_an_outage(broker, books, turns):
+    """asyncpg reads the server's last error in one turn of the event loop, and the end of the stream in a later one."""
+    engine = create_async_engine(books.url.replace(":", "+asyncpg:", 1))
+
+    async def lose(driver):
+        books.execute(f"SELECT pg_terminate_backend({driver.get_server_pid()}, 60000)")
+        for _ in range(turns):
+            await asyncio.sleep(0)
+
+    async def handle(order, transaction):
+        await books.bill(order, transaction)
+
+    sql.event.listen(engine.sync_engine, "connect", lambda connection, _: connection.run_async(lose), once=True)
+
+    books.run(broker, handle, database=engine)
+
+    assert (books.rows(), invoices(broker)) == (ALL, ORDERS)
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize("books", ["postgresql"], indirect=True)
+def test_wrong_statement_of_an_asyncpg_connect_listener_stops_the_run(broker, books):
+    engine = create_async_engine(books.url.replace(":", "+asyncpg:", 1))
+    sql.event.listen(engine.sync_engine, "connect", lambda connection, _: connection.cursor().execute("SELECT $1"))
+
+    async def handle(order, transaction):
+        await books.bill(order, transaction)
+
+    with pytest.raises(StoreRejectedError, match="argument"):
+        books.run(broker, handle, database=engine)
 
 
 @pytest.mark.parametrize("size", [2, 1_000])
