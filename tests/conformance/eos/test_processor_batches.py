@@ -11,7 +11,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from exactlog.eos import ConfigError, FatalError, RecordFailedError
-from exactlog.eos.processing import list_calls, list_limits
+from exactlog.eos.processing import list_calls, list_limits, serial_dispatch
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.status import WaitReasons
 from exactlog.testing import Broker
@@ -293,6 +293,50 @@ def test_copy_that_breaks_a_constraint_blames_only_its_record(broker, books, con
 
     assert books.rows() == all_but(33)
     assert (numbers_in(broker), numbers_in(broker, "failed")) == (all_but(13, 33), [13, 33])
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize("books", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("driver", ["url", "engine", "asyncpg"])
+@pytest.mark.parametrize(
+    "table",
+    ["IF NOT EXISTS staged (id int) ON COMMIT DELETE ROWS", "staged (id int) ON COMMIT DROP"],
+    ids=["emptied", "dropped"],
+)
+def test_temporary_table_has_only_the_rows_of_its_call(broker, books, driver, table):
+    async def handle(orders, transaction):
+        execute = getattr(transaction.db, "exec_driver_sql", transaction.db.execute)
+        for statement in (
+            f"CREATE TEMP TABLE {table}",
+            f"INSERT INTO staged SELECT unnest(ARRAY{[int(order.value()) for order in orders]})",
+            "INSERT INTO billed SELECT id FROM staged",
+        ):
+            if asyncio.iscoroutine(result := execute(statement)):
+                await result
+        Lists(bad={20})(orders, transaction)
+
+    database = {"url": books.url, "engine": books.engine}.get(driver)
+    database = database or create_async_engine(books.url.replace(":", f"+{driver}:", 1))
+    broker.create_topic("spread", 3)
+    fill(broker, range(COUNT), "spread", lambda number: number % 3)
+
+    batched(broker, handle, topics=["spread"], database=database, **LETTERS).run(follow=False)
+
+    assert books.rows() == sorted(numbers_in(broker)) == all_but(20)
+    assert numbers_in(broker, "failed") == [20]
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize("books", ["postgresql"], indirect=True)
+def test_calls_without_a_temporary_table_share_a_transaction(broker, books, monkeypatch):
+    def handle(order, transaction):
+        transaction.db.execute("INSERT INTO billed VALUES (txid_current())")
+
+    monkeypatch.setattr(serial_dispatch, "BATCH_DURATION_S_MAX", 60)
+
+    batched(broker, Lists(handle, bad={4}), database=books.url, **LETTERS).run(follow=False)
+
+    assert books.rows() == books.rows()[:1] * 4
 
 
 @pytest.mark.peer

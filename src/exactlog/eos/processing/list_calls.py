@@ -31,13 +31,22 @@ from exactlog.eos.processing.settings import ProcessorJob, RunCoroutine
 
 
 class ListCaller(HandlerCaller):
-    """Replaces `HandlerCaller` for `handle_batch=`. `undo` removes the rows of a failed call, or raises an error."""
+    """Replaces `HandlerCaller` for `handle_batch=`.
+
+    `undo` removes the rows of a failed call, or raises an error. `needs_commit` returns whether a successful call must
+    commit before the next one.
+    """
 
     def __init__(
-        self, job: ProcessorJob, wait: RunCoroutine, undo: Callable[[CallResults], None] = lambda _: None
+        self,
+        job: ProcessorJob,
+        wait: RunCoroutine,
+        undo: Callable[[CallResults], None] = lambda _: None,
+        needs_commit: Callable[[], bool] = lambda: False,
     ) -> None:
         super().__init__(job, wait)
         self._undo = undo
+        self._needs_commit = needs_commit
         # The handler gets a copy, because it may sort or clear its list.
         self._handler = lambda record, transaction: job.handle(list(records_of(record)), transaction)
 
@@ -79,7 +88,8 @@ class ListCaller(HandlerCaller):
                 job.list_limits.halve(members, error)
                 if len(members) == 1:
                     return outcome
-            if total_bytes >= BATCH_BYTES_MAX or job.is_stopping or monotonic() >= deadline:
+            is_over = total_bytes >= BATCH_BYTES_MAX or job.is_stopping or monotonic() >= deadline
+            if is_over or (error is None and start < len(records) and self._needs_commit()):
                 break
         return CallResults(handled)
 

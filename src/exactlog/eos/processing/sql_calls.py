@@ -9,7 +9,9 @@ has the rows and the output of exactly the records that `handle` returns. A fail
    or if the handler's unread rows prevent the use of the savepoint.
 3. If the commit itself fails on a deferred constraint, the batch is halved until one record remains.
 
-A batch handler has a savepoint for each list. After path 1, its halves continue in the same transaction.
+A batch handler has a savepoint for each list. After path 1, its halves continue in the same transaction. A session
+with a temporary table commits after each successful list instead. Handlers COPY into such a table before they merge it,
+and rely on `ON COMMIT` to empty or drop it. The next list would otherwise merge the same rows again.
 
 Once its rows have committed, a record can no longer become a dead letter, because a redrive would write them again. So
 its output is checked against the topic's limits while its savepoint can still be rolled back.
@@ -63,7 +65,11 @@ class SqlHandlerCaller:
             blocking = lambda work: await_only(asyncio.to_thread(work))  # noqa: E731
             finish = lambda work: await_only(start_task(work))  # noqa: E731  each call gets its own context
         self.progress = SqlProgress(self._database, job, enter)
-        self._calls = ListCaller(job, finish, self._undo_list) if job.takes_lists else HandlerCaller(job, finish)
+        self._calls = (
+            ListCaller(job, finish, self._undo_list, self._has_temporary_tables)
+            if job.takes_lists
+            else HandlerCaller(job, finish)
+        )
         self.late_sends = self._calls.late_sends
         self._checks = OutputValidator(job, admin, blocking)
         self._attempted = CallResults([])
@@ -154,6 +160,12 @@ class SqlHandlerCaller:
         self._attempted = outcome
         self._roll_back(outcome)
         self._database.execute(_SAVEPOINT)
+
+    def _has_temporary_tables(self) -> bool:
+        """Return whether the session has ever created one. SQLite has no `ON COMMIT`, so its tables do not count."""
+        if self._database.dialect != "postgresql":
+            return False
+        return bool(self._database.execute("SELECT pg_my_temp_schema() <> 0").fetchall()[0][0])
 
     def _can_keep(self, outcome: CallResults) -> bool:
         """Return whether some records precede a failed one, and the current savepoint separates their rows from its."""
