@@ -41,7 +41,7 @@ _TEXT_OPTIONS: Final = (
     click.option(
         "--doubtful-rows",
         type=click.Choice(get_args(DoubtfulRows)),
-        help="What to do with a CSV row that looks like totals or units. Default: fail.",
+        help="What to do with a CSV row that looks like totals, units or a note. Default: fail.",
     ),
     click.option(
         "--allow-short-rows",

@@ -25,6 +25,7 @@ LAYOUT_HINT: Final = "If the header or the separator was not recognized, set --s
 _SAMPLE_ROWS: Final = 200
 _ONE_COLUMN_ROWS: Final = 3
 _DOUBTFUL_ROWS: Final = 10
+_UNITS_ROWS_MAX: Final = 3
 _SHOWN_HEADER_LENGTH_MAX: Final = 200
 _DECLARATION: Final = re.compile(r'"?sep=(.)"?\n?')  # Excel's way to state the separator
 _NUMBER: Final = re.compile(r"\s*[-+]?([0-9]+([.,][0-9]+)*|\.[0-9]+)([eE][-+]?[0-9]+)?\s*")
@@ -46,7 +47,7 @@ class CsvOptions(Struct, frozen=True, kw_only=True):
         allows_duplicate_columns: whether the second column called `name` becomes `name_2`.
         columns: the names of the columns, if the file has no header.
         skip_footer: the number of lines below the table, without the empty ones at the end.
-        doubtful_rows: what to do with a row that looks like totals or units. None rejects it.
+        doubtful_rows: what to do with a row that looks like totals, units or a note. None rejects it.
     """
 
     separator: str | None = None
@@ -68,8 +69,8 @@ class CsvLayout(Struct, frozen=True):
         has_spaces: whether a space follows each separator.
         header: the names as a repeat of the header has them. In `columns`, a repeated name has a suffix.
         has_header: whether the first line has the names. Otherwise the user has stated them.
-        units_line: the number of a line below the header that looks like units or a second header.
-        width_hint: what else may explain a row of another width.
+        units_end: the number of the last line below the header that looks like units or a second header, or 0.
+        width_hint: the likely reason why rows have another width, if the first rows show one.
     """
 
     separator: str
@@ -78,8 +79,8 @@ class CsvLayout(Struct, frozen=True):
     has_spaces: bool
     header: tuple[str, ...]
     has_header: bool = True
-    units_line: int | None = None
-    width_hint: str = LAYOUT_HINT
+    units_end: int = 0
+    width_hint: str | None = None
 
 
 class _Row(Struct, frozen=True):
@@ -121,8 +122,8 @@ def find_layout(lines: list[str], options: CsvOptions, *, is_last: bool) -> CsvL
         _column_names(names, first.line, allows_duplicates=options.allows_duplicate_columns),
         has_spaces,
         tuple(names),
-        units_line=data[0].line if data and _is_units(data[0], data[1:]) else None,
-        width_hint=_row_names_hint(first, data) or LAYOUT_HINT,
+        units_end=_units_end(data),
+        width_hint=_row_names_hint(first, data) or _other_header_hint(width, data),
     )
 
 
@@ -149,18 +150,23 @@ def _find_table(lines: list[str], options: CsvOptions) -> tuple[str, list[_Row]]
 
 def _only_separator(tables: dict[str, list[_Row]]) -> str:
     """Choose among the separators whose tables start in the same line. Raises `InputError` if two may be right."""
-    # A wrong separator cuts through quoted names.
-    whole = {each: rows for each, rows in tables.items() if not any(cell.count('"') % 2 for cell in rows[0].cells)}
+    whole = {each: rows for each, rows in tables.items() if not _cuts_quotes(rows[:1])}
     widths = {separator: _width(rows) for separator, rows in (whole or tables).items()}
     widest = max(widths, key=widths.__getitem__)
     for other, width in widths.items():
         header, *data = tables[other]
-        if other != widest and (width == widths[widest] or (data and all(row.fits(width) for row in data))):
+        is_cut = _cuts_quotes(data) and not _cuts_quotes(tables[widest])
+        if other != widest and (width == widths[widest] or (data and not is_cut and all(r.fits(width) for r in data))):
             raise InputError(
                 f"line {header.line} and the rows below it can be split at {widest!r} or at {other!r}",
                 hint=f"Pass --separator {widest!r} or --separator {other!r}.",
             )
     return widest
+
+
+def _cuts_quotes(rows: Sequence[_Row]) -> bool:
+    """Return whether a cell has half a pair of quotes, as when a wrong separator splits a quoted cell."""
+    return any(cell.count('"') % 2 for row in rows for cell in row.cells)
 
 
 def _width(rows: list[_Row]) -> int:
@@ -224,6 +230,14 @@ def _labels(row: _Row, data: Sequence[_Row]) -> list[str]:
     return [] if any(map(_NUMBER.fullmatch, above)) else [each for each in above if not _MISSING.fullmatch(each)]
 
 
+def _units_end(data: Sequence[_Row]) -> int:
+    """Return the line of the last leading row of units. Data loggers write several, such as `W/m2` above `Avg`."""
+    for count in range(min(_UNITS_ROWS_MAX, len(data) // 2), 0, -1):
+        if all(_is_units(row, data[count:]) for row in data[:count]):
+            return data[count - 1].line
+    return 0
+
+
 def _is_units(row: _Row, data: Sequence[_Row]) -> bool:
     """One word above numbers can be an odd value, unless its row also has a gap."""
     return len(_labels(row, data)) > (0 if "" in row.cells else 1)
@@ -247,10 +261,14 @@ def _reject_doubtful_header(lines: list[str], separator: str, rows: list[_Row]) 
         f"{f'--skip-lines {skipped} and ' if skipped else ''}--columns with {_width(rows)} name(s)."
     )
     one_column = ""
+    words = header.cells[0].split()
+    has_spaced_numbers = len(columns) == 1 < len(words) and all(map(_NUMBER.fullmatch, words))
     if is_below_text and len(title.cells) == 1:
         one_column = f"If the file has one column, pass --separator '{'|' if separator == ';' else ';'}'. "
+    elif has_spaced_numbers:
+        one_column = "If single spaces separate its cells, pass --separator ' '. Convert aligned columns to CSV first. "
     for name, cells in columns:
-        if _resembles(name, cells) or (name in cells and not is_proven):
+        if has_spaced_numbers or _resembles(name, cells) or (name in cells and not is_proven):
             hint = one_column + (_row_names_hint(title, rows) or hint)
             raise InputError(f"line {header.line} looks like data, not a header: it has {name!r}", hint=hint)
     if is_below_text and not is_proven:
@@ -295,6 +313,20 @@ def _row_names_hint(header: _Row, data: Sequence[_Row]) -> str | None:
         "If the first column holds row names, which R writes without a column name, pass "
         f"--skip-lines {data[0].line - 1} --columns {columns}"
     )
+
+
+def _other_header_hint(width: int, data: Sequence[_Row]) -> str | None:
+    """Explain a header whose width most rows do not have."""
+    usual = max(counts := Counter(len(row.cells) for row in data), key=counts.__getitem__, default=width)
+    if usual == width:
+        return None
+    first, *below = (row for row in data if len(row.cells) == usual)
+    if _labels(first, below):
+        return f"If the header is in line {first.line}, pass --skip-lines {first.line - 1}."
+    if len(counts) == 1 and below and min(row.extent for row in data) > width:
+        count = _width([first, *below])
+        return f"If the header lacks names, pass --skip-lines {first.line - 1} and --columns with {count} names."
+    return None
 
 
 def _column_names(names: Sequence[str], line: int, *, allows_duplicates: bool) -> tuple[str, ...]:

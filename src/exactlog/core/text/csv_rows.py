@@ -5,11 +5,14 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, TypeAlias
 
-from exactlog.core.text.csv_layout import CsvLayout, CsvOptions, find_layout, is_blank
+from exactlog.core.text.csv_layout import LAYOUT_HINT, CsvLayout, CsvOptions, find_layout, is_blank
 from exactlog.core.text.csv_quotes import QUOTING_HINT, QuoteCheck, cell_reader, lines_of
 from exactlog.core.text.decoding import InputError, check_length
 
 _TOTAL: Final = re.compile(r"\s*(grand |sub)?totals?:?\s*", re.IGNORECASE)
+_NOTE: Final = re.compile(r"\s*(note|source)s?:", re.IGNORECASE)
+_KEYWORD: Final = re.compile(f"{_TOTAL.pattern}$|{_NOTE.pattern}", re.IGNORECASE)
+_PHRASE: Final = re.compile(r"[^\W\d_]\S?\s+\S")
 _DIGIT: Final = re.compile(r"[0-9]")
 
 Offer: TypeAlias = Callable[[str, range, CsvLayout], bool]
@@ -38,6 +41,7 @@ class CsvReader:
         self._footer = ""
         self._line = 1
         self._is_in_quotes = False
+        self._is_set_apart = False  # whether the last row was blank or a note
 
     def feed(self, text: str, *, is_last: bool = False) -> list[tuple[int, dict[str, str]]]:
         """Return each completed row by column name, with its first line's number. Raises `InputError`."""
@@ -88,9 +92,9 @@ class CsvReader:
             self._quotes = QuoteCheck(layout.separator, width=len(layout.columns), has_quoted_header=is_quoted)
 
     def _is_usual(self, chunk: str, layout: CsvLayout) -> bool:
-        """Return whether a parser that knows neither the other quotings nor units would read the next lines right."""
+        """Return whether a parser that knows no other quoting, units or notes would read the next lines right."""
         special = {"backslash": "\\", "none": '"'}.get(self._options.quoting or "double")
-        return (special is None or special not in chunk) and (layout.units_line or 0) < self._line
+        return (special is None or special not in chunk) and layout.units_end < self._line and not self._is_set_apart
 
     def _read(
         self, lines: list[str], chunk: str, layout: CsvLayout, *, is_last: bool
@@ -105,14 +109,15 @@ class CsvReader:
                 if quotes is not None and self._line > line + 1:
                     quotes.check_long_row(lines[line - first : self._line - first], chunk, line=line)
                 is_header = cells == header and (width > 1 or line == layout.first_line)  # Joined files repeat it.
-                if is_header or (line == layout.first_line and layout.has_header) or is_blank(cells):
+                was_set_apart, self._is_set_apart = self._is_set_apart, is_blank(cells)
+                if is_header or (line == layout.first_line and layout.has_header) or self._is_set_apart:
                     continue
                 if len(cells) < width and options.allows_short_rows:
                     cells.extend([""] * (width - len(cells)))
                 elif len(cells) < width or not is_blank(cells[width:]):
                     raise _other_width(line, lines[line - first], len(cells), layout)
-                is_doubtful = line == layout.units_line or (_TOTAL.fullmatch(cells[0]) and _has_figure(cells))
-                if not is_doubtful or self._keeps(line, layout):
+                is_suspect = was_set_apart or line <= layout.units_end or _KEYWORD.match(cells[0])
+                if not is_suspect or self._keeps(line, cells, layout, is_set_apart=was_set_apart):
                     yield line, dict(zip(layout.columns, cells, strict=False))
         except csv.Error as error:
             self._is_in_quotes = "unexpected end" in str(error)
@@ -121,10 +126,19 @@ class CsvReader:
                 hint = f"Check that the file is complete. {QUOTING_HINT}"
                 raise InputError(f"line {self._line} is not valid CSV: {reason}", hint=hint) from None
 
-    def _keeps(self, line: int, layout: CsvLayout) -> bool:
+    def _keeps(self, line: int, cells: Sequence[str], layout: CsvLayout, *, is_set_apart: bool) -> bool:
+        """Return whether a row is data. Raises `InputError` if that is in doubt, and no option decides."""
+        if line <= layout.units_end:
+            doubt = "units or a second header"
+        elif _is_note(cells, is_set_apart=is_set_apart):
+            doubt, self._is_set_apart = "a note", True
+        elif _TOTAL.fullmatch(cells[0]) and _has_figure(cells):
+            doubt = "a total"
+        else:
+            return True
         if self._options.doubtful_rows is None:
             raise InputError(
-                f"line {line} looks like {'units or a second header' if line == layout.units_line else 'a total'}",
+                f"line {line} looks like {doubt}",
                 hint="To leave out such rows, pass --doubtful-rows skip. If they are data, pass --doubtful-rows keep.",
             )
         return self._options.doubtful_rows == "keep"
@@ -132,7 +146,16 @@ class CsvReader:
 
 def is_ordinary(cells: tuple[str, ...], layout: CsvLayout) -> bool:
     """Return whether `CsvReader` certainly returns a row of the header's width."""
-    return not (cells == layout.header or is_blank(cells) or _TOTAL.fullmatch(cells[0]))
+    return not (cells == layout.header or is_blank(cells) or _KEYWORD.match(cells[0]))
+
+
+def _is_note(cells: Sequence[str], *, is_set_apart: bool) -> bool:
+    """Return whether a row is text outside the table, which a spreadsheet pads to the table's width.
+
+    A row of data can have only its first cell too, so a note must follow a blank row or begin with a label.
+    """
+    is_text = _NOTE.match(cells[0]) or (is_set_apart and _PHRASE.search(cells[0]))
+    return bool(is_text) and len(cells) > 1 and is_blank(cells[1:])
 
 
 def _has_figure(cells: Sequence[str]) -> bool:
@@ -142,15 +165,17 @@ def _has_figure(cells: Sequence[str]) -> bool:
 def _other_width(line: int, text: str, count: int, layout: CsvLayout) -> InputError:
     width = len(layout.columns)
     hints = ["Quote a field that contains the separator, and check that the file is complete."]
+    if '\\"' in text:
+        hints.append(QUOTING_HINT)
+    if layout.width_hint is not None:
+        hints.append(layout.width_hint)
     if count < width:
         hints.append(
             f"If the table has ended, pass --skip-footer with the number of lines from line {line} on. If its rows "
             "omit their empty last cells, pass --allow-short-rows."
         )
-    if '\\"' in text:
-        hints.append(QUOTING_HINT)
     names = f"the header in line {layout.first_line}" if layout.has_header else "--columns"
     return InputError(
         f"line {line} has {count} field(s), but {names} has {width}, separated by {layout.separator!r}",
-        hint=" ".join([*hints, layout.width_hint]),
+        hint=" ".join(hints if layout.width_hint else [*hints, LAYOUT_HINT]),
     )

@@ -17,8 +17,8 @@ from exactlog.core.text.decoding import TextDecoder
 from exactlog.inputs.reader import CHUNK_BYTES, InputOptions
 
 _PLAIN_LENGTH_MAX: Final = 4 * 1024 * 1024
-_BLANK_OR_TOTAL: Final = r"^[\x00-\x20\x{85}\x{a0}\x{1680}\x{2000}-\x{205f}\x{3000}]*$|(?i:total)"
-"""Finds at least the first cell of each such row."""
+_SUSPECT: Final = r"^[\x00-\x20\x{85}\x{a0}\x{1680}\x{2000}-\x{205f}\x{3000}]*$|(?i:total|(?:note|source)s?:)"
+"""Finds at least the first cell of each blank row, total and labelled note."""
 
 
 class CsvChunk(NamedTuple):
@@ -95,7 +95,7 @@ def _split(text: str, layout: CsvLayout) -> pa.Table | None:
 
 def _has_odd_row(table: pa.Table, layout: CsvLayout) -> bool:
     first = table.column(0).combine_chunks()
-    is_suspect = pc.or_(pc.match_substring_regex(first, _BLANK_OR_TOTAL), pc.equal(first, layout.header[0]))
+    is_suspect = pc.or_(pc.match_substring_regex(first, _SUSPECT), pc.equal(first, layout.header[0]))
     if not is_suspect.true_count:
         return False
     columns = (column.to_numpy() for column in table.filter(is_suspect).columns)

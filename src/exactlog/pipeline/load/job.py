@@ -91,7 +91,7 @@ def load_files(
         columns: the column names of CSV files that have no header.
         quoting: how a CSV cell escapes a quote: `double`, `backslash` or `none`. None means `double`, with an error if
             another would fit too.
-        doubtful_rows: whether to `skip` or `keep` a CSV row that looks like totals or units. None rejects its file.
+        doubtful_rows: whether to `skip` or `keep` a CSV row like totals, units or a note. None rejects its file.
         allow_short_rows: whether a CSV row may omit its last cells, which are then empty.
         allow_duplicate_columns: whether a CSV header may repeat a name. The second `name` then becomes `name_2`.
         new: whether to load a file although other contents were loaded from its address before. If `sources` is one

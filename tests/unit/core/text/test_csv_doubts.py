@@ -22,6 +22,10 @@ def cells(text, size=None, **options):
         ),
         ("id;tags\n1;a,b,c\n2;d,e,f\n", [["1", "a,b,c"], ["2", "d,e,f"]]),
         ('day;"sum, net"\nmon;"1,5"\n', [["mon", "1,5"]]),
+        ('day;sum, net;n\nmon;"1,5";2\n', [["mon", "1,5", "2"]]),
+        ("name,n\nAnn Lee,\n\n2025-03-01 10:00,\n", [["Ann Lee", ""], ["2025-03-01 10:00", ""]]),
+        ("name,n\nBo,1\n\nAnn Lee,2\nNote: x,3\n", [["Bo", "1"], ["Ann Lee", "2"], ["Note: x", "3"]]),
+        ("text\nhi\n\nNote: call me\n", [["hi"], ["Note: call me"]]),
         ("land,2024,2025\nno,5,7\n", [["no", "5", "7"]]),
         ("land,1/22/20,Q1\nno,5,7\n", [["no", "5", "7"]]),
         ("n,kind\n1,kind\n", [["1", "kind"]]),
@@ -49,6 +53,10 @@ def test_ordinary_file_needs_no_flag(text, rows, size):
         ("Staff\nname,city\nAnn,Oslo\n", "--skip-lines 1", {"skip_lines": 1}, [["Ann", "Oslo"]]),
         ("id,Q1\nx,Q2\n", "--skip-lines 0", {"skip_lines": 0}, [["x", "Q2"]]),
         ("a,b\nx,1\n\nSource: us\nDraft\n\n", "--skip-footer", {"skip_footer": 2}, [["x", "1"]]),
+        ("a,b\nx,1\n,\nOwn survey,\n", "--doubtful-rows skip", {"doubtful_rows": "skip"}, [["x", "1"]]),
+        ("a,b\nx,1\nNote: all,\n in tons,\n", "--doubtful-rows skip", {"doubtful_rows": "skip"}, [["x", "1"]]),
+        ("a,b\nx,1\n\nAnn Lee,\n", "--doubtful-rows keep", {"doubtful_rows": "keep"}, [["x", "1"], ["Ann Lee", ""]]),
+        ("1.5 2\n3 4\n", "--separator ' '", {"separator": " ", "columns": ("a", "b")}, [["1.5", "2"], ["3", "4"]]),
         ("a,b\nx,1\nTotal,1", "--doubtful-rows skip", {"doubtful_rows": "skip"}, [["x", "1"]]),
         ("a,b\nTotal,1\nx,1\n", "--doubtful-rows keep", {"doubtful_rows": "keep"}, [["Total", "1"], ["x", "1"]]),
         (SPARK, "--quoting backslash", {"quoting": "backslash"}, [["1", r"C:\tmp\x"], ["2", r"C:\a, b"]]),
@@ -109,6 +117,30 @@ def test_row_of_units_is_rejected_until_it_is_skipped_or_kept(units):
 
     assert cells(text, doubtful_rows="skip") == [["1", "2"]]
     assert cells(text, doubtful_rows="keep") == [units.split(","), ["1", "2"]]
+
+
+def test_several_rows_of_units_are_rejected_until_they_are_skipped():
+    text = "t,flux\ns,W/m2\nmin,Avg\n1,2\n3,4\n"
+
+    with pytest.raises(InputError, match="line 2 looks like units"):
+        cells(text)
+
+    assert cells(text, doubtful_rows="skip") == [["1", "2"], ["3", "4"]]
+
+
+@pytest.mark.parametrize(
+    ("text", "flags", "options"),
+    [
+        ("site,lat,lon,zone\nRye,41,-73,EST\nday,low,high\n1,2,3\n4,5,6\n", "--skip-lines 2.", {"skip_lines": 2}),
+        ("day,low\n1,2,3,\n4,5,6,\n", "--skip-lines 1 and --columns", {"skip_lines": 1, "columns": ("a", "b", "c")}),
+    ],
+)
+def test_hint_for_a_header_that_most_rows_do_not_fit_begins_with_the_flags_that_fit(text, flags, options):
+    with pytest.raises(InputError) as caught:
+        cells(text)
+
+    assert caught.value.hint.partition("pass ")[2].startswith(flags)
+    assert cells(text, **options) == [["1", "2", "3"], ["4", "5", "6"]]
 
 
 @pytest.mark.parametrize("header", ["day;text;sum", "day;text;sum, net"])

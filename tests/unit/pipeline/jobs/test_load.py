@@ -472,6 +472,7 @@ def test_overwrite_by_spark_is_noticed_after_the_directory_has_moved_behind_a_li
         ("x,2025-03-01\n", '--columns=id,"day, UTC"', {"id": "x", "day, UTC": "2025-03-01"}),
         ("id,n\nx,1\nDraft\n", "--skip-footer=1", {"id": "x", "n": "1"}),
         ("id,n\nx,1\nTotal,1\n", "--doubtful-rows=skip", {"id": "x", "n": "1"}),
+        ("id,n\nx,1\nSource: us,\n", "--doubtful-rows=skip", {"id": "x", "n": "1"}),
         ("id,n\n,kg\nx,1\n", "--doubtful-rows=skip", {"id": "x", "n": "1"}),
         ('id,n\nx,"a\\\\b"\n', "--quoting=backslash", {"id": "x", "n": "a\\b"}),
         ('id\tn\nx\t"a"\n', "--quoting=none", {"id": "x", "n": '"a"'}),

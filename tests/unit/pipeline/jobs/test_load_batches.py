@@ -6,7 +6,9 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from exactlog.core.text.decoding import InputError
 from exactlog.pipeline.connection import connection_to
+from exactlog.pipeline.load import csv_columns
 from exactlog.pipeline.load.file_reader import open_file
 from exactlog.pipeline.load.parquet_batches import BATCH_BYTES
 from exactlog.pipeline.load.plan import LoadOptions, plan_load
@@ -44,3 +46,12 @@ def test_small_parquet_rows_share_a_batch_across_row_groups(tmp_path):
     rows, _ = batch_sizes(tmp_path / "a.parquet")
 
     assert rows == (4_096, 904)
+
+
+@pytest.mark.parametrize("end", ["x,1\n,  \nOwn survey,\n", "x,1\nx,2\nSource: us,\n"])
+def test_note_in_a_chunk_of_its_own_is_rejected(tmp_path, monkeypatch, end):
+    (tmp_path / "a.csv").write_text("a,b\n" + end)
+    monkeypatch.setattr(csv_columns, "CHUNK_BYTES", 12)
+
+    with pytest.raises(InputError, match="line 4 looks like a note"):
+        batch_sizes(tmp_path / "a.csv")
