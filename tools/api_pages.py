@@ -71,6 +71,31 @@ SHARING_FUNCTIONS_MIN = 3
 """An optional keyword that this many functions of a page declare alike is spelled out once."""
 ORDINARY_ERROR_PARAMETERS = {"self", "message", "hint", "kafka_error"}
 """An error's constructor with no other parameter is omitted, because `ExactlogError` describes these."""
+CREATED_BY_THE_LIBRARY = {
+    "BlockingJournal",
+    "BlockingJournals",
+    "BlockingProjection",
+    "BlockingTransaction",
+    "ExactlogDataSource",
+    "Fault",
+    "Faults",
+    "Journal",
+    "JournalAggregateRecorder",
+    "JournalApplicationRecorder",
+    "JournalSubscription",
+    "JournalTrackingRecorder",
+    "Journals",
+    "Partition",
+    "RecordedTopic",
+    "Region",
+    "Sweep",
+    "SyncRegion",
+    "SyncTransaction",
+    "SyncWal",
+    "Transaction",
+    "Wal",
+}
+"""A program gets these objects from a call, so their constructors are omitted."""
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -311,6 +336,8 @@ def _listed_members(entry: Entry) -> dict[str, Definition]:
         case Definition(node=ast.FunctionDef(args=args)) if _is_error(*entry) and entry.name != "ExactlogError":
             if {each.arg for each in args.args + args.kwonlyargs} <= ORDINARY_ERROR_PARAMETERS:
                 del members["__init__"]
+        case Definition() if entry.name in CREATED_BY_THE_LIBRARY:
+            del members["__init__"]
     return members
 
 

@@ -45,6 +45,13 @@ def test_page_omits_internal_methods():
     assert "def new_update(" not in page
 
 
+def test_page_has_only_the_constructors_that_a_program_calls():
+    page = api_pages.render("exactlog.log", "")
+
+    assert "def __init__(partition: Partition)" in page  # DeltaStore
+    assert page.count("def __init__(") == 1
+
+
 def test_inherited_member_and_error_are_described_once():
     page = api_pages.render("exactlog.eos", "")
 
