@@ -1,4 +1,7 @@
-"""Replication in Spark produces the same store as the in-process replicator, across restarts and failures."""
+"""Replication in Spark produces the same store as the in-process replicator, across restarts and failures.
+
+In one failure, a task gets half of its rows. In another, it outlives its run.
+"""
 
 import os
 import re

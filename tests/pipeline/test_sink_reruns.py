@@ -1,4 +1,7 @@
-"""An exactly-once write commits one computation of its rows, whatever Spark runs again."""
+"""An exactly-once write commits one computation of its rows, whatever Spark runs again.
+
+Shuffle files and cached blocks are lost while rows with random keys are written.
+"""
 
 import json
 import time

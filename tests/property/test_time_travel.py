@@ -1,4 +1,7 @@
-"""At every time, debits and credits hold exactly the transfers that had committed, whatever happens later."""
+"""At every time, debits and credits hold exactly the transfers that had committed, whatever happens later.
+
+The transfers are generated, and each time is read again later.
+"""
 
 import random
 import shutil

@@ -1,4 +1,7 @@
-"""An id never stands for two schemas, and the topic that holds them cannot be lost by accident."""
+"""An id never stands for two schemas, and the topic that holds them cannot be lost by accident.
+
+Schemas are registered after restores, copies, compactions and failovers.
+"""
 
 import asyncio
 import shutil

@@ -1,4 +1,7 @@
-"""Logins with tokens, sessions that expire, and the broker's signing keys."""
+"""Logins with tokens, sessions that expire, and the broker's signing keys.
+
+Tokens expire on open connections and HTTP streams.
+"""
 
 import base64
 import json

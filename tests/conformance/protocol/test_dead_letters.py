@@ -1,4 +1,7 @@
-"""A failed job gets exactly one dead letter, and stays unfinished until it has it."""
+"""A failed job gets exactly one dead letter, and stays unfinished until it has it.
+
+Each commit of a letter is made to fail.
+"""
 
 import errno
 import random

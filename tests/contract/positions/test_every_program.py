@@ -1,4 +1,7 @@
-"""Every program that promises exactly once, after 8 and after 400 idle days."""
+"""Every program that promises exactly once, after 8 and after 400 idle days.
+
+During that time, the program pauses, its broker is off, or a partition is quiet.
+"""
 
 import pytest
 

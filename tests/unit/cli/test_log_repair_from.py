@@ -1,4 +1,7 @@
-"""`exactlog log repair --from`: an older copy repairs a partition without a loss of newer records."""
+"""`exactlog log repair --from`: an older copy repairs a partition without a loss of newer records.
+
+A copy with other bytes is rejected.
+"""
 
 import shutil
 

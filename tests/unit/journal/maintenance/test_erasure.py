@@ -1,4 +1,7 @@
-"""After `Journal.erase`, no file has the erased content, and everything else reads as before."""
+"""After `Journal.erase`, no file has the erased content, and everything else reads as before.
+
+Every file is searched for the payload, also after a kill.
+"""
 
 import asyncio
 import sqlite3

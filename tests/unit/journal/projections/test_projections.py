@@ -1,4 +1,7 @@
-"""Projections apply each event once, in every place where they can commit."""
+"""Projections apply each event once, in every place where they can commit.
+
+Workers are killed and stalled, and the view is compared with a fold of the log.
+"""
 
 import asyncio
 import json

@@ -1,4 +1,8 @@
-"""`unwrap=journal` returns the events that a subscription delivers."""
+"""`unwrap=journal` returns the events that a subscription delivers.
+
+Seeded histories with conflicts, transactions, deletes, purges and erasures are read from a broker, a directory and a
+backup.
+"""
 
 import json
 import random
