@@ -32,7 +32,7 @@ def test_list_is_sorted_by_a_column(http, path, order):
 
 def test_group_lag_and_its_chart_count_a_partition_without_a_commit(broker, http):
     broker.clock.advance_ms(INTERVAL_MS)
-    wait_until(lambda: "Unread 31 Offset lag 31 offsets" in text_of(http, "/group?id=b"))
+    wait_until(lambda: "Unread 31 Lag 31 offsets" in text_of(http, "/group?id=b"))
     assert "b:1 no commit" in text_of(http, "/group?id=b")
     assert http.get("groups/b").json["unread"] == 1
 

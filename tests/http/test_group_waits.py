@@ -176,6 +176,7 @@ def test_operator_follows_a_stuck_group_to_its_transaction(broker, http, page, e
     press(page, group, "link")
     expect(page.get_by_role("heading", level=1)).to_have_text(group)
     expect_on_screen(page, "End offset", "31")
+    expect(page.locator("figcaption strong")).to_have_text("30")
     check_screen(page, tmp_path / "4-group")
     press(page, f"{topic}-stuck", "link")
     expect(page.get_by_role("heading", level=1)).to_have_text(f"{topic}-stuck")

@@ -49,7 +49,7 @@ def test_page_has_the_chart_settings_and_failed_jobs_and_redrives_them(broker, h
     queue.fail(b"resize cat.png")
     queue.add(b"waiting")
     broker.clock.advance_ms(INTERVAL_MS)
-    wait_until(lambda: "in total 1 Exhausted in total 0 Expired in total 0 Offset lag 1 offsets" in text_of(http, path))
+    wait_until(lambda: "in total 1 Exhausted in total 0 Expired in total 0 Lag 1 offsets" in text_of(http, path))
 
     assert re.search(f"at 0 rejected 1 .* key resize cat.png .* {LETTER_TOPIC} dlq\\S+ This group", text_of(http, path))
     assert f'failed_total{{cause="rejected",consumergroup="{queue.group}"}} 1.0' in http.get("/metrics").body.decode()

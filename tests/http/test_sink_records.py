@@ -40,7 +40,7 @@ def test_console_explains_the_group_and_shows_no_lag(loaded, page):
 
     assert SINK_RECORD_NOTE in text
     assert "no commit" not in text
-    assert "Offset lag" not in text
+    assert "Lag" not in text
 
 
 def test_command_line_explains_the_group_and_shows_no_lag(loaded, capsys):

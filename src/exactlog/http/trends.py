@@ -56,7 +56,7 @@ class Trends:
 
     Attributes:
         traffic: offsets per second, by topic id.
-        lag: the offset lag, by group.
+        lag: the offsets up to the high watermark, by group. So it grows while a group waits for a transaction.
     """
 
     def __init__(self, services: BrokerServices) -> None:
@@ -139,7 +139,7 @@ class Trends:
 def _consumer_lag(offsets: Mapping[TopicPartition, int], _: Topic, log: PartitionLog) -> int:
     """Without a commit, all of a partition counts."""
     position = max(offsets.get(log.topic_partition, 0), log.log_start_offset)
-    return max(0, log.last_stable_offset - position)
+    return max(0, log.high_watermark - position)
 
 
 def _share_lag(group: "ShareGroup", topic: Topic, log: PartitionLog) -> int:
