@@ -22,6 +22,7 @@ from tests.support.raw_client import RawClient
 
 FIRST = "partition=0&offset=0"
 WIDTHS = (1200, 360)
+WRITING_FORMS = [("", "Produce"), (f"/resend?{FIRST}", "Resend"), (f"/tombstone?{FIRST}", "Write the tombstone")]
 
 
 def in_browser(test):
@@ -152,10 +153,7 @@ def test_full_disk_returns_a_write_and_deletes_a_topic(tmp_path):
 
 
 @in_browser
-@pytest.mark.parametrize(
-    ("path", "button"),
-    [("", "Produce"), (f"/resend?{FIRST}", "Resend"), (f"/tombstone?{FIRST}", "Write the tombstone")],
-)
+@pytest.mark.parametrize(("path", "button"), WRITING_FORMS)
 def test_double_click_writes_one_record(broker, page, expect, topic, *, path, button):
     broker.produce(topic, "tea", key="order")
     page.goto(f"/topics/{topic}{path}")
@@ -168,6 +166,31 @@ def test_double_click_writes_one_record(broker, page, expect, topic, *, path, bu
 
     expect(page.get_by_role("status")).to_contain_text("at offset 1")
     assert (len(posts), len(broker.records(topic))) == (2, 2)
+
+
+@in_browser
+@pytest.mark.parametrize(("path", "button"), WRITING_FORMS)
+def test_form_writes_nothing_after_back_and_writes_again_after_a_reload(broker, page, expect, topic, *, path, button):
+    def submit(expected_offset):
+        if not path:
+            page.locator(".produce").evaluate("details => details.open = true")
+            page.get_by_role("textbox", name="Value").fill("milk")
+        press(page, button)
+        expect(page.get_by_role("status")).to_contain_text(f"at offset {expected_offset}")
+
+    broker.produce(topic, "tea", key="order")
+    page.goto(f"/topics/{topic}{path}")
+    submit(1)
+
+    page.go_back()
+    expect(page.locator("#submitted")).to_have_js_property("hidden", value=False)
+    submit(1)
+    assert len(broker.records(topic)) == 2
+
+    page.go_back()
+    page.reload()
+    expect(page.locator("#submitted")).to_have_js_property("hidden", value=True)
+    submit(2)
 
 
 @in_browser

@@ -19,6 +19,19 @@ document.addEventListener("htmx:before:swap", (event) => {
   if (isReading()) event.preventDefault();
 });
 
+// After Back, a browser restores a form's text, but loads the page again and so gets a new token. That would write the
+// record twice, for example after a lost response. So the history entry keeps the token with which it was submitted.
+const submitted = document.getElementById("submitted");
+if (submitted) {
+  const token = submitted.parentElement.querySelector("[name=form_token]");
+  token.form.addEventListener("submit", () => history.replaceState({ token: token.value }, ""));
+  if (performance.getEntriesByType("navigation")[0].type !== "back_forward") history.replaceState(null, "");
+  window.addEventListener("pageshow", () => {
+    submitted.hidden = !history.state;
+    if (history.state) token.value = history.state.token;
+  });
+}
+
 // Colour JSON. The pieces are inserted as text, so a record can never become markup.
 const COLOURED_LENGTH_MAX = 200000;
 const TOKEN = /("(?:[^"\\]|\\.)*"|[^\s"{}[\],:]+)/;
