@@ -244,6 +244,26 @@ def test_resend_encodes_a_plain_value_unless_raw_text_is_chosen(broker, http, pa
     assert (encoded["decoded_value"]["json"], raw["value"]) == (PARCEL, plain["value"])
 
 
+@pytest.mark.parametrize(
+    ("original", "fields", "status"),
+    [
+        ('{"count": "three"}', {"value": '{"count" 3}'}, 400),
+        ('{"count": "three"}', {"value": "[" * 100_000}, 400),
+        ('{"count": "three"}', {"value": '{"count": 3}'}, 303),
+        ('{"count": "three"}', {"value": "three", "raw": "true"}, 303),
+        ('{"count" "three"}', {"value": '{"count" 3}'}, 303),
+        ("3", {"value": "three"}, 303),
+    ],
+)
+def test_resend_returns_the_form_if_an_edit_breaks_json(broker, http, topic, original, fields, status):
+    broker.produce(topic, original)
+
+    reply = filled(http, f"/topics/{topic}/resend?{FIRST}", **fields)()
+
+    assert (reply.status, b"no longer JSON" in reply.body, b'name="raw"' in reply.body) == (status, *[status == 400] * 2)
+    assert http.values(topic) == [original] + [fields["value"]] * (status == 303)
+
+
 @in_browser
 @pytest.mark.parametrize("width", WIDTHS)
 def test_mistake_returns_the_form_with_its_input(broker, http, page, expect, topic, *, width, errors, tmp_path):

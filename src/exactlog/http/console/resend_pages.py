@@ -8,7 +8,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from msgspec import UNSET, Struct
+from msgspec import UNSET, DecodeError, Struct, json
 from msgspec.structs import replace
 from starlette.responses import Response
 
@@ -21,6 +21,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_format import Record
 from exactlog.core.schemas.framing import KEY_ID_HEADER
+from exactlog.core.text.json_depth import is_too_deep
 from exactlog.http.caller import Caller
 from exactlog.http.console import formats
 from exactlog.http.console.dead_letters import dead_letter_in, letter_states, name_readers, resend_corrected
@@ -29,7 +30,7 @@ from exactlog.http.console.produce_pages import headers_of, require_plain, subje
 from exactlog.http.console.record_pages import RecordQuery, find_record
 from exactlog.http.console.rendering import redirect, render, topic_name
 from exactlog.http.exchange import Exchange, Handler
-from exactlog.http.limits import MIB
+from exactlog.http.limits import JSON_DEPTH_MAX, MIB
 from exactlog.http.models import Input, PartitionIndex
 from exactlog.http.operations.appends import choose_partitions, writable_topic
 from exactlog.http.operations.log_scan import Found
@@ -71,6 +72,22 @@ class _Original(Struct, frozen=True):
     target_partition: int
     letter: DeadLetter | None
     letter_state: str | None
+
+    @property
+    def is_plain_json(self) -> bool:
+        """Whether the value is a JSON object or array that no schema checks."""
+        text = self.texts.get("value", "")
+        return "value" not in self.subjects and text.lstrip().startswith(("{", "[")) and _json_error(text) is None
+
+
+def _json_error(text: str) -> str | None:
+    if is_too_deep(text.encode(), JSON_DEPTH_MAX):
+        return f"it has over {JSON_DEPTH_MAX} levels"
+    try:
+        json.format(text)
+    except DecodeError as error:
+        return str(error).removeprefix("JSON is malformed: ")
+    return None
 
 
 async def _load(exchange: Exchange, *, follows_letter: bool = True) -> _Original:
@@ -179,6 +196,8 @@ async def _edited(exchange: Exchange, original: _Original, form: _EditForm) -> N
     changed = {part: text for part, text in typed_in.items() if text != original.texts[part]}
     if original.lacks_encoding and not form.raw:
         changed["value"] = typed_in["value"]
+    if "value" in changed and not form.raw and original.is_plain_json and (error := _json_error(changed["value"])):
+        raise invalid(f"the value is no longer JSON, so nothing was written: {error}", "Correct it, or choose Raw text.")
     stored = original.record
     record = NewRecord(
         changed["value"].encode() if "value" in changed else stored.value,
