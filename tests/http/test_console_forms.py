@@ -137,6 +137,13 @@ def test_form_whose_result_may_be_forgotten_is_returned_and_a_new_one_works(caus
         assert http.values("orders") == ["green tea", "coffee", "green tea"]
 
 
+def test_error_page_has_no_hint_for_the_api_and_shows_a_command_as_code(http):
+    topic, group = (http.request("GET", path, headers=BROWSER).body for path in ("/topics/typo", "/group?id=typo"))
+
+    assert (b"Topic typo does not exist" in topic, b"/api/" in topic) == (True, False)
+    assert b"<code>exactlog group list</code>" in group
+
+
 def test_full_disk_returns_a_write_and_deletes_a_topic(tmp_path):
     disk = FailingFilesystem()
     with broker_on(disk, tmp_path) as broker:

@@ -222,6 +222,8 @@ def test_operator_finds_and_corrects_a_processors_letter(broker, topic, page, ex
         page.goto(f"/group?id={topic}")
         check_screen(page, tmp_path / "1-group")
         press(page, "Dead letters", "link")
+        expect(page.locator(".reason")).to_contain_text("ValueError: invalid literal")
+        expect(page.locator(".reason")).to_be_in_viewport(ratio=1)
         page.locator("td.value summary").click()
         press(page, "Edit and resend…", "link")
         page.get_by_role("textbox", name="Value").fill("3")

@@ -15,6 +15,7 @@ from exactlog.core.group.limits import purpose_label
 from exactlog.core.group.retry_format import retry_step_of
 from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.http.console import change_events, charts, formats
+from exactlog.http.console.dead_letters import dead_letter_in
 from exactlog.http.console.rights import Rights
 from exactlog.http.console.topic_settings import in_words
 from exactlog.http.exchange import Exchange, convert
@@ -155,5 +156,5 @@ def _environment() -> Environment:
     )
     environment.filters.update({function.__name__: function for function in filters})
     environment.globals.update(version=__version__, missing=formats.MISSING, charts=charts)
-    environment.globals.update(purpose_label=purpose_label, retry_step_of=retry_step_of)
+    environment.globals.update(purpose_label=purpose_label, retry_step_of=retry_step_of, dead_letter_in=dead_letter_in)
     return environment
