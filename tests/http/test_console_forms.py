@@ -138,7 +138,7 @@ def test_form_whose_result_may_be_forgotten_is_returned_and_a_new_one_works(caus
 
 
 def test_error_page_has_no_hint_for_the_api_and_shows_a_command_as_code(http):
-    topic, group = (http.request("GET", path, headers=BROWSER).body for path in ("/topics/typo", "/group?id=typo"))
+    topic, group = (http.get(path, BROWSER).body for path in ("/topics/typo", "/group?id=typo"))
 
     assert (b"Topic typo does not exist" in topic, b"/api/" in topic) == (True, False)
     assert b"<code>exactlog group list</code>" in group
@@ -262,12 +262,15 @@ def test_resend_encodes_a_plain_value_unless_raw_text_is_chosen(broker, http, pa
         ("3", {"value": "three"}, 303),
     ],
 )
-def test_resend_returns_the_form_if_an_edit_breaks_json(broker, http, topic, original, fields, status):
+def test_resend_returns_the_form_if_an_edit_breaks_json(broker, http, topic, *, original, fields, status):
     broker.produce(topic, original)
 
     reply = filled(http, f"/topics/{topic}/resend?{FIRST}", **fields)()
 
-    assert (reply.status, b"no longer JSON" in reply.body, b'name="raw"' in reply.body) == (status, *[status == 400] * 2)
+    assert (reply.status, b"no longer JSON" in reply.body, b'name="raw"' in reply.body) == (
+        status,
+        *[status == 400] * 2,
+    )
     assert http.values(topic) == [original] + [fields["value"]] * (status == 303)
 
 

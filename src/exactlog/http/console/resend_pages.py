@@ -197,7 +197,9 @@ async def _edited(exchange: Exchange, original: _Original, form: _EditForm) -> N
     if original.lacks_encoding and not form.raw:
         changed["value"] = typed_in["value"]
     if "value" in changed and not form.raw and original.is_plain_json and (error := _json_error(changed["value"])):
-        raise invalid(f"the value is no longer JSON, so nothing was written: {error}", "Correct it, or choose Raw text.")
+        raise invalid(
+            f"the value is no longer JSON, so nothing was written: {error}", "Correct it, or choose Raw text."
+        )
     stored = original.record
     record = NewRecord(
         changed["value"].encode() if "value" in changed else stored.value,
