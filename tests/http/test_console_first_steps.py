@@ -134,8 +134,9 @@ def test_phone_shows_the_unread_records_of_a_group_without_scrolling(broker, pag
 
     for address in ("/groups?search=billing-of", "/group?id=billing-of-the-shop"):
         page.goto(address)
-        expect(page.get_by_role("columnheader", name="Unread")).to_be_in_viewport(ratio=1)
-        expect(page.locator(".unread-last tbody td:last-child")).to_have_text("1")
+        unread = page.locator('td[data-label="Unread"]')
+        expect(unread).to_have_text("1")
+        expect(unread).to_be_in_viewport(ratio=1)
 
 
 def test_notice_of_a_dead_letter_has_its_error_as_text(broker):
