@@ -12,6 +12,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Collection, Iterator, Mapping, MutableMapping
 from contextlib import suppress
+from functools import partial
 from importlib import import_module
 from typing import Any, Final, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
@@ -21,12 +22,14 @@ from exactlog.core.protocol.messages.list_offsets import DELETED_RECORDS_END
 from exactlog.eos.aiokafka_offsets import require_stable_offsets
 from exactlog.eos.client import Message, PlainCommit
 from exactlog.eos.consumer_state import ConsumerState, Membership, PartitionKey
-from exactlog.eos.errors import RebalancedError, TransactionError, code_of, error_of
+from exactlog.eos.errors import RebalancedError, TransactionError, code_of, error_of, missing_topic_error
 from exactlog.extras import require_supported
 
 Result = TypeVar("Result")
 
 _logger = logging.getLogger("exactlog.eos")
+
+_LOOKUP_S_MAX: Final = 5.0
 
 _states: Final[MutableMapping[Any, ConsumerState]] = WeakKeyDictionary()
 _with_checked_start: Final[WeakSet[Any]] = WeakSet()
@@ -111,7 +114,20 @@ class AiokafkaClient:
         sending = self._producer.send(
             message.topic, message.value, key=message.key, partition=message.partition, headers=message.headers
         )
-        self._deliveries.add(await self._with_timeout(sending, timeout_s))
+        try:
+            self._deliveries.add(await self._with_timeout(sending, timeout_s), message.topic)
+        except (TimeoutError, self._errors.UnknownTopicOrPartitionError) as error:
+            if await self._is_missing(message.topic, timeout_s):
+                raise missing_topic_error(message.topic) from error
+            raise
+
+    async def _is_missing(self, topic: str, timeout_s: float) -> bool:
+        """Return whether a broker responds and lacks the topic. aiokafka's `send` fails alike in an outage."""
+        client = self._producer.client
+        if client.cluster.partitions_for_topic(topic) is not None:
+            return False
+        has_responded = await self._with_timeout(client.force_metadata_update(), min(timeout_s, _LOOKUP_S_MAX))
+        return has_responded and client.cluster.partitions_for_topic(topic) is None
 
     async def deliver(self, *, timeout_s: float) -> None:
         """See `TransactionalClient`."""
@@ -262,7 +278,10 @@ class AiokafkaClient:
             fenced = self._errors.InvalidProducerEpoch
             return error_of(f"{doing}: {chain[0]}", kafka_error=code_of(fenced.errno))
         reported = next((link for link in chain if isinstance(link, self._errors.BrokerResponseError)), chain[-1])
-        is_spent = error is self._deliveries.error or isinstance(reported, self._errors.IllegalOperation)
+        is_undelivered = error is self._deliveries.error
+        if is_undelivered:
+            doing = f"a record was not delivered to {self._deliveries.failed_topic}"
+        is_spent = is_undelivered or isinstance(reported, self._errors.IllegalOperation)
         is_late = isinstance(reported, TimeoutError | self._errors.KafkaTimeoutError)
         return error_of(
             f"{doing}: {str(reported) or type(reported).__name__}",
@@ -287,15 +306,16 @@ class _Deliveries:
     def __init__(self) -> None:
         self._unfinished: set[asyncio.Future[Any]] = set()
         self.error: BaseException | None = None
+        self.failed_topic = ""
 
-    def add(self, delivery: asyncio.Future[Any]) -> None:
+    def add(self, delivery: asyncio.Future[Any], topic: str) -> None:
         self._unfinished.add(delivery)
-        delivery.add_done_callback(self._finished)
+        delivery.add_done_callback(partial(self._finished, topic))
 
-    def _finished(self, delivery: asyncio.Future[Any]) -> None:
+    def _finished(self, topic: str, delivery: asyncio.Future[Any]) -> None:
         self._unfinished.discard(delivery)
-        if not delivery.cancelled() and (error := delivery.exception()) is not None:
-            self.error = self.error or error
+        if not delivery.cancelled() and (error := delivery.exception()) is not None and self.error is None:
+            self.error, self.failed_topic = error, topic
 
     async def settled(self, timeout_s: float) -> None:
         """Wait for all deliveries. Raise the first delivery error, or `TimeoutError` if some are still in flight."""

@@ -15,7 +15,7 @@ from exactlog.core.model.errors import ConfigError
 from exactlog.core.protocol.messages.list_offsets import DELETED_RECORDS_END
 from exactlog.eos.client import Message, PlainCommit
 from exactlog.eos.consumer_state import ConsumerState, Membership, PartitionKey
-from exactlog.eos.errors import TransactionError, code_of, error_of
+from exactlog.eos.errors import TransactionError, code_of, error_of, missing_topic_error
 
 Call = Callable[..., Awaitable[Any]]
 """Runs a blocking function, either directly or in a thread."""
@@ -27,6 +27,7 @@ _ROOM_POLL_S: Final = 0.1
 _FLUSH_BEFORE_ABORT_S: Final = 2.0
 _CONFLICT: Final = "_CONFLICT"  # follows a call that timed out, until that call is resumed
 _WRONG_STATE: Final = ("_STATE", _CONFLICT)
+_MISSING_TOPIC: Final = ("UNKNOWN_TOPIC_OR_PART", "_UNKNOWN_TOPIC")  # after topic.metadata.propagation.max.ms
 _CONSUMER_STATES_MAX: Final = 4_096
 
 _executors: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, ThreadPool]] = WeakKeyDictionary()
@@ -40,7 +41,7 @@ class ConfluentClient:
         self._producer = producer
         self._consumer = consumer
         self._call = call
-        self._delivery_errors: list[Any] = []
+        self._delivery_errors: list[tuple[str, Any]] = []
         self.producer_key = id(producer)
         self.has_consumer = consumer is not None
 
@@ -105,6 +106,8 @@ class ConfluentClient:
             except self._kafka.KafkaException as error:
                 if error.args[0].name() == "_STATE":  # an earlier record may have been rejected
                     self._raise_reason_for_abort()
+                if error.args[0].name() in _MISSING_TOPIC:
+                    raise missing_topic_error(message.topic) from error
                 raise
             else:
                 self._producer.poll(0)
@@ -114,9 +117,15 @@ class ConfluentClient:
         """See `TransactionalClient`."""
         left = await self._call(self._producer.flush, timeout_s)
         if self._delivery_errors:
-            if self._delivery_errors[0].name().startswith("_PURGE"):
+            topic, reported = self._delivery_errors[0]
+            if reported.name().startswith("_PURGE"):
                 self._raise_reason_for_abort()
-            raise self._kafka.KafkaException(self._delivery_errors[0])
+            error = self._kafka.KafkaException(reported)
+            if reported.name() in _MISSING_TOPIC:
+                raise missing_topic_error(topic) from error
+            typed = self.typed(error, doing=f"a record was not delivered to {topic}")
+            assert typed is not None
+            raise typed from error
         if left:
             raise self._timed_out(f"{left} records are still in flight")
 
@@ -330,10 +339,10 @@ def _state_of(_address: int, _member: str | bytes) -> ConsumerState:
     return ConsumerState()
 
 
-def _note_error(errors: list[Any], error: object, _message: object) -> None:
-    """Record the first delivery error."""
+def _note_error(errors: list[tuple[str, Any]], error: object, message: Any) -> None:  # noqa: ANN401  a Message
+    """Record the first delivery error and its topic."""
     if error is not None and not errors:
-        errors.append(error)
+        errors.append((message.topic(), error))
 
 
 async def called(function: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401  the function's result

@@ -157,7 +157,7 @@ def error_of(
         hint = "stop this process if another one has taken over; if its transaction timed out, create a new producer"
         return FencedError(message, kafka_error=kafka_error, hint=hint)
     if is_fatal:
-        return FatalError(message, kafka_error=kafka_error, hint=_NEW_PRODUCER)
+        return FatalError(message, kafka_error=kafka_error, hint=fatal_hint(kafka_error))
     if kafka_error in REBALANCING:
         return RebalancedError(message, kafka_error=kafka_error, hint="the consumer was rewound; continue reading")
     if is_retriable:
@@ -165,6 +165,26 @@ def error_of(
     is_expired = kafka_error is ErrorCode.INVALID_PRODUCER_ID_MAPPING
     hint = "the idle producer's transactional id had expired; run the block again" if is_expired else ""
     return AbortableError(message, kafka_error=kafka_error, hint=hint)
+
+
+def fatal_hint(kafka_error: ErrorCode | None) -> str:
+    """Return the next step after an error that has made the producer unusable."""
+    is_permanent = kafka_error in _PERMANENT
+    return f"correct the cause, or the error will repeat; then {_NEW_PRODUCER}" if is_permanent else _NEW_PRODUCER
+
+
+def missing_topic_error(topic: str) -> AbortableError:
+    """Return the error for an output topic that has not appeared while the client waited for it.
+
+    Its code is not in `_PERMANENT`, because a consumer reports the same one while it waits for an input topic.
+    """
+    error = AbortableError(
+        f"cannot send to {topic}: the topic does not exist",
+        kafka_error=ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+        hint="create the topic, or correct its name",
+    )
+    error.retryable = False
+    return error
 
 
 def naming_permission(message: str, kafka_error: ErrorCode | None) -> str:

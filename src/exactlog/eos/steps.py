@@ -19,6 +19,7 @@ from exactlog.eos.errors import (
     RebalancedError,
     RetriableError,
     TransactionError,
+    fatal_hint,
 )
 from exactlog.eos.input_records import InputRecords, Records, stale_record
 from exactlog.eos.lost_input import check_deleted_input, passed_input_error, starts_of_empty
@@ -289,7 +290,8 @@ class Steps:
             await self._rewind_if_known(failure)
             if failure.kafka_error is ErrorCode.INVALID_TXN_STATE and isinstance(error, TransactionError):
                 # librdkafka also sends the abort if the first partition was denied, so that no transaction is open.
-                raise FatalError(f"{error}; {failure}", kafka_error=error.kafka_error, hint=failure.hint) from error
+                code = error.kafka_error
+                raise FatalError(f"{error}; {failure}", kafka_error=code, hint=fatal_hint(code)) from error
             _report(failure, error)
         else:
             await self._rewind_if_known(error)

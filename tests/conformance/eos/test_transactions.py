@@ -273,6 +273,8 @@ async def test_undeliverable_record_aborts_the_whole_transaction(shop):
 
     assert caught.value.kafka_error is ErrorCode.MESSAGE_TOO_LARGE
     assert not caught.value.retryable
+    assert small in str(caught.value)
+    assert isinstance(caught.value, AbortableError) or "correct the cause" in caught.value.hint
     assert shop.judge.values(small) == [b"next"]
 
 

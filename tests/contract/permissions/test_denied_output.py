@@ -16,3 +16,4 @@ def test_job_that_may_only_read_its_output_stops_and_names_the_denial(prepared, 
         job.run()
 
     assert caught.value.kafka_error is ErrorCode.TOPIC_AUTHORIZATION_FAILED
+    assert caught.value.hint.lower().startswith("correct the")
