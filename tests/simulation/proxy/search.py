@@ -96,7 +96,8 @@ def _failures_of(run):
         for _ in range(_STARTS_MAX):
             try:
                 PROGRAMS[_program_name(run)](run)
-            except (KafkaException, KafkaError, TransactionError) as error:
+            # aiokafka's consumer raises `CancelledError` if it is stopped while it waits to retry a fetch.
+            except (KafkaException, KafkaError, TransactionError, asyncio.CancelledError) as error:
                 run.count("restarts", repr(error))
             else:
                 return run.failures()
