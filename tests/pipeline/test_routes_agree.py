@@ -23,8 +23,9 @@ from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.main import main
 from exactlog.pipeline.schema import arrow_schema
 from exactlog.pipeline.typed.ddl import parse_fields
+from exactlog.pipeline.typed.value_schema import ValueSchemaError
 from exactlog.testing import Broker
-from tests.support.export_targets import Delta, Iceberg
+from tests.support.export_targets import Delta, Iceberg, Parquet
 from tests.unit.pipeline.typed.test_debezium import ROW, event
 
 pytestmark = pytest.mark.peer
@@ -293,7 +294,7 @@ def test_inferred_column_widens_without_losing_a_stored_digit(spark, broker, tmp
     steps = [
         b'{"id": 0, "n": 10, "big": 9007199254740993}',
         b'{"id": 1, "n": 10.5, "big": 0.25, "late": "x"}',
-        b'{"id": 2, "n": 12345678901234567.89, "big": "unknown"}',
+        b'{"id": 2, "n": 12345678901234567.89%s}' % (b', "big": "unknown"' if kind == "upsert" else b""),
     ]
     corrupt = []
     for number, value in enumerate(steps):
@@ -308,7 +309,31 @@ def test_inferred_column_widens_without_losing_a_stored_digit(spark, broker, tmp
         (1, Decimal("10.5"), Decimal("0.25"), "x"),
         (2, Decimal("12345678901234567.89"), None, None),
     ]
-    assert corrupt == [0, 0, 1]
+    assert corrupt == [0, 0, kind == "upsert"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "values", "as_stated"),
+    [(Parquet, 12.5, [10, 12.5], None), (Delta, "01067", ["10", "01067"], 1067), (Iceberg, "x", ["10", "x"], None)],
+)
+def test_export_stops_if_an_inferred_column_cannot_widen_and_its_hint_continues(
+    spark, broker, tmp_path, *, kind, value, values, as_stated
+):
+    old, new = kind(tmp_path / "old"), kind(tmp_path / "new")
+    export = partial(kind.run, spark, bootstrap=broker.bootstrap_servers, flatten=True)
+    broker.produce("rows", {"n": 10}, key="a")
+    export(target=old.address)
+    broker.produce("rows", {"n": value}, key="a")
+
+    with pytest.raises(ValueSchemaError, match="field n has") as raised:
+        export(target=old.address)
+    assert old.rows()["n"].to_pylist() == [10]
+    export(target=new.address)
+    report = export(target=old.address, schema=raised.value.hint.split('"')[1])
+
+    assert new.rows().sort_by("_offset")["n"].to_pylist() == values
+    assert old.rows().sort_by("_offset")["n"].to_pylist() == [10, as_stated]
+    assert report.corrupt == (as_stated is None)
 
 
 def test_upsert_of_change_events_mirrors_the_source_table(spark, broker, tmp_path):

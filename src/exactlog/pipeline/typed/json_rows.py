@@ -65,7 +65,7 @@ class JsonRows:
             found = (change.problem is None and load_object(change.row or b"")) or {}
             for field in self._values.misfits(found):
                 if _fits_string(found[field.name]):
-                    return field.name, _misfit_reason(field, found[field.name])
+                    return field.name, self._misfit_reason(field, found[field.name])
         return None
 
     def explain(self, value: bytes) -> str:
@@ -76,15 +76,17 @@ class JsonRows:
         if change.problem is not None or found is None:
             return f"{shown} ({shortened(change.problem or 'it is not one JSON object in UTF-8')})"
         for field in self._values.misfits(found):
-            cell = found[field.name]
-            reason = _misfit_reason(field, cell)
-            is_time = pa.types.is_timestamp(field.type)
-            advice = advise_cell(cell, self._format, is_time=is_time) if isinstance(cell, str) else None
-            return f"{shown} ({reason}{f'; {advice}' if advice else ''})"
+            return f"{shown} ({self._misfit_reason(field, found[field.name])})"
         if unsent := change.facts.unsent_reason:
             return f"{shown} ({shortened(unsent)})"
         unknown = self._values.unknown_field(found)
         return shown if unknown is None else f"{shown} ({no_column_reason([unknown])})"
+
+    def _misfit_reason(self, field: pa.Field, cell: Json) -> str:
+        reason = shortened(f"field {field.name} has {_shown(cell)}, which does not fit {type_name(field.type)}")
+        is_time = pa.types.is_timestamp(field.type)
+        advice = advise_cell(cell, self._format, is_time=is_time) if isinstance(cell, str) else None
+        return f"{reason}; {advice}" if advice else reason
 
 
 def _fits_string(cell: Json) -> bool:
@@ -94,10 +96,6 @@ def _fits_string(cell: Json) -> bool:
     except MISFITS:
         return False
     return True
-
-
-def _misfit_reason(field: pa.Field, cell: Json) -> str:
-    return shortened(f"field {field.name} has {_shown(cell)}, which does not fit {type_name(field.type)}")
 
 
 def _shown(cell: Json) -> str:

@@ -24,6 +24,7 @@ from exactlog.pipeline.export.iceberg import rest as iceberg_rest
 from exactlog.pipeline.export.run import following
 from exactlog.pipeline.export.table.target import unknown_outcome
 from exactlog.pipeline.locations import StorageError
+from exactlog.pipeline.typed.value_schema import ValueSchemaError
 from exactlog.testing import Broker
 from tests.peers.rest_catalog import running_rest_catalog
 from tests.registry.support import Api
@@ -317,8 +318,36 @@ def test_each_piece_of_advice_is_given_once_and_every_corrupt_row_is_counted(bro
             yield
         assert scrape(port)["corrupt_rows_total"] == 3
 
-    assert follow(export_delta, steps(), target=tmp_path, metrics_address=f"127.0.0.1:{port}").corrupt == 3
+    report = follow(export_delta, steps(), target=tmp_path, upsert=True, metrics_address=f"127.0.0.1:{port}")
+
+    assert report.corrupt == 3
     assert (caplog.text.count("--decimal-comma"), caplog.text.count("--null")) == (1, 1)
+
+
+def test_value_that_needs_another_type_ends_the_export_and_names_its_option(broker, follow, tmp_path):
+    def steps():
+        broker.produce("orders", {"n": "NA"})
+        yield
+
+    with pytest.raises(ValueSchemaError, match="--null"):
+        follow(export_delta, steps(), target=tmp_path)
+    assert numbers(Delta(tmp_path)) == [1]
+
+    follow(export_delta, iter(()), target=tmp_path, nulls=["NA"])
+
+    assert Delta(tmp_path).rows().sort_by("_offset")["n"].to_pylist() == [1, None]
+
+
+def test_value_that_is_not_json_and_a_field_with_only_nulls_do_not_stop_the_export(broker, follow, tmp_path, caplog):
+    def steps():
+        broker.produce("orders", b"text")
+        broker.produce("orders", {"n": 2, "note": None})
+        yield
+
+    report = follow(export_delta, steps(), target=tmp_path)
+
+    assert (report.rows, report.corrupt) == (3, 1)
+    assert "note" not in caplog.text
 
 
 def test_unusable_metrics_address_is_rejected_before_any_write(follow, tmp_path):

@@ -26,11 +26,6 @@ LEFT_OUT: Final = frozenset({"row_seq", "control"})
 """Not exported: `row_seq` restarts with each run, and `control` is always false because markers are left out."""
 
 _UNSUPPORTED: Final = ("interval", "void", "variant", "char(", "varchar(")
-_AFTER_MISFIT: Final = (
-    "These records were not committed, and the export cannot change that type. To continue, give the schema "
-    '"{wider}", and convert the field to its old type in the transform. To let the transform get NULL for such a '
-    'value, give "{same}".'
-)
 
 
 class ExportColumns(Struct, frozen=True, dict=True):
@@ -166,11 +161,11 @@ class ExportColumns(Struct, frozen=True, dict=True):
             return rows.column(DELETED)
         return pc.and_not(rows.column("value").is_null(), self.is_corrupt(rows))
 
-    def require_fit(self, rows: "pa.RecordBatch") -> None:
-        """Raise `ValueSchemaError` if an inferred type has made a cell NULL, which a transform could then drop."""
+    def require_fit(self, rows: "pa.RecordBatch", *, hint: str) -> None:
+        """Raise `ValueSchemaError` if an inferred type has made a cell NULL. See `RecordDecoder.require_fit`."""
         if self.is_inferred and self.value_type is not None and rows.column(CORRUPT).null_count < len(rows):
             topics = rows.filter(rows.column(CORRUPT).is_valid()).column(self.name_of("topic")).unique().to_pylist()
-            self._decoder.require_fit(rows.column(CORRUPT), where=f"topic {' or '.join(topics)}", hint=_AFTER_MISFIT)
+            self._decoder.require_fit(rows.column(CORRUPT), where=f"topic {' or '.join(topics)}", hint=hint)
 
     def corrupt_example(self, rows: "pa.Table | pa.RecordBatch") -> str | None:
         """Show the first corrupt value of the written rows, and say why it does not fit. Return None if none is."""

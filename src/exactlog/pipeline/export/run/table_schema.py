@@ -244,9 +244,9 @@ class TableSchema:
             fields.pop(name, None)  # A partition column keeps its type, so a value that needs a wider one is corrupt.
         untyped = {name for name in fields.keys() - stored.keys() if shape_ddl(fields[name], path=(name,)) is None}
         if unreported := sorted(untyped - self._untyped):
-            _log.warning(
-                "these fields have only been NULL or empty, and get columns with their first values or with DDL: %s",
-                ", ".join(map(repr, unreported)),
+            names = ", ".join(map(repr, unreported))
+            self._progress(
+                f"these fields have only been NULL or empty, and get columns with their first values: {names}"
             )
         self._untyped |= untyped
         return fields

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
@@ -23,6 +23,12 @@ if TYPE_CHECKING:
 
 Reader: TypeAlias = Callable[["Iterable[pa.RecordBatch]"], "Iterator[pa.RecordBatch]"]
 """Turns the input of a task into rows of the log."""
+
+_AFTER_MISFIT: Final = (
+    "These records were not committed, and the export cannot change that type. Export into a new target, whose types "
+    'then fit all records. To continue in this one, give the schema "{same}". It converts such a value, as 01067 '
+    "to 1067, or else has it only in _corrupt_record."
+)
 
 
 class RecordCounts(msgspec.Struct):
@@ -50,12 +56,15 @@ def write_rows(rows: "Iterable[pa.RecordBatch]", *, layout: FileLayout, columns:
     """Write rows of the log to files."""
     example: str | None = None
     events = TableEvents(columns)
-    is_mirror = layout.style == "staging" and columns.value_format.unwrap is not None
+    is_upsert = layout.style == "staging"
+    is_mirror = is_upsert and columns.value_format.unwrap is not None
     build = events.take if is_mirror else columns.build
 
     def built(batch: "pa.RecordBatch") -> "pa.RecordBatch":
         nonlocal example
         typed = build(in_utc(batch))
+        if not is_upsert:  # An upsert marks the row instead, because the key's old row must not stay current.
+            columns.require_fit(typed, hint=_AFTER_MISFIT)
         example = example or columns.corrupt_example(typed)
         marked = typed if columns.value_type is None else mark_unfit_values(typed, batch["value"], columns, layout)
         if example is None and (unfit := columns.corrupt_example(marked)):

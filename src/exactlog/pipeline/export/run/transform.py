@@ -33,6 +33,11 @@ from exactlog.pipeline.spark.rerun_comparison import compare_reruns
 from exactlog.pipeline.tasks import collect_results
 from exactlog.pipeline.worker_warnings import warn_from_worker
 
+_AFTER_MISFIT: Final = (
+    "These records were not committed, and the export cannot change that type. To continue, give the schema "
+    '"{wider}", and convert the field to its old type in the transform. With "{same}", the transform gets such a '
+    "value converted, as 01067 to 1067, or else as NULL."
+)
 _ORIGIN: Final = "exactlog.column"
 """The metadata key with the name of an input column. Spark drops it from a column that is computed."""
 
@@ -196,7 +201,7 @@ def _build_rows(
             if not counts.row_counts:  # Spark sends the accumulator, with these counts, when the task ends.
                 totals.add({tuple(records[name][0].as_py() for name in ("topic", "partition", "offset")): counts})
             rows = columns.build(records)
-            columns.require_fit(rows)
+            columns.require_fit(rows, hint=_AFTER_MISFIT)
             counts.row_counts.update(count_by_partition(pa.table(records), LogNames()))
             counts.corrupt_count += columns.is_corrupt(rows).true_count
             counts.corrupt_example = counts.corrupt_example or columns.corrupt_example(rows)
