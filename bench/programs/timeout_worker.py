@@ -34,7 +34,7 @@ def lateness(address: str, orders: str, timeouts: str, count: int) -> dict[str, 
 
 def wait(address: str, orders: str, timeouts: str, seconds: int) -> dict[str, float]:
     """Handle one order, and then measure the cost of timeouts that are not due."""
-    figures = {}
+    figures: dict[str, float] = {}
 
     def measure() -> None:
         time.sleep(seconds / 2)  # the queues fill
