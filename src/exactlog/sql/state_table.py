@@ -5,6 +5,7 @@ migration tools compare only tables, and a view that depends on no table blocks 
 """
 # ruff: noqa: S608  a table's name is a constant
 
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from exactlog.sql.database import Database
@@ -13,6 +14,7 @@ from exactlog.sql.row_security import row_security_of, rows_skipped
 TABLE: Final = "exactlog_projections"
 """Processors share this table, so that a migration that keeps it protects both."""
 MARKER_PREFIX: Final = "exactlog_has_run_"
+_ENTRIES_PER_STATEMENT: Final = 16  # psycopg caches a parsed statement only if it has at most 50 parameters
 
 
 class StateTable:
@@ -71,9 +73,24 @@ class StateTable:
             self._try_to_remove(key)
         return value or None
 
+    def get_all_in_batch(self, keys: Sequence[str]) -> dict[str, str | None]:
+        """Like `get_in_batch` for each key, with fewer statements."""
+        if self._database.guard.isolation_level == "serializable":
+            return {key: self.get_in_batch(key) for key in keys}
+        values: dict[str, str | None] = dict.fromkeys(keys)
+        for part in _parts(keys):
+            statement = f"SELECT key, value FROM {self._table} WHERE name = ? AND key IN ({', '.join('?' * len(part))})"
+            values.update(self._database.execute(statement, [self._name, *part]).fetchall())
+        return values
+
     def put(self, key: str, value: str) -> None:
+        self.put_all({key: value})
+
+    def put_all(self, entries: Mapping[str, str]) -> None:
         upsert = "ON CONFLICT (name, key) DO UPDATE SET value = excluded.value"
-        self._change(f"INSERT INTO {self._table} VALUES (?, ?, ?) {upsert}", key, value)
+        for part in _parts(list(entries)):
+            statement = f"INSERT INTO {self._table} VALUES {', '.join(['(?, ?, ?)'] * len(part))} {upsert}"
+            self._database.execute(statement, [each for key in part for each in (self._name, key, entries[key])])
 
     def remove(self, key: str) -> bool:
         """Delete an entry, and return whether it existed. Raises `StoreAccessError` if it remains."""
@@ -93,3 +110,7 @@ class StateTable:
 
     def _change(self, statement: str, *parameters: str) -> bool:
         return bool(self._database.execute(statement, [self._name, *parameters]).rowcount > 0)
+
+
+def _parts(keys: Sequence[str]) -> Iterator[Sequence[str]]:
+    return (keys[start : start + _ENTRIES_PER_STATEMENT] for start in range(0, len(keys), _ENTRIES_PER_STATEMENT))

@@ -122,14 +122,13 @@ class SqlProgress:
         changes: dict[PartitionKey, Progress] = {}
         with self._database.transaction(self._name):
             table = self._table
-            if not table.exists() or any(table.get_in_batch(_key(each)) != self._rows[each] for each in partitions):
+            expected = {_key(each): self._rows[each] for each in partitions}
+            if not table.exists() or table.get_all_in_batch(list(expected)) != expected:
                 raise PositionsChangedError(f"its positions in {self.label} have changed")
             yield changes
             rows = {each: encode_progress(progress) for each, progress in changes.items()}
             with in_original_scope(self._database):
-                for partition, row in rows.items():
-                    if row != self._rows[partition]:
-                        table.put(_key(partition), row)
+                table.put_all({_key(each): row for each, row in rows.items() if row != self._rows[each]})
         self._rows |= rows
         self._progress |= changes
         self._outdated -= changes.keys()
