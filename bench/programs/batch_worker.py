@@ -16,6 +16,8 @@ from bench.programs.sql_processor_worker import connect
 from exactlog.eos import Processor
 
 _TABLE: Final = "CREATE TABLE invoices (id BIGINT PRIMARY KEY, customer TEXT, cents BIGINT)"
+_COMMIT_RECORDS: Final = 10 * BATCH_RECORDS
+"""The most orders that a batch handler commits together. The peers get the same limit."""
 
 
 class Billing:
@@ -79,7 +81,7 @@ def by_hand(form: str, billing: Billing, address: str, source: str, count: int) 
     with closing(connect(billing.url)) as db, closing(Consumer(kafka | group)) as consumer:
         consumer.subscribe([source])
         while billing.calls < count:
-            orders = consumer.consume(min(BATCH_RECORDS, count - billing.calls), TIMEOUT_S)
+            orders = consumer.consume(min(_COMMIT_RECORDS, count - billing.calls), TIMEOUT_S)
             if errors := [order.error() for order in orders if order.error()]:
                 raise KafkaException(errors[0])
             billing.many(form, orders, db, producer.produce)
@@ -102,7 +104,7 @@ def with_quix(billing: Billing, address: str, source: str, count: int) -> None:
             consumer_group=billing.target,
             auto_offset_reset="earliest",
             processing_guarantee="exactly-once",
-            commit_every=BATCH_RECORDS,
+            commit_every=_COMMIT_RECORDS,
             commit_interval=0.1,
             consumer_extra_config=SETTINGS,
             state_dir=folder,

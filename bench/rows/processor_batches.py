@@ -39,7 +39,7 @@ def _no_database(_session: Session) -> str:
 
 @cache
 def _billing(
-    side: str, database: Callable[[Session], str] = new_postgresql, *, orders: int = 100_000, bad_every: int = 0
+    side: str, database: Callable[[Session], str] = new_postgresql, *, orders: int = 200_000, bad_every: int = 0
 ) -> Side:
     def prepare(session: Session) -> Run:
         address = shared_broker(session).address
@@ -135,7 +135,7 @@ ROWS: Final = (
         "Peak memory with `handle_batch=` and COPY, with a backlog of 1,000,000 orders",
         "MB",
         _billing("copy", orders=1_000_000),
-        _billing("copy"),
+        _billing("copy", orders=100_000),
         "A tenth of the backlog",
         figures=("peak_mb", "peak_mb"),
         rounds_max=1,

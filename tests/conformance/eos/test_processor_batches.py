@@ -3,6 +3,7 @@
 import asyncio
 import time
 from contextlib import closing
+from itertools import pairwise
 from types import SimpleNamespace
 
 import pytest
@@ -97,6 +98,25 @@ def test_lists_have_consecutive_records_of_one_partition(broker, size):
     assert all(each == list(range(each[0], each[-1] + 1, 3)) for each in handler.calls)
     assert 1 < max(map(len, handler.calls)) <= size
     assert sorted(numbers_in(broker)) == sorted(number for each in handler.calls for number in each) == all_but()
+
+
+@pytest.mark.parametrize("kind", ["plain", "sqlite"])
+def test_batches_of_a_backlog_grow_to_ten_lists(broker, tmp_path, kind, monkeypatch):
+    monkeypatch.setattr(serial_dispatch, "BATCH_DURATION_S_MAX", 60)
+    fill(broker, range(5, 200))
+    offsets = [0]
+
+    def note(request):
+        offsets.append(request.topics[0].partitions[0].committed_offset)
+
+    handler = Lists()
+    options = of_kind(kind, handler, tmp_path)
+    with broker.faults.fail("TxnOffsetCommit", "ILLEGAL_GENERATION", when=note):
+        batched(broker, options.pop("handle"), batch_records_max=3, **options).run(follow=False)
+
+    assert max(map(len, handler.calls)) == 3
+    assert max(end - start for start, end in pairwise(offsets)) == 30
+    assert numbers_in(broker) == list(range(200))
 
 
 def test_records_that_arrive_interleaved_are_grouped_by_partition():

@@ -65,7 +65,7 @@ class BatchCommitter:
             else:
                 del batch[: len(part)]
                 self._run.records_per_transaction = min(
-                    2 * self._run.records_per_transaction, self._job.batch_records_max
+                    2 * self._run.records_per_transaction, self._job.records_per_batch_max
                 )
         self._job.waits.end("commit")
         return True

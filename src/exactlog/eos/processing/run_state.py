@@ -37,7 +37,7 @@ class RunState:
     retention: OutputRetention = field(init=False)
 
     def __post_init__(self) -> None:
-        self.records_per_transaction = self.job.batch_records_max
+        self.records_per_transaction = self.job.records_per_batch_max
         self.retention = OutputRetention(self.job.settings.admin)
 
     def back_off(self) -> None:

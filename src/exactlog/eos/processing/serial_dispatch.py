@@ -19,9 +19,10 @@ class SerialDispatcher:
         self._run = run
         self._job = run.job
         self._assignment = assignment
+        self._records_max = run.job.batch_records_max  # of the next batch
 
     def poll(self, _released: object) -> None:
-        inbox.poll_batch(self._assignment, self._job.batch_records_max)
+        inbox.poll_batch(self._assignment, self._records_max)
         warn_of_library_topics(self._run.sampler, self._assignment)
 
     def dispatch(self, *, is_after_abort: bool) -> bool:
@@ -29,21 +30,28 @@ class SerialDispatcher:
         assignment = self._assignment
         deadline = 0.0 if is_after_abort else monotonic() + BATCH_DURATION_S_MAX
         find_ready = assignment.ready_by_partition if self._job.takes_lists else assignment.ready
+        offered_max = self._records_max
+        total = assignment.handled_count()
         try:
             while (ready := find_ready()) and not self._job.is_stopping:
                 self._run.positions.check_database_after_outage()
-                room = max(self._job.batch_records_max - assignment.handled_count(), 1)
-                records = [each.record for each in ready[:room]]
+                room = max(self._records_max - total, 1)
+                records = [each.record for each in ready[: min(room, offered_max)]]
                 handled, error, _ = self._run.calls.handle(records, deadline - monotonic())
                 count = inbox.finish_first(assignment, ready, handled)
+                total += count
                 if error is not None:
                     self._handle_failure(ready[count], error)
+                    total += ready[count].outputs is not None  # it has become a letter
+                    offered_max = self._job.batch_records_max  # each failure costs a pass over the offered records
                 if error is None or monotonic() >= deadline:
                     break
         except DatabaseOutageError as outage:
             for partition in assignment:
                 if partition.unhandled and not partition.is_held:
                     inbox.hold_for_retry(assignment, partition.unhandled[0], str(outage))
+        # Each step passes over the polled records, so the next batch polls only about as many as it can handle.
+        self._records_max = min(max(2 * total, self._job.batch_records_max), self._job.records_per_batch_max)
         return True
 
     def wait_for_calls(self, _partitions: object, _meanwhile: object) -> None:

@@ -22,6 +22,7 @@ RunCoroutine: TypeAlias = Callable[[Coroutine[Any, Any, Any]], Any]
 """Runs a coroutine on the handlers' event loop, and returns its result."""
 
 NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")  # Kafka's rule for topics and static members
+_LISTS_PER_BATCH: Final = 10
 _PAUSE_STEP_S: Final = 0.1
 _TRUE: Final = ("true", "t", "1")
 _FALSE: Final = ("false", "f", "0")
@@ -112,6 +113,11 @@ class ProcessorJob:
         self.certificates = CertificateWatch(self.settings.producer, self.waits)
         self.metrics = ProcessorMetrics(self.group, self.waits)
         self.list_limits = ListLimits(self.batch_records_max)
+
+    @property
+    def records_per_batch_max(self) -> int:
+        """A list takes less time than its commit, so a batch handler's batch may have several full ones."""
+        return self.batch_records_max * (_LISTS_PER_BATCH if self.takes_lists else 1)
 
     def pause(self, seconds: float) -> None:
         """Sleep, but only until a stop."""

@@ -53,7 +53,7 @@ class SqlHandlerCaller:
         self._database = database_at(job.database)
         self._database.guard.assign_to_worker(f"Group {job.group}", _logger)
         self._job = job
-        self._records_max = job.batch_records_max
+        self._records_max = job.records_per_batch_max
         enter: Callable[[Callable[[], Any]], Any] = call
         blocking: Callable[[Callable[[], Any]], Any] = call
         finish = wait
@@ -121,7 +121,7 @@ class SqlHandlerCaller:
                     raise
                 _logger.info("Group %s repeats a batch at half its size: %s", self._job.group, outage)
             else:
-                self._records_max = min(2 * self._records_max, self._job.batch_records_max)
+                self._records_max = min(2 * self._records_max, self._job.records_per_batch_max)
                 if outcome.handled:
                     outputs = [each for _, each in outcome.handled]
                     age_s = self._job.delays.age_s(records[0])
