@@ -228,7 +228,7 @@ def member_with(node_id, settings):
 
 
 def test_settings_that_a_failover_would_change_are_named_without_their_secrets():
-    first = {"backup.url": "s3://secret/a", "http.token": "secret", "log.retention.ms": "-1", "audit.log.file": "a"}
+    first = {"backup.url": "s3://secret/a", "http.token": "secret", "log.retention.ms": "90", "audit.log.file": "a"}
     second = {"http.token": "secret 2", "audit.log.file": "b", "port": "9192", "broker.rack": "b", "data.dir": "b"}
     older = MemberEntry(node_id=3, directory_id="3", format_max=3, settings={"cluster.lag.ms": "5000"})
     never_started = MemberEntry(node_id=4, directory_id="4", format_max=4)
@@ -237,10 +237,24 @@ def test_settings_that_a_failover_would_change_are_named_without_their_secrets()
     assert state.differing_settings() == [
         "backup.url is hidden value 1 on node 1, the default on node 2",
         "http.token is hidden value 1 on node 1, hidden value 2 on node 2",
-        "retention.ms is -1 on node 1, the default on node 2",
+        "retention.ms is 90 on node 1, -1 on node 2",
     ]
     assert "secret" not in repr(state)
     assert replace(STATE, members=(member_with(1, first), member_with(2, first))).differing_settings() == []
+
+
+def test_member_of_release_1_differs_until_its_defaults_are_pinned():
+    new = member_with(1, {})
+    pins = dict.fromkeys(["offsets.retention.minutes", "transactional.id.expiration.ms"], "2147483647")
+    pins["retention.ms"] = "-1"
+    unpinned = {key: value for key, value in new.settings.items() if key not in pins}
+
+    def differences(settings):
+        old = MemberEntry(node_id=2, directory_id="2", format_max=4, settings=settings)
+        return replace(STATE, members=(new, old)).differing_settings()
+
+    assert differences(unpinned) == [f"{key} is {pins[key]} on node 1, the default on node 2" for key in sorted(pins)]
+    assert differences(unpinned | pins) == []
 
 
 @pytest.mark.slow

@@ -46,6 +46,8 @@ _ALWAYS_STORED: Final = frozenset(
     {"acl.enabled", "cluster.lag.ms", "cluster.min.in.sync", "cluster.timeout.ms", "schema.registry.enable"}
 )
 """Releases up to 0.3.0 store exactly these."""
+_OTHER_DEFAULT_IN_RELEASE_1: Final = {"retention.ms", "offsets.retention.minutes", "transactional.id.expiration.ms"}
+"""These are stored too, because a missing one would equal an old member's default, and differ from its pinned value."""
 _DIGEST_ITERATIONS: Final = 20_000
 _DIGEST_BYTES: Final = 3
 
@@ -60,7 +62,7 @@ def shared_settings(config: BrokerConfig, *, salt: str) -> dict[str, str]:
         if key.name in _OWN or key.name.startswith(_OWN_PREFIXES):
             continue
         value = getattr(config, key.attribute)
-        if value == key.default and key.name not in _ALWAYS_STORED:
+        if value == key.default and key.name not in _ALWAYS_STORED | _OTHER_DEFAULT_IN_RELEASE_1:
             continue
         text = format_config_value(value)
         if key.name.endswith(_PRESENCE_SUFFIXES):
