@@ -31,6 +31,7 @@ def types_in(header):
 
 
 def test_loaded_file_is_skipped_and_its_header_declares_its_types(broker):
+    load(broker, "--moved")  # The archive was made in another directory.
     load(broker)
 
     (found,) = committed_in(broker.bootstrap_servers, "orders")[0]

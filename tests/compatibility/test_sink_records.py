@@ -85,6 +85,11 @@ def test_file_that_was_moved_into_a_subdirectory_is_recognized(load, number):
 
 
 def test_gap_is_written_only_if_the_record_knows_it(broker, number):
-    written = [version for version in (5, 6, 7, 9, 8, 8, 6) if write_batch(broker, version)]
+    if number == 1:  # The first records have only the highest number.
+        for version in (5, 6):
+            with pytest.raises(InputChangedError, match="reaches back only to batch 7"):
+                write_batch(broker, version)
+    else:
+        assert [version for version in (5, 6, 6) if write_batch(broker, version)] == [6]
 
-    assert written == {1: [9, 8], 2: [6, 9, 8], 3: [6, 9, 8]}[number]
+    assert [version for version in (7, 9, 8, 8) if write_batch(broker, version)] == [9, 8]

@@ -27,8 +27,8 @@ from tests.compatibility.write_export_fixture import COLUMNS
 from tests.support.export_targets import Delta, Exporter, Record
 
 
-def load(broker):
-    assert main(["-b", broker.bootstrap_servers, "pipeline", "load", "orders.parquet", "orders"]) == 0
+def load(broker, *options):
+    assert main(["-b", broker.bootstrap_servers, "pipeline", "load", "orders.parquet", "orders", *options]) == 0
 
 
 def copy_batch(broker, number):

@@ -30,7 +30,7 @@ async def test_copy_reads_and_continues_like_its_source(seed, is_trimmed):
     before, after = [(1, 3), (3, 1), (2, 5), (4, 3)][seed % 4]
     with Broker(config={"in.memory": True, "num.partitions": before}) as broker:
         url = f"kafka://{broker.bootstrap_servers}"
-        async with Journals.open(url) as journals:
+        async with Journals.open(url, store="memory:") as journals:
             await write_history(journals, "old", seed)
             ends = await replicate(url, journals, "old", before)
             await write_history(journals, "old", seed + 100, steps=15)

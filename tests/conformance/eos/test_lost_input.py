@@ -1,7 +1,5 @@
 """Blocks whose consumer has skipped input, because it was deleted or because auto-commit has passed it."""
 
-import asyncio
-
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
@@ -108,7 +106,7 @@ def auto_committing(shop, interval_ms=50):
 @only_confluent
 @pytest.mark.parametrize("has_records", [True, False])
 async def test_failed_block_reports_the_records_that_auto_commit_has_passed(shop, has_records):
-    producer, consumer = await shop.producer(), auto_committing(shop)
+    producer, consumer = await shop.producer(), auto_committing(shop, interval_ms=3_600_000)
     async with transaction(producer, consumer, records=await read(consumer)):
         pass
     shop.judge.fill(shop.orders, [b"late"])
@@ -116,7 +114,8 @@ async def test_failed_block_reports_the_records_that_auto_commit_has_passed(shop
 
     async def fail_after_auto_commit():
         async with transaction(producer, consumer, records=orders if has_records else None):
-            await asyncio.to_thread(wait_until, lambda: shop.committed() == [4, 3])
+            consumer.commit(asynchronous=False)  # as the timer does, which could otherwise strike the first block
+            assert shop.committed() == [4, 3]
             fail()
 
     with pytest.raises(InputLostError) as raised:

@@ -137,7 +137,7 @@ def valid_arguments(function, address, folder):
     valid = {}
     for name, parameter in inspect.signature(function).parameters.items():
         is_required = parameter.default is parameter.empty and parameter.kind is not parameter.VAR_KEYWORD
-        if not is_required and name != "bootstrap":
+        if not is_required and name not in {"bootstrap", "handle"}:
             continue
         if name in by_name:
             valid[name] = by_name[name]

@@ -14,11 +14,11 @@ from exactlog.testing import Broker
 def test_time_limit_in_the_lookup_of_an_output_topic_reaches_the_caller(tmp_path, monkeypatch, is_masked):
     limit = TimeoutError()
     pending = [limit]
-    describe = TopicAdmin.describe
+    look_up = TopicAdmin.output_partition_count
 
-    def interrupted(admin, topic):
+    def interrupted(admin, topic, **options):
         if topic != "invoices" or not pending:
-            return describe(admin, topic)
+            return look_up(admin, topic, **options)
         if is_masked:
             raise SystemError("returned a result with an exception set") from pending.pop()
         raise pending.pop()
@@ -27,7 +27,7 @@ def test_time_limit_in_the_lookup_of_an_output_topic_reaches_the_caller(tmp_path
         transaction.db.execute("INSERT INTO billed VALUES (?)", [order.value()])
         transaction.send("invoices", order.value())
 
-    monkeypatch.setattr(TopicAdmin, "describe", interrupted)
+    monkeypatch.setattr(TopicAdmin, "output_partition_count", interrupted)
     with Broker() as broker, closing(sqlite3.connect(tmp_path / "shop.db")) as db:
         db.execute("CREATE TABLE billed (item)")
         broker.produce("orders", "tea")

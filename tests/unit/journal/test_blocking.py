@@ -7,7 +7,7 @@ from exactlog.journal import NO_STREAM, Conflict, Journals
 
 @pytest.fixture
 def journals(log_url):
-    with Journals.open_sync(log_url) as journals:
+    with Journals.open_sync(log_url, store="memory:") as journals:
         yield journals
 
 

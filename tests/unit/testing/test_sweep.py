@@ -69,7 +69,9 @@ def fifo(tmp_path):
     reader = os.open(tmp_path / "fifo", os.O_RDONLY | os.O_NONBLOCK)
 
     def read():
-        select.select([reader], [], [], TIMEOUT_S)
+        poller = select.poll()  # `select` rejects a descriptor above 1,023
+        poller.register(reader, select.POLLIN)
+        poller.poll(TIMEOUT_S * 1000)
         return os.read(reader, 100)
 
     yield tmp_path / "fifo", read
