@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pyarrow as pa
 import pytest
-from pyspark import SparkFiles
+from pyspark import SparkFiles, TaskContext
 from pyspark.sql.types import StructType
 
 from exactlog.pipeline import load_files
@@ -71,7 +71,8 @@ def write(broker, _landing, day, *, has_input):
 @pytest.mark.parametrize("seed", [pytest.param(1, marks=pytest.mark.quick), 2, 3])
 def test_each_row_of_sixty_days_arrives_once(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(job, "SparkTasks", lambda tasks: tasks)
-    monkeypatch.setattr(batch_writer, "running_task", lambda: batch_writer.RunningTask(0, None, None))
+    task = SimpleNamespace(partitionId=lambda: 0, attemptNumber=lambda: 0, getLocalProperty=lambda _: None)
+    monkeypatch.setattr(TaskContext, "_taskContext", task)
     monkeypatch.setattr(SparkFiles, "getRootDirectory", lambda: str(tmp_path / "spark"))
     pauses_s = []  # The wait for a killed run takes no real time.
     monkeypatch.setattr(job_turns, "time", SimpleNamespace(sleep=pauses_s.append, monotonic=lambda: 10 * sum(pauses_s)))
