@@ -50,8 +50,8 @@ def read(broker, *names):
     return read_arrow(bootstrap=broker.bootstrap_servers, flatten=True).read_all().select(names).to_pydict()
 
 
-def export(broker, tmp_path, run=export_delta):
-    return run(SparkInProcess(), bootstrap=broker.bootstrap_servers, target=tmp_path / "lake", flatten=True)
+def export(broker, tmp_path, run=export_delta, **options):
+    return run(SparkInProcess(), bootstrap=broker.bootstrap_servers, target=tmp_path / "lake", flatten=True, **options)
 
 
 @pytest.mark.parametrize(("notes", "zone", "repeats"), [(SPARK, UTC, 1), (None, None, 1_100)])
@@ -80,17 +80,18 @@ def test_legacy_calendar_is_rejected_only_where_it_differs(broker, file, year, i
     assert (load(broker, file) == 0) == is_loaded
 
 
-def test_columns_of_nulls_reach_the_table_with_their_types(broker, file, tmp_path, caplog):
+def test_columns_of_nulls_reach_the_table_with_their_types(broker, file, tmp_path):
     types = {"n": pa.int64(), "note": pa.string(), "is_paid": pa.bool_(), "tags": pa.list_(pa.string())}
     columns = {name: pa.nulls(1, data_type) for name, data_type in types.items()}
     columns["part"] = pa.array([{"a": 1}], pa.struct({"a": pa.int64(), "b": pa.int64()}))
     write(file, columns | {"untyped": pa.nulls(1)})
     load(broker, file)
+    lines = []
 
-    export(broker, tmp_path)
+    export(broker, tmp_path, progress=lines.append)
 
     assert Delta(tmp_path / "lake").rows().select(list(columns)).equals(pa.table(columns))
-    assert "'untyped'" in caplog.text
+    assert "'untyped'" in "\n".join(lines)
 
 
 def test_stored_struct_gains_the_keys_of_a_declared_map(broker, file, tmp_path):
@@ -104,21 +105,22 @@ def test_stored_struct_gains_the_keys_of_a_declared_map(broker, file, tmp_path):
     assert {"tea": None, "rum": 2} in Delta(tmp_path / "lake").rows()["stock"].to_pylist()
 
 
-@pytest.mark.sample(1)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("kind", [Delta, Iceberg, Parquet])
-def test_later_export_neither_forces_a_value_nor_overwrites_a_field(broker, tmp_path, kind):
-    for values in ([b'{"zip":80331}'], [b'{"zip":"04109"}', b'{"zip":1,"_corrupt_record":"mine"}']):
-        for value in values:
-            broker.produce("rows", value)
+@pytest.mark.parametrize("misfit", [{"zip": "04109"}, {"record_date": "2001-02-03"}], ids=["value", "field"])
+def test_later_export_neither_forces_a_value_nor_overwrites_a_field(broker, tmp_path, kind, misfit):
+    values = [b'{"zip":80331}', b'{"zip":1,"_corrupt_record":"mine"}']
+    for value in values:
+        broker.produce("rows", value)
         export(broker, tmp_path, kind.run)
-    broker.produce("rows", {"record_date": "2001-02-03"})
+    broker.produce("rows", misfit)
 
-    with pytest.raises(ValueSchemaError, match="record_date"):
+    with pytest.raises(ValueSchemaError, match=next(iter(misfit))):
         export(broker, tmp_path, kind.run)
 
     rows = kind(tmp_path / "lake").rows().sort_by("_offset")
-    assert rows["zip"].to_pylist() == [80331, None, 1]
-    assert rows["_corrupt_record"].to_pylist() == [None, *values]
+    assert rows["zip"].to_pylist() == [80331, 1]
+    assert rows["_corrupt_record"].to_pylist() == [None, values[1]]
 
 
 @pytest.mark.parametrize(
