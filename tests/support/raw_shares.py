@@ -20,6 +20,7 @@ from exactlog.core.protocol.messages.share_acknowledge import (
 )
 from exactlog.core.protocol.messages.share_fetch import ShareFetchRequest
 from exactlog.core.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
+from tests.support.waiting import wait_until
 
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
 KAFKA_DEFAULTS = {
@@ -87,6 +88,17 @@ class ShareMember:
         """Return the group's start offset and lag in partition 0."""
         (found,) = self.raw.ask(describe_share_offsets(self.group, self.topic), 1).groups[0].topics[0].partitions
         return found.start_offset, found.lag
+
+
+def start_waiting(broker, member, *acknowledgements, max_records=1):
+    """Send a fetch, and return when it waits for records."""
+
+    def count_waiting():
+        return broker._query_node(lambda node: sum(map(len, node.services.groups.share_sessions._queues.values())))
+
+    before = count_waiting()
+    member.raw.send(member.fetch_request(*acknowledgements, max_wait_ms=3_600_000, max_records=max_records), 2)
+    wait_until(lambda: count_waiting() > before)
 
 
 def acquired_in(response):

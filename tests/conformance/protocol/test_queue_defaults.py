@@ -13,7 +13,15 @@ from exactlog.core.record.record_format import decode_records
 from exactlog.testing import Broker, Cluster
 from tests.support.job_queues import COPY, ENABLE, LETTER_TOPIC, configure
 from tests.support.raw_client import RawClient, batch_of, fetch_request
-from tests.support.raw_shares import ACCEPT, REJECT, RELEASE, ShareMember, alter_share_offsets
+from tests.support.raw_shares import (
+    ACCEPT,
+    REJECT,
+    RELEASE,
+    ShareMember,
+    acquired_in,
+    alter_share_offsets,
+    start_waiting,
+)
 from tests.support.raw_transactions import TransactionalProducer
 from tests.support.waiting import wait_until
 
@@ -103,6 +111,55 @@ def test_attempts_span_fifteen_seconds_and_end_in_a_dead_letter(broker, worker):
     wait_until_finished(worker)
     (letter,) = map(decode_dead_letter, broker.records(OWN))
     assert (letter.offset, letter.delivery_count, letter.copy) == (0, 5, None)
+
+
+def work(broker, worker, job_ms):
+    """Finish the queue in polls of the default size, and return the size of each and whether its lock has held."""
+    polls = []
+    while not polls or worker.progress()[1]:
+        ranges = [(first, last, ACCEPT) for first, last, _ in worker.fetch()]
+        count = sum(last - first + 1 for first, last, _ in ranges)
+        broker.clock.advance_ms(count * job_ms if ranges else 1_000)
+        if ranges:
+            polls.append((count, worker.acknowledge(*ranges) == 0))
+    return polls
+
+
+def test_polls_shrink_until_slow_jobs_fit_their_lock_and_grow_again_with_quick_jobs(broker, worker):
+    add_jobs(worker, 600)
+    assert work(broker, worker, 1_000) == [(500, False), (50, False), *[(10, True)] * 60]
+    add_jobs(worker, 1_130)
+    assert [count for count, _ in work(broker, worker, 0)] == [10, 20, 40, 80, 160, 320, 500]
+    assert broker.metrics()["exactlog_share_exhausted_total"] == 0
+
+
+def test_waiting_worker_gets_a_smaller_poll_after_the_lock_of_another_has_expired(broker, connect, worker):
+    configure(worker.raw, "workers", {"share.retry.backoff.ms": 0})
+    add_jobs(worker, 500)
+    worker.fetch()
+    other = join(connect(), worker.topic)
+    start_waiting(broker, other, max_records=500)
+    broker.clock.advance_ms(30_000)
+    assert acquired_in(other.raw.receive()) == [(0, 49, 2)]
+
+
+@pytest.mark.parametrize("case", ["finishes in time", "hangs on one job", "disconnects", "has Kafka's mode"])
+def test_polls_keep_their_size_unless_their_size_has_expired_a_lock(broker, connect, topic, case):
+    worker, other = join(connect(), topic), join(connect(), topic)
+    mode = "batch_optimized" if case == "has Kafka's mode" else None
+    configure(worker.raw, "workers", {"share.retry.backoff.ms": 0, "share.acquire.mode": mode})
+    add_jobs(worker, 500)
+    worker.fetch()
+    if case == "finishes in time":
+        broker.clock.advance_ms(20_000)
+        assert worker.acknowledge((0, 499, RELEASE)) == 0
+    elif case == "hangs on one job":
+        assert worker.acknowledge((0, 498, RELEASE)) == 0
+    elif case == "disconnects":
+        worker.raw.close()
+        wait_until(lambda: len(broker._query_node(lambda node: node.services.groups.share_sessions.by_member)) == 0)
+    broker.clock.advance_ms(30_000)
+    assert other.fetch() == [(0, 499, 2)]
 
 
 @pytest.mark.parametrize("state", ["delayed", "locked", "without its letter"])

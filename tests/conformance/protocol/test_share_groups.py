@@ -37,6 +37,7 @@ from tests.support.raw_shares import (
     acquired_in,
     alter_share_offsets,
     group_settings_request,
+    start_waiting,
 )
 from tests.support.raw_transactions import TransactionalProducer
 from tests.support.valid_requests import VALID_REQUESTS
@@ -44,7 +45,6 @@ from tests.support.waiting import wait_until
 from tests.support.watching import wait_published
 
 NOT_HELD = ErrorCode.INVALID_RECORD_STATE
-FOREVER_MS = 3_600_000
 
 
 @pytest.fixture
@@ -73,15 +73,6 @@ def join(connect, topic):
 
 def jobs(count, **fields):
     return batch_of(*[b"job"] * count, **fields)
-
-
-def start_waiting(broker, member, *acknowledgements):
-    def count_waiting():
-        return broker._query_node(lambda node: sum(map(len, node.services.groups.share_sessions._queues.values())))
-
-    before = count_waiting()
-    member.raw.send(member.fetch_request(*acknowledgements, max_wait_ms=FOREVER_MS, max_records=1), 2)
-    wait_until(lambda: count_waiting() > before)
 
 
 def test_test_clock_expires_a_lock_unless_it_was_renewed(broker, raw, topic, join, caplog):

@@ -85,7 +85,8 @@ class ShareFailures:
         self._warnings.log(
             group_id,
             f"share group {group_id!r}: a lock expired before the worker acknowledged its jobs, which counts as a "
-            "failed attempt. For slow jobs, raise share.record.lock.duration.ms, or lower max.poll.records",
+            "failed attempt and can make the group's polls smaller. For slow jobs, raise "
+            "share.record.lock.duration.ms, or lower max.poll.records",
         )
 
     def warn_of_retention(self, topic: Topic) -> None:

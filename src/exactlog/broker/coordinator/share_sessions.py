@@ -23,11 +23,13 @@ class ShareSession(Struct, eq=False):
         unwatch: stops watching the connection that opened the session.
         epoch: the epoch of the next request.
         partitions: the topic ids and partition indexes. The one that was served longest ago is first.
+        previous_poll: the number of records that the latest fetch returned, if any, and the time of that response.
     """
 
     unwatch: Callable[[], None] | None
     epoch: int = 1
     partitions: dict[tuple[UUID, int], None] = {}
+    previous_poll: tuple[int, int] | None = None
 
     def detach(self) -> None:
         """Call and drop `unwatch`, which would keep the session and its connection in a reference cycle."""

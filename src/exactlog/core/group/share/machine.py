@@ -226,7 +226,8 @@ class ShareMachine(ShareState):
     def time_out(self, key: Hashable) -> Decision:
         """Handle an expired timer. Its lock, delay or member may no longer exist."""
         draft = ShareDraft()
-        if isinstance(key, RecordLock):
+        if isinstance(key, RecordLock) and (window := self.window(key.share_partition)) is not None:
+            self.groups[key.share_partition.group_id].poll_limit.on_expired(window.count_locked(key))
             self._release(key.share_partition, lambda lock: lock is key, draft)
             if draft.effects:  # the lock still held records
                 draft.effects.append(WindowChanged(key.share_partition, has_expired_lock=True))

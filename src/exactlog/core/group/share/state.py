@@ -3,10 +3,11 @@
 from collections.abc import Iterable, Mapping
 from uuid import UUID
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.group.share.effects import WindowChanged
+from exactlog.core.group.share.poll_limit import PollLimit
 from exactlog.core.group.share.runs import SharePartition
 from exactlog.core.group.share.share_group_format import (
     RunKey,
@@ -34,6 +35,7 @@ class ShareGroup(Struct):
     epoch: int = 1
     members: dict[str, StoredMember] = {}
     windows: dict[UUID, dict[int, ShareWindow]] = {}
+    poll_limit: PollLimit = field(default_factory=PollLimit)
 
     @property
     def state(self) -> str:

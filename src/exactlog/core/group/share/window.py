@@ -220,6 +220,9 @@ class ShareWindow:
         """Return the locks that still hold records."""
         return set(self._runs.locks)
 
+    def count_locked(self, lock: RecordLock) -> int:
+        return sum(run.end - run.first for run in self._runs.held_by(lock))
+
     def failed(self) -> list[FailedRange]:
         """Return the offsets that wait for their dead letters, in ascending order."""
         return [
