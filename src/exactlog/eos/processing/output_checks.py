@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from confluent_kafka import KafkaException
 
+from exactlog.core.codec.compression import Compression, compress
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.batch import ANY_PARTITION, Data, Output
@@ -20,6 +21,10 @@ _UNLIMITED: Final = 2**63 - 1
 _FRAMING_BYTES_MAX: Final = 100
 _HEADER_FRAMING_BYTES_MAX: Final = 10
 _CLIENT_FRAMING_BYTES: Final = 36  # librdkafka adds this to a record's size
+_COMPRESSORS_DIFFER_BY: Final = 0.05
+"""librdkafka has other implementations of the codecs, whose results can be smaller by this share."""
+_CODECS: Final = {"gzip": Compression.GZIP, "lz4": Compression.LZ4, "snappy": Compression.LZ4, "zstd": Compression.ZSTD}
+"""Our snappy misses matches that librdkafka's finds. lz4 finds them, and its results have a similar size."""
 
 
 class _TopicLimits(NamedTuple):
@@ -40,7 +45,8 @@ class OutputValidator:
         self._now_ms = job.delays.now_ms
         self._blocking = blocking
         self._client_bytes_max = int(producer["message.max.bytes"]) - _CLIENT_FRAMING_BYTES
-        self._is_compressed = producer.get("compression.type", producer.get("compression.codec", "none")) != "none"
+        self._codec = _CODECS.get(str(producer.get("compression.type", producer.get("compression.codec"))).lower())
+        self._level = int(producer.get("compression.level", -1))
         self._creation_s_max = int(producer["topic.metadata.propagation.max.ms"]) / 1000
         self._rules: dict[str, _TopicLimits] = {}
 
@@ -81,9 +87,19 @@ class OutputValidator:
             framing += _HEADER_FRAMING_BYTES_MAX
         if size > self._client_bytes_max:
             return f"a record of {size} bytes is too large for the client's message.max.bytes"
-        if size + framing > rules.batch_bytes_max and _batch_bytes(output) > rules.batch_bytes_max:
+        if size + framing > rules.batch_bytes_max and self._batch_bytes(output) > rules.batch_bytes_max:
             return f"a record of {size} bytes is too large for its max.message.bytes={rules.batch_bytes_max}"
         return ""
+
+    def _batch_bytes(self, output: Output) -> float:
+        """Return the size of a batch that has only this record. With compression, it is a lower bound."""
+        _, value, key, _, _, headers = output
+        pairs = tuple((_encoded(name).decode(), _encoded(content)) for name, content in headers or ())
+        batch = build_batch([NewRecord(_encoded(value), _encoded(key), pairs)])
+        if self._codec is None:
+            return len(batch)
+        size = len(compress(self._codec, batch, level=_our_level(self._codec, self._level)))
+        return min(len(batch), size * (1 - _COMPRESSORS_DIFFER_BY))
 
     def _look_up(self, topic: str) -> _TopicLimits:
         if not NAME.fullmatch(topic):
@@ -110,7 +126,7 @@ class OutputValidator:
         times = {} if configs.get("message.timestamp.type") == "LogAppendTime" else configs
         return _TopicLimits(
             partition_count,
-            batch_bytes_max=_UNLIMITED if self._is_compressed else int(configs.get("max.message.bytes", _UNLIMITED)),
+            batch_bytes_max=int(configs.get("max.message.bytes", _UNLIMITED)),
             needs_key="compact" in configs.get("cleanup.policy", ""),
             past_ms_max=int(times.get("message.timestamp.before.max.ms", _UNLIMITED)),
             future_ms_max=int(times.get("message.timestamp.after.max.ms", _UNLIMITED)),
@@ -128,8 +144,10 @@ def _encoded(data: Data) -> bytes:
     raise TypeError(f"a header's value must be bytes, text or None, not {type(data).__name__}")
 
 
-def _batch_bytes(output: Output) -> int:
-    """Return the size of a batch that has only this record."""
-    _, value, key, _, _, headers = output
-    pairs = tuple((_encoded(name).decode(), _encoded(content)) for name, content in headers or ())
-    return len(build_batch([NewRecord(_encoded(value), _encoded(key), pairs)]))
+def _our_level(codec: Compression, level: int) -> int | None:
+    """Convert librdkafka's `compression.level`. It limits gzip to 9, and its 9 of lz4 is a slow level, like our 10."""
+    if level <= 0:
+        return None
+    if codec is Compression.GZIP:
+        return min(level, 9)
+    return 10 if (codec, level) == (Compression.LZ4, 9) else level
