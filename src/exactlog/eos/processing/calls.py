@@ -51,17 +51,18 @@ class CallResults(NamedTuple):
 
 
 class HandlerCaller:
-    """The handler calls of one run.
+    """The handler calls of one run. `needs_commit` returns whether a successful call must commit before the next one.
 
     Attributes:
         late_sends: the errors of transactions that were used after a successful call.
     """
 
-    def __init__(self, job: ProcessorJob, wait: RunCoroutine) -> None:
+    def __init__(self, job: ProcessorJob, wait: RunCoroutine, needs_commit: Callable[[], bool] | None = None) -> None:
         self.late_sends: list[ConfigError] = []
         self._job = job
         self._handler = job.handle
         self._wait = wait
+        self._needs_commit = needs_commit
         self._metrics_lock = threading.Lock()  # concurrent calls end on several threads
         self._tracer: CallTracer | None = None
         if job.is_traced:
@@ -136,7 +137,7 @@ class HandlerCaller:
             return job.delays.original(record)
         return record if topic in job.topics else None  # a pattern has matched it, perhaps with the original's topic
 
-    def _handle(  # noqa: C901  a further call would slow down each record
+    def _handle(  # noqa: C901, PLR0912, PLR0915  a further call would slow down each record
         self,
         records: Sequence[Any],
         seconds: float,
@@ -145,7 +146,7 @@ class HandlerCaller:
         durations_s: list[float],
     ) -> CallResults:
         job = self._job
-        tracer = self._tracer
+        tracer, needs_commit = self._tracer, self._needs_commit
         running_calls = job.running_calls
         call_id = id(records)
         thread_id = threading.get_ident()
@@ -193,6 +194,8 @@ class HandlerCaller:
             began, now = now, monotonic()
             durations_s.append(now - began)
             if size_bytes >= BATCH_BYTES_MAX or job.is_stopping or now >= deadline:
+                break
+            if needs_commit is not None and record is not records[-1] and needs_commit():
                 break
         return CallResults(handled)
 

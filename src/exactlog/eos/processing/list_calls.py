@@ -33,8 +33,7 @@ from exactlog.eos.processing.settings import ProcessorJob, RunCoroutine
 class ListCaller(HandlerCaller):
     """Replaces `HandlerCaller` for `handle_batch=`.
 
-    `undo` removes the rows of a failed call, or raises an error. `needs_commit` returns whether a successful call must
-    commit before the next one.
+    `undo` removes the rows of a failed call, or raises an error.
     """
 
     def __init__(
@@ -42,11 +41,10 @@ class ListCaller(HandlerCaller):
         job: ProcessorJob,
         wait: RunCoroutine,
         undo: Callable[[CallResults], None] = lambda _: None,
-        needs_commit: Callable[[], bool] = lambda: False,
+        needs_commit: Callable[[], bool] | None = None,
     ) -> None:
-        super().__init__(job, wait)
+        super().__init__(job, wait, needs_commit)
         self._undo = undo
-        self._needs_commit = needs_commit
         # The handler gets a copy, because it may sort or clear its list.
         self._handler = lambda record, transaction: job.handle(list(records_of(record)), transaction)
 
@@ -89,7 +87,7 @@ class ListCaller(HandlerCaller):
                 if len(members) == 1:
                     return outcome
             is_over = total_bytes >= BATCH_BYTES_MAX or job.is_stopping or monotonic() >= deadline
-            if is_over or (error is None and start < len(records) and self._needs_commit()):
+            if is_over or (error is None and start < len(records) and self._needs_commit and self._needs_commit()):
                 break
         return CallResults(handled)
 

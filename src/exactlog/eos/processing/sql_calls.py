@@ -9,9 +9,8 @@ has the rows and the output of exactly the records that `handle` returns. A fail
    or if the handler's unread rows prevent the use of the savepoint.
 3. If the commit itself fails on a deferred constraint, the batch is halved until one record remains.
 
-A batch handler has a savepoint for each list. After path 1, its halves continue in the same transaction. A session
-with a temporary table commits after each successful list instead. Handlers COPY into such a table before they merge it,
-and rely on `ON COMMIT` to empty or drop it. The next list would otherwise merge the same rows again.
+A batch handler has a savepoint for each list. After path 1, its halves continue in the same transaction. A call that
+leaves rows in a temporary table ends its transaction: see `temporary_tables.py`.
 
 Once its rows have committed, a record can no longer become a dead letter, because a redrive would write them again. So
 its output is checked against the topic's limits while its savepoint can still be rolled back.
@@ -34,6 +33,7 @@ from exactlog.eos.processing.list_calls import ListCaller
 from exactlog.eos.processing.output_checks import OutputValidator
 from exactlog.eos.processing.settings import ProcessorJob, RunCoroutine
 from exactlog.eos.processing.sql_progress import SqlProgress
+from exactlog.eos.processing.temporary_tables import SharedTableError, TemporaryTables
 from exactlog.sql.errors import RejectedError, SerializationError
 from exactlog.sql.failures import REPEATS_MAX, check_not_interrupted, exceeded_limit
 from exactlog.sql.guard import UNFINISHED
@@ -65,10 +65,11 @@ class SqlHandlerCaller:
             blocking = lambda work: await_only(asyncio.to_thread(work))  # noqa: E731
             finish = lambda work: await_only(start_task(work))  # noqa: E731  each call gets its own context
         self.progress = SqlProgress(self._database, job, enter)
+        self._tables = TemporaryTables(self._database, checks_each_call=job.takes_lists)
         self._calls = (
-            ListCaller(job, finish, self._undo_list, self._has_temporary_tables)
+            ListCaller(job, finish, self._undo_list, self._tables.needs_commit)
             if job.takes_lists
-            else HandlerCaller(job, finish)
+            else HandlerCaller(job, finish, self._tables.needs_commit)
         )
         self.late_sends = self._calls.late_sends
         self._checks = OutputValidator(job, admin, blocking)
@@ -112,6 +113,8 @@ class SqlHandlerCaller:
             self._attempted = CallResults([])
             try:
                 outcome = self.progress.run(partial(self._commit, records[: self._records_max], seconds))
+            except SharedTableError:
+                _logger.info("Group %s repeats a batch, because a call has created a temporary table.", self._job.group)
             except DatabaseOutageError as outage:
                 if not isinstance(outage.__cause__, SerializationError):
                     raise
@@ -135,11 +138,13 @@ class SqlHandlerCaller:
             with self._database.lent() as connection:
                 self._database.execute(_SAVEPOINT)
                 self._released = None
+                self._tables.begin()
                 outcome = self._attempted = self._calls.handle(records, seconds, connection, self._keep)
                 if outcome.error is not None:
                     self._roll_back(outcome)
                 else:
                     self._database.execute(f"RELEASE {_SAVEPOINT}")
+                self._tables.end()
             if self.late_sends:
                 raise self.late_sends[0]
             changes.update(self.progress.after(outcome.handled))
@@ -160,12 +165,6 @@ class SqlHandlerCaller:
         self._attempted = outcome
         self._roll_back(outcome)
         self._database.execute(_SAVEPOINT)
-
-    def _has_temporary_tables(self) -> bool:
-        """Return whether the session has ever created one. SQLite has no `ON COMMIT`, so its tables do not count."""
-        if self._database.dialect != "postgresql":
-            return False
-        return bool(self._database.execute("SELECT pg_my_temp_schema() <> 0").fetchall()[0][0])
 
     def _can_keep(self, outcome: CallResults) -> bool:
         """Return whether some records precede a failed one, and the current savepoint separates their rows from its."""
