@@ -9,7 +9,7 @@ from confluent_kafka import Consumer, Producer
 from confluent_kafka import TopicPartition as KafkaPartition
 
 from exactlog.cli.main import main
-from exactlog.client import TopicPartition
+from exactlog.client import NewRecord, TopicPartition
 from exactlog.testing import Broker, Security
 from tests.http.support import commit_offset, transact, with_client
 from tests.http.test_console_forms import WIDTHS, in_browser
@@ -71,6 +71,26 @@ def test_command_gives_an_upper_bound_beyond_its_limit(broker, http, topic, caps
     found = describe(broker, capsys, topic)
 
     assert (found["unread"], found["unread_is_exact"]) == (30, False)
+
+
+@pytest.mark.parametrize(("limit", "unread", "exact_count"), [(100, 9, 3), (5, 11, 1)])
+def test_command_has_one_limit_for_all_partitions(broker, topic, capsys, monkeypatch, *, limit, unread, exact_count):
+    monkeypatch.setattr("exactlog.cli.unread.RECORDS_MAX", limit)
+    wide = f"{topic}-wide"
+    broker.create_topic(wide, partitions=3)
+
+    async def fill(client):
+        producer = client.transactional_producer(wide, timeout_ms=900_000)
+        await producer.begin()
+        for partition in range(3):
+            await producer.produce(wide, [NewRecord(b"open")], partition=partition)
+            await client.produce(wide, [NewRecord(b"plain")] * 3, partition=partition)
+        await client.commit_offsets(wide, {TopicPartition(wide, partition): 0 for partition in range(3)})
+
+    with_client(broker.bootstrap_servers, fill)
+    found = describe(broker, capsys, wide)
+
+    assert (found["unread"], sum(each["unread_is_exact"] for each in found["offsets"])) == (unread, exact_count)
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])

@@ -4,7 +4,7 @@ import logging
 from collections import Counter
 from collections.abc import Mapping
 from itertools import groupby
-from typing import Final
+from typing import Final, TypeAlias
 
 from msgspec import Struct
 
@@ -17,6 +17,7 @@ from exactlog.core.record.control_record_format import decode_marker
 RECORDS_MAX: Final = 100_000
 VALUE_BYTES_MAX: Final = 32 * 1024 * 1024
 
+_Offsets: TypeAlias = Mapping[TopicPartition, Offset]
 _log = logging.getLogger(__name__)
 
 
@@ -34,16 +35,19 @@ async def count_unread(
     stable_ends: Mapping[TopicPartition, Offset],
     ends: Mapping[TopicPartition, Offset],
 ) -> dict[TopicPartition, Unread]:
-    """Count the committed records from each position to its end, within the limits above."""
+    """Count the committed records from each position to its end, within the limits above for each topic."""
     oldest = await starts_of(client, positions)
     unread: dict[TopicPartition, Unread] = {}
     for _, partitions in groupby(sorted(positions), key=lambda each: each.topic):
         starts = {each: max(positions[each], oldest[each]) for each in partitions}
-        unread |= await _count_in_topic(client, starts, stable_ends)
-        for each, start in starts.items():
-            if (first := max(start, stable_ends[each])) < ends[each]:
-                held = await _count_held(client, each, first, ends[each])
+        errors: list[ExactlogError] = []  # describing a group must not need the right to read its topics
+        unread |= await _count_in_topic(client, starts, stable_ends, errors)
+        firsts = {each: max(start, stable_ends[each]) for each, start in starts.items()}
+        if firsts := {each: first for each, first in firsts.items() if first < ends[each]}:
+            for each, held in (await _count_held(client, firsts, ends, errors)).items():
                 unread[each] = Unread(unread[each].count + held.count, unread[each].is_exact and held.is_exact)
+        if errors:
+            _log.warning("unread is an upper bound: %s", errors[0])
     return unread
 
 
@@ -55,7 +59,7 @@ async def count_lost(client: Client, positions: Mapping[TopicPartition, Offset])
 
 
 async def _count_in_topic(
-    client: Client, starts: Mapping[TopicPartition, Offset], ends: Mapping[TopicPartition, Offset]
+    client: Client, starts: _Offsets, ends: _Offsets, errors: list[ExactlogError]
 ) -> dict[TopicPartition, Unread]:
     counts = dict.fromkeys(starts, 0)
     offsets_left = {each: max(0, ends[each] - start) for each, start in starts.items()}
@@ -70,33 +74,40 @@ async def _count_in_topic(
                 break
         else:
             offsets_left = dict.fromkeys(starts, 0)
-    except ExactlogError as error:  # describing a group must not need the right to read its topics
-        _log.warning("unread is an upper bound: %s", error)
+    except ExactlogError as error:
+        errors.append(error)
     return {each: Unread(counts[each] + left, is_exact=left == 0) for each, left in offsets_left.items()}
 
 
-async def _count_held(client: Client, partition: TopicPartition, start: Offset, end: Offset) -> Unread:
-    """Count the committed records behind an open transaction. Only their markers show there which ones those are."""
-    undecided: Counter[int] = Counter()  # by producer
-    count = value_bytes = 0
-    position: int = start
+async def _count_held(
+    client: Client, starts: _Offsets, ends: _Offsets, errors: list[ExactlogError]
+) -> dict[TopicPartition, Unread]:
+    """Count the committed records behind open transactions. Only their markers show there which ones those are."""
+    counts = dict.fromkeys(starts, 0)
+    offsets_left = {each: ends[each] - start for each, start in starts.items()}
+    undecided: dict[TopicPartition, Counter[int]] = {each: Counter() for each in starts}  # by producer
+    record_count = value_bytes = 0
     try:
         async for found in client.consume(
-            {partition: start}, ends={partition: end}, isolation=IsolationLevel.READ_UNCOMMITTED, include_control=True
+            starts, ends=ends, isolation=IsolationLevel.READ_UNCOMMITTED, include_control=True
         ):
-            batch, record = found.batch, found.record
+            each, batch, record = found.topic_partition, found.batch, found.record
             if not batch.is_transactional:
-                count += not batch.is_control
+                counts[each] += not batch.is_control
             elif not batch.is_control:
-                undecided[batch.producer_id] += 1
+                undecided[each][batch.producer_id] += 1
             elif (marker := decode_marker(record)) is not None:
-                count += undecided.pop(batch.producer_id, 0) * marker.is_commit
-            position = record.offset + 1
+                counts[each] += undecided[each].pop(batch.producer_id, 0) * marker.is_commit
+            offsets_left[each] = ends[each] - record.offset - 1
+            record_count += 1
             value_bytes += len(record.value or b"")
-            if position - start > RECORDS_MAX or value_bytes > VALUE_BYTES_MAX:
+            if record_count > RECORDS_MAX or value_bytes > VALUE_BYTES_MAX:
                 break
         else:
-            return Unread(count, is_exact=True)
+            offsets_left = dict.fromkeys(starts, 0)
     except ExactlogError as error:
-        _log.warning("unread is an upper bound: %s", error)
-    return Unread(count + undecided.total() + end - position, is_exact=False)
+        errors.append(error)
+    return {
+        each: Unread(counts[each] + left + (undecided[each].total() if left else 0), is_exact=left == 0)
+        for each, left in offsets_left.items()
+    }
