@@ -6,7 +6,7 @@ import pytest
 from confluent_kafka import Consumer
 from confluent_kafka import TopicPartition as KafkaPartition
 
-from exactlog.client import TopicPartition
+from exactlog.client import TopicPartition, redrive_plan
 from exactlog.client.redrive import Redrive
 from exactlog.client.redrive_plan import plan_redrive
 from exactlog.core.group.share.dead_letter_format import processor_letter_headers
@@ -109,6 +109,34 @@ def test_cluster_with_older_members_rejects_a_correction(http, queue, monkeypatc
     returned = correction(http, queue, 0, "A")()
 
     assert (returned.status, b"cluster upgrade" in returned.body, len(queue.jobs())) == (400, True, 3)
+
+
+@pytest.mark.parametrize(
+    ("config", "status", "jobs"),
+    [({"transaction.max.timeout.ms": 30_000}, 303, [b"a", b"A"]), ({"transactions.enabled": False}, 403, [b"a"])],
+)
+def test_correction_follows_the_brokers_transaction_settings(config, status, jobs):
+    with Broker(http=True, config=config) as broker, RawClient(broker.port) as raw:
+        queue = JobQueue(broker, raw)
+        queue.fail(b"a")
+
+        returned = correction(Http(broker.http_url), queue, 0, "A")()
+
+        assert (returned.status, queue.jobs()) == (status, jobs)
+
+
+def test_form_names_groups_without_members_and_sends_no_request_for_each(broker, http, topic, monkeypatch):
+    http.append(topic, "a")
+    broker.create_topic(f"{topic}-other")
+    commit_offset(broker, f"{topic}-reader", topic, 1)
+    commit_offset(broker, f"{topic}-stranger", f"{topic}-other", 0)
+    asked, read_by = [], redrive_plan._read_by
+    monkeypatch.setattr(redrive_plan, "_read_by", lambda *given: asked.append(given[1].group_id) or read_by(*given))
+
+    text = text_of(http, f"/topics/{topic}/resend?partition=0&offset=0")
+
+    assert (f"{topic}-reader" in text, f"{topic}-stranger" in text) == (True, False)
+    assert not {f"{topic}-reader", f"{topic}-stranger"} & set(asked)
 
 
 def test_aborted_letter_cannot_be_resent(broker, http, topic):

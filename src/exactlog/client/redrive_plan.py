@@ -125,11 +125,16 @@ async def topics_read_by(client: Client, group: GroupDescription) -> set[str]:
 
 
 async def other_readers(
-    client: Client, group_id: str | None, sources: Collection[TopicPartition], report: Callable[[str], None]
+    client: Client,
+    group_id: str | None,
+    sources: Collection[TopicPartition],
+    report: Callable[[str], None],
+    *,
+    known: Mapping[str, Collection[TopicPartition]] = {},
 ) -> dict[GroupListing, set[str]]:
     """Return the groups other than `group_id`, each with the topics of `sources` that it reads. Report hidden ones.
 
-    The groups that have long been idle come last.
+    The groups that have long been idle come last. `known` has the partitions of groups that need no request.
     """
     readers = {}
     denials: list[KafkaError] = []
@@ -139,11 +144,13 @@ async def other_readers(
     with _collecting_denial(denials):
         await client.list_committed_offsets("*")
     groups = {each.group_id: each for each in (*listings, *await client.list_groups())}
+    topics = {each.topic for each in sources}
     for group in sorted(groups.values(), key=lambda each: (each.kept_idle_ms, each.group_id)):
         if group.group_id == group_id or is_sink_record(group.group_id):
             continue
         with _collecting_denial(denials), suppress(NotFoundError):  # it may have been deleted after the listing
-            if common := await _sources_read_by(client, group, sources):
+            read = known[group.group_id] if group.group_id in known else await _read_by(client, group, sources)
+            if common := {each.topic for each in read} & topics:
                 readers[group] = common
     if denials:
         report(f"cannot check whether hidden groups would also read the resent records: {denials[0]}")
@@ -156,14 +163,12 @@ def report_idle_readers(readers: Iterable[GroupListing], report: Callable[[str],
         report(f"these other readers have long had no member and no commit: {name_groups(idle)}. {DELETION_HINT}")
 
 
-async def _sources_read_by(client: Client, listing: GroupListing, sources: Collection[TopicPartition]) -> set[str]:
+async def _read_by(client: Client, listing: GroupListing, sources: Collection[TopicPartition]) -> list[TopicPartition]:
     if listing.kept_idle_ms:  # It is a consumer group without members, and a broker can have very many of those.
-        read = list(await client.list_committed_offsets(listing.group_id, partitions=sources))
-    else:
-        group = await client.describe_group(listing.group_id)
-        read = [each for member in group.members for each in member.assigned or ()]
-        read += await offsets_of(client, group, sources)
-    return {each.topic for each in read} & {each.topic for each in sources}
+        return list(await client.list_committed_offsets(listing.group_id, partitions=sources))
+    group = await client.describe_group(listing.group_id)
+    assigned = [each for member in group.members for each in member.assigned or ()]
+    return [*assigned, *await offsets_of(client, group, sources)]
 
 
 @contextmanager

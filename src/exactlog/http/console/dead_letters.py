@@ -14,7 +14,6 @@ from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.services import allows_format
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.client.idle_groups import NAMED_GROUPS_MAX
-from exactlog.client.ports import Client
 from exactlog.client.redrive_plan import other_readers, progress_in, redrive_command, report_idle_readers
 from exactlog.core.codec.compression import Compression
 from exactlog.core.group.limits import REDRIVE_SUFFIX
@@ -29,9 +28,11 @@ from exactlog.http.caller import Caller
 from exactlog.http.exchange import Exchange
 from exactlog.http.operations.appends import writable_topic
 from exactlog.http.operations.browsing import browse
+from exactlog.http.operations.group_positions import group_positions
 from exactlog.http.operations.log_scan import DATA_STATES, Found, scan
 from exactlog.http.operations.selection import Selection
 from exactlog.http.operations.topics import partitions_of
+from exactlog.http.operations.transaction_runner import require_transactions, timeout_of
 from exactlog.http.problems import ProblemError, invalid
 from exactlog.storage.partition.partition_log import PartitionLog
 
@@ -76,12 +77,16 @@ async def resend_corrected(
 ) -> int | None:
     """Write the job of the letter at `offset` of `at`, and return its offset. A finished letter needs `again`."""
     writable_topic(caller, letter.source.topic, partition)
+    require_transactions(caller)
     if not allows_format(caller.services.cluster, ClusterFormat.RELEASE_2_0):
         hint = "Upgrade all members, and then run `exactlog cluster upgrade`."
         raise invalid("an older member could not read that the letter was resent, so nothing was written", hint)
     progress_id = letter.group_id + REDRIVE_SUFFIX
     try:
-        async with caller.as_broker().changing() as client, client.transactional_producer(progress_id) as producer:
+        async with (
+            caller.as_broker().changing() as client,
+            client.transactional_producer(progress_id, timeout_ms=timeout_of(caller)) as producer,
+        ):
             await producer.init()  # before the progress is read, because this ends a redrive's transaction
             committed = await client.list_committed_offsets(progress_id, is_stable=True, partitions=[at])
             progress = progress_in(committed, at)
@@ -106,10 +111,11 @@ async def resend_corrected(
 
 
 async def name_readers(
-    client: Client, group_id: str | None, sources: Collection[TopicPartition], notes: list[str]
+    caller: Caller, group_id: str | None, sources: Collection[TopicPartition], notes: list[str]
 ) -> list[str]:
     """Return the first groups other than `group_id` that read the sources, and add notes on the rest."""
-    readers = await other_readers(client, group_id, sources, notes.append)
+    known = {each.group: each.offsets for each in await group_positions(caller) if each.member_count == 0}
+    readers = await other_readers(await caller.client(), group_id, sources, notes.append, known=known)
     report_idle_readers(readers, notes.append)
     if len(readers) > NAMED_GROUPS_MAX:
         notes.append(f"{len(readers) - NAMED_GROUPS_MAX:,} more groups would also read the resent records")

@@ -128,7 +128,7 @@ async def _confirm_redrive(exchange: Exchange) -> Response:
     plan = await plan_redrive(client, exchange.query(IdQuery).id)
     run = Redrive(client, plan, keep_first)
     await exchange.unless_disconnected(run.preview())
-    others = await name_readers(client, plan.group_id, plan.sources, notes)
+    others = await name_readers(exchange.caller, plan.group_id, plan.sources, notes)
     return render(exchange, "group_redrive", plan=plan, counts=run.counts, notes=notes, others=others)
 
 

@@ -166,7 +166,7 @@ async def _edit(exchange: Exchange) -> Response:
     original = await _load(exchange)
     group_id = None if original.letter is None else original.letter.group_id
     notes: list[str] = []
-    readers = await name_readers(await exchange.caller.client(), group_id, partitions_of(original.target), notes)
+    readers = await name_readers(exchange.caller, group_id, partitions_of(original.target), notes)
     return render(exchange, "record_edit", original=original, readers=readers, notes=notes)
 
 

@@ -80,8 +80,7 @@ class TransactionRunner:
         """Commit the records and offsets together. After any error except an unknown outcome, neither is committed."""
         if not records and not offsets:
             raise invalid("the transaction has no records and no offsets")
-        if not caller.services.transactions.is_enabled:
-            raise ProblemError(403, "not-allowed", "transactions are disabled", hint="Set transactions.enabled=true.")
+        require_transactions(caller)
         if key is None:
             return _result(records, await self._attempt_if_expected(caller, records, offsets, None))
         fingerprint = hashlib.sha256(_canonical(records, offsets)).hexdigest()
@@ -150,7 +149,7 @@ class TransactionRunner:
         for listing in await client.list_transactions(states=[ONGOING]):
             if listing.transactional_id in self._free_ids:
                 async with self._borrow_id(listing.transactional_id) as borrowed:
-                    await client.fence_producers(borrowed, timeout_ms=_timeout_ms(caller))
+                    await client.fence_producers(borrowed, timeout_ms=timeout_of(caller))
 
     async def _attempt_if_expected(
         self,
@@ -183,7 +182,7 @@ class TransactionRunner:
             groups[offset.group][TopicPartition(offset.topic, offset.partition)] = Offset(offset.offset)
         client = await caller.client()
         async with self._borrow_id() as transactional_id:
-            async with client.transactional_producer(transactional_id, timeout_ms=_timeout_ms(caller)) as producer:
+            async with client.transactional_producer(transactional_id, timeout_ms=timeout_of(caller)) as producer:
                 try:
                     await producer.begin()
                     now_ms = caller.services.clock.now_ms()
@@ -350,5 +349,12 @@ def _result(records: Sequence[TopicRecord], positions: list[tuple[int, int]], *,
     return WriteResult([Written(each.topic, *at) for each, at in zip(records, positions, strict=True)], replayed)
 
 
-def _timeout_ms(caller: Caller) -> int:
+def require_transactions(caller: Caller) -> None:
+    """Raise a 403 problem if the broker runs no transactions."""
+    if not caller.services.transactions.is_enabled:
+        raise ProblemError(403, "not-allowed", "transactions are disabled", hint="Set transactions.enabled=true.")
+
+
+def timeout_of(caller: Caller) -> int:
+    """Return the timeout of the server's own transactions in ms, which the broker's maximum can shorten."""
     return min(_TRANSACTION_TIMEOUT_MS, caller.services.config.transaction_max_timeout_ms)
