@@ -63,6 +63,13 @@ def test_key_delimiter_splits_each_line_once(run, exactlog_topic):
     assert pairs(run, exactlog_topic) == [("k", "a\tb"), (None, "no key"), ("gone", None)]
 
 
+@pytest.mark.parametrize(("key", "encoding"), [("k", "utf-8"), ("key", "utf-8"), ("k", "utf-16")])
+def test_nul_as_key_delimiter_does_not_select_the_encoding(run, exactlog_topic, key, encoding):
+    run("produce", exactlog_topic, "-K", r"\0", stdin=f"{key}\0value\n".encode(encoding))
+
+    assert pairs(run, exactlog_topic) == [(key, "value")]
+
+
 def test_json_numbers_stay_as_written_in_keys_and_values(run, exactlog_topic):
     big = "1" * 30
     run("produce", exactlog_topic, "--format", "jsonl", "--key-field", "k", stdin=f'{{"k": {big}, "v": 1.10}}'.encode())

@@ -172,6 +172,8 @@ def produce(
     if transactions is not None and is_conditional:
         raise InvalidUsageError("--txn cannot be used with --expect-version or --txn-id")
     reading = checked_input(input_format, text)
+    if reading.encoding is None and b"\0" in (options.key_delimiter or b""):  # Its NUL would look like UTF-16.
+        reading = replace(reading, encoding="utf-8")
     if values:
         reader: InputReader = ArgumentReader(values, reading, say=settings.say)
         is_typed = False
