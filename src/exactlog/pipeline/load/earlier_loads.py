@@ -12,11 +12,12 @@ from exactlog.pipeline.load.file_records import (
     Loaded,
     address_group,
     decode_loads,
+    is_in_other_partition,
     legacy_group,
     legacy_history,
     link_target,
     name_group,
-    namesake_group,
+    namesake_groups,
 )
 from exactlog.pipeline.load.fingerprints import Fingerprints
 from exactlog.pipeline.load.loaded_rows import have_expired
@@ -76,7 +77,9 @@ async def _history(client: Client, *, topic: str, file: FileIdentity, hashes: Fi
     here = await read_loads(client, address_group(topic, file.address), topic)
     if any(each.covers(hashes) for each in here):
         return History(here)
-    elsewhere = [] if by_path else await read_loads(client, namesake_group(topic, file.address, hashes), topic)
+    elsewhere: list[Loaded] = []
+    for group_id in () if by_path else namesake_groups(topic, file.address, hashes):
+        elsewhere += await read_loads(client, group_id, topic)
     for address in () if here else file.former_addresses:
         former = await read_loads(client, address_group(topic, address), topic)
         if not by_path:
@@ -93,7 +96,7 @@ async def _history(client: Client, *, topic: str, file: FileIdentity, hashes: Fi
             legacy[name] = list(recorded.inputs.values())
     old = legacy_history(file, hashes, legacy, by_path=by_path)
     by_contents = {each.contents: each for each in (*old.here, *here)}
-    others = [each for each in elsewhere if each.address != file.address]
+    others = [each for each in elsewhere if each.address != file.address and not is_in_other_partition(file, each)]
     return History(list(by_contents.values()), [*old.elsewhere, *others])
 
 

@@ -12,6 +12,7 @@ import json
 import posixpath
 from base64 import urlsafe_b64encode
 from collections.abc import Mapping, Sequence
+from itertools import takewhile
 from typing import Final
 
 import msgspec
@@ -112,6 +113,21 @@ def name_group(topic: str, name: str) -> str:
 def namesake_group(topic: str, address: str, hashes: Fingerprints) -> str:
     """Return the group that records where a file with this base name and these bytes was loaded from."""
     return name_group(topic, f"{posixpath.basename(address)}//{hashes.data}")
+
+
+def namesake_groups(topic: str, address: str, hashes: Fingerprints) -> list[str]:
+    """Return `namesake_group`, and one for a partition such as `day=1`, which equal files of others do not replace."""
+    *folders, base_name = address.split("/")
+    partition = "/".join(reversed(list(takewhile(lambda folder: "=" in folder[1:], reversed(folders)))))
+    own = [name_group(topic, f"{partition}/{base_name}//{hashes.data}")] if partition else []
+    return [namesake_group(topic, address, hashes), *own]
+
+
+def is_in_other_partition(file: FileIdentity, loaded: Loaded) -> bool:
+    """Return whether a directory gives the file's rows a field with another value, so that they cannot be repeats."""
+    theirs = dict(folder.split("=", 1) for folder in (loaded.address or "").split("/")[:-1] if "=" in folder[1:])
+    ours = dict(folder.split("=", 1) for folder in file.name.split("/")[:-1] if "=" in folder[1:])
+    return any(theirs.get(field, value) != value for field, value in ours.items())
 
 
 def legacy_group(topic: str, name: str) -> str:

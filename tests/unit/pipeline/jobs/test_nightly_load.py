@@ -65,6 +65,19 @@ def test_changed_file_that_is_loaded_as_new_is_not_mistaken_for_its_namesake(lan
     assert landing.messages == ""
 
 
+def test_equal_files_of_two_partitions_are_loaded_and_both_are_recognized_after_a_move(landing):
+    for day in "12":
+        (landing.path / f"a/day={day}").mkdir(parents=True)
+        landing.put(f"a/day={day}/fees.csv", "n\n5\n")
+    assert landing.load(sources=["a"]) == 2
+
+    (landing.path / "a").rename(landing.path / "b")
+
+    assert [landing.load(sources=[each])["code"] for each in ("b", "b/day=1")] == ["input-changed"] * 2
+    assert [landing.load("--moved", sources=["b"]), landing.load(sources=["b"])] == [0, 0]
+    assert landing.values() == [{"n": "5", "day": "1"}, {"n": "5", "day": "2"}]
+
+
 def test_other_options_apply_only_to_new_files(landing):
     landing.put("1.csv", "n\n5\n")
     landing.load("--infer-types")
