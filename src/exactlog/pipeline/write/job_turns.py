@@ -18,7 +18,7 @@ from exactlog.client.transactions import EMPTY, ONGOING, TransactionDescription
 from exactlog.core.model.errors import KafkaError, NotFoundError
 from exactlog.core.model.topic_name import is_internal
 from exactlog.pipeline.write.client_thread import ClientThread
-from exactlog.pipeline.write.sink_transaction import SinkTransaction, begin, driver_client
+from exactlog.pipeline.write.sink_transaction import SinkTransaction, begin, patient_client
 from exactlog.pipeline.write.write_options import WriteOptions
 
 STALLED_S: Final = 30.0
@@ -74,7 +74,7 @@ def begin_in_turn(options: WriteOptions, warn: Callable[[str], None]) -> SinkTra
     """Begin the transaction of a `df.write`, whose tasks have already stored the rows."""
     group_id = options.group_id
     assert group_id is not None, "only the runs of a txnAppId take turns"
-    with driver_client(options) as thread:
+    with patient_client(options) as thread:
         while True:
             wait_for_turn(thread, options, warn)
             transaction = begin(options, group_id, thread)

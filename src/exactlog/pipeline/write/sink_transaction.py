@@ -174,6 +174,11 @@ def driver_client(options: WriteOptions, contact: ClientSettings = CONTACT_SETTI
     return ClientThread(options.connection, replace(SINK_SETTINGS, first_connection_ms=contact.deadline_ms))
 
 
+def patient_client(options: WriteOptions) -> ClientThread:
+    """Create a client that outlasts a broker's restart, for a step whose failure would discard computed rows."""
+    return ClientThread(options.connection, SINK_SETTINGS)
+
+
 def reusing(
     thread: ClientThread | None, options: WriteOptions, settings: ClientSettings
 ) -> AbstractContextManager[ClientThread]:

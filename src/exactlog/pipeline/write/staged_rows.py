@@ -22,15 +22,17 @@ from uuid import uuid4
 
 import pyarrow as pa
 from msgspec import Struct
+from msgspec.structs import replace
 from pyspark import SparkFiles
 
 from exactlog.client.ports import Client
 from exactlog.core.group.limits import SINK_PREFIX
+from exactlog.core.model.errors import KafkaError, NotFoundError
 from exactlog.pipeline.errors import WriteTooLargeError
 from exactlog.pipeline.locations import Location, StorageError, parse_location
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.running_task import is_enabled, running_task
-from exactlog.pipeline.write.sink_transaction import driver_client
+from exactlog.pipeline.write.sink_transaction import driver_client, patient_client
 from exactlog.pipeline.write.write_options import WriteOptions
 
 DRIVER_BYTES_MAX: Final = 128 * 1024 * 1024
@@ -69,10 +71,13 @@ class Staging(Struct, frozen=True):
     Attributes:
         root: holds the folders of a stream's attempts, or the folder of one batch write.
         attempt: the name of the folder. It is empty until `created` has made one.
+        counter_id, first_epoch: the transactional id of `_Meter`, and the epoch that its next step will get.
     """
 
     root: Location
+    counter_id: str
     attempt: str = ""
+    first_epoch: int = 0
 
     @classmethod
     def of(cls, options: WriteOptions, name: str) -> Self:
@@ -81,7 +86,7 @@ class Staging(Struct, frozen=True):
             parent = Location(SparkFiles.getRootDirectory())
         else:
             parent = parse_location(options.staging_location, what="stagingLocation")
-        return cls(parent.child(f".exactlog-rows-{name}"))
+        return cls(parent.child(f".exactlog-rows-{name}"), f"{SINK_PREFIX}{name}-size")
 
     def created(self) -> "Staging":
         """Return the place of a new attempt, after deleting the rows that a killed one has left."""
@@ -90,7 +95,16 @@ class Staging(Struct, frozen=True):
         if self.root.is_local:
             with self.root.errors("create"):
                 Path(self.root.path, attempt).mkdir(parents=True)
-        return Staging(self.root, attempt)
+        return replace(self, attempt=attempt)
+
+    def continued(self, options: WriteOptions) -> "Staging":
+        """Count from the counter's present value. A new id for each micro-batch would fill the broker's limit."""
+        with driver_client(options) as thread:
+            try:
+                found = thread.run(lambda client: client.describe_transaction(self.counter_id))
+            except (NotFoundError, KafkaError):  # A denial matters only to a task that counts, which reports it.
+                return self
+        return replace(self, first_epoch=found.producer_epoch + 1)
 
     def store(self, options: WriteOptions, rows: Iterable[pa.RecordBatch]) -> StagedRows:
         """Store the current task's records. Raises `WriteTooLargeError` or `StorageError`."""
@@ -104,7 +118,7 @@ class Staging(Struct, frozen=True):
         if is_reachable and (options.staging_location or not is_enabled("spark.io.encryption.enabled")):
             return _in_file(batches, folder.child(f"{uuid4().hex}.arrows"))
         with ExitStack() as stack:
-            meter, sink = _Meter(options, self.attempt, stack), pa.BufferOutputStream()
+            meter, sink = _Meter(options, self, stack), pa.BufferOutputStream()
             for count in _write(batches, sink, codec="zstd"):  # noqa: B007  the last count is the total
                 meter.reach(sink.tell())
             return StagedRows(count, content=sink.getvalue().to_pybytes())
@@ -131,9 +145,10 @@ class _Meter:
     another fraction of that size, so the steps of many small tasks add up to their bytes too, and most take none.
     """
 
-    def __init__(self, options: WriteOptions, attempt: str, stack: ExitStack) -> None:
+    def __init__(self, options: WriteOptions, staging: Staging, stack: ExitStack) -> None:
         self._options = options
-        self._counter_id = f"{SINK_PREFIX}{attempt}-size"
+        self._counter_id = staging.counter_id
+        self._first_epoch = staging.first_epoch
         self._stack = stack
         self._thread: ClientThread | None = None
         self._step_bytes = DRIVER_BYTES_MAX / _STEPS
@@ -144,13 +159,14 @@ class _Meter:
             raise _too_large(self._options)
         while size_bytes >= self._next_step_at:
             self._next_step_at += self._step_bytes
-            self._thread = self._thread or self._stack.enter_context(driver_client(self._options))
+            self._thread = self._thread or self._stack.enter_context(patient_client(self._options))
             if self._thread.run(self._step) >= _STEPS + _SPARE_STEPS:
                 raise _too_large(self._options)
 
     async def _step(self, client: Client) -> int:
         producer = client.transactional_producer(self._counter_id, timeout_ms=self._options.transaction_timeout_ms)
-        return (await producer.begin_shared()).producer_epoch
+        epoch = (await producer.begin_shared()).producer_epoch
+        return epoch - self._first_epoch if epoch >= self._first_epoch else epoch  # An exhausted epoch restarts at 0.
 
 
 def _in_file(batches: Iterator[pa.RecordBatch], file: Location) -> StagedRows:

@@ -89,10 +89,10 @@ class StagedWrite:
         self._staging = Staging.of(options, name)
         self._transaction_file = Path(SparkFiles.getRootDirectory(), f".exactlog-sink-{name}.json")
 
-    def prepare(self) -> None:
+    def prepare(self, options: WriteOptions, *, is_stream: bool) -> None:
         """Create the folder for the rows. Call this on the driver, before the copies for the tasks are made."""
         if not self._staging.attempt:
-            self._staging = self._staging.created()
+            self._staging = (self._staging.continued(options) if is_stream else self._staging).created()
 
     def store(self, options: WriteOptions, rows: "Iterator[pa.RecordBatch]", batch: BatchId) -> TaskResult:
         return TaskResult(self._staging.store(options, record_columns(rows, options)), batch)

@@ -22,7 +22,7 @@ from exactlog.pipeline.write.checkpoint_files import is_local_in_query, local_ch
 from exactlog.pipeline.write.exchanged_topics import check_no_exchange, newest_batch
 from exactlog.pipeline.write.record_input import with_registered_schema
 from exactlog.pipeline.write.running_task import running_task
-from exactlog.pipeline.write.sink_transaction import begin, commit, driver_client
+from exactlog.pipeline.write.sink_transaction import begin, commit, patient_client
 from exactlog.pipeline.write.staged_write import StagedWrite, checked_options, results_of, write_at_least_once
 from exactlog.pipeline.write.target_positions import TargetPositions
 from exactlog.pipeline.write.task_writer import TaskContextMissingError
@@ -62,7 +62,7 @@ class StreamWriter(DataSourceStreamArrowWriter):
             if not self._options.is_at_least_once:
                 if (files := local_checkpoint(self._checkpoint)) is not None:
                     check_no_exchange(files, newest_batch(files))  # Spark passes the batch number only to the tasks.
-                self._write.prepare()
+                self._write.prepare(self._options, is_stream=True)
         return dict(self.__dict__)
 
     def write(self, iterator: "Iterator[pa.RecordBatch]") -> WriterCommitMessage:
@@ -85,7 +85,7 @@ class StreamWriter(DataSourceStreamArrowWriter):
         assert options.group_id is not None, "a stream has a txnAppId"
         results, files = results_of(messages), local_checkpoint(self._checkpoint)
         target = None if files is None else TargetPositions(files, options)
-        with preserve_hints(), driver_client(options) as thread:
+        with preserve_hints(), patient_client(options) as thread:
             with self._write.committing(options, results):
                 if target is not None:
                     target.check(thread)  # First, because `begin` would create a deleted target again.

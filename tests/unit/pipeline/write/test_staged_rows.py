@@ -10,6 +10,8 @@ from exactlog.errors import StorageError, WriteTooLargeError
 from exactlog.pipeline.locations import parse_location
 from exactlog.pipeline.write import staged_rows
 from exactlog.pipeline.write.batch_writer import BatchWriter
+from exactlog.pipeline.write.sink_transaction import driver_client
+from exactlog.pipeline.write.write_options import WriteOptions
 from tests.pipeline import conftest
 from tests.unit.pipeline.write import test_writers
 from tests.unit.pipeline.write.test_writers import SCHEMA, rows, sent, stored_files, stream_writer, values_in_order
@@ -70,6 +72,20 @@ def test_tasks_stop_soon_after_their_total_exceeds_the_limit(options, run_tasks,
 
     assert sum(len(message.rows.content) for message in messages) < 1.2 * LIMIT
     assert "write_exactly_once" in caught.value.hint
+
+
+def test_micro_batches_share_one_transactional_id_and_each_has_the_whole_limit(options, run_tasks):
+    def id_count():
+        with driver_client(WriteOptions(bootstrap=options["bootstrap"], topic=None)) as thread:
+            return len(thread.run(lambda client: client.list_transactions()))
+
+    before = id_count()
+    for _ in range(3):
+        list(run_tasks(stream_writer(options), [LIMIT * 9 // 10]))
+    with pytest.raises(WriteTooLargeError):
+        list(run_tasks(stream_writer(options), [LIMIT // 2] * 3))
+
+    assert id_count() == before + 1
 
 
 def test_commit_applies_the_exact_limit(options, run_tasks):

@@ -9,7 +9,7 @@ from pyspark import SparkFiles, TaskContext, cloudpickle
 from pyspark.sql.types import BinaryType, IntegerType, StringType, StructField, StructType
 
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline import write_exactly_once
+from exactlog.pipeline import Connection, write_exactly_once
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.spark.spark_requirements import SparkMissingError
 from exactlog.pipeline.write import job_turns
@@ -124,6 +124,27 @@ def test_commit_sends_the_rows_of_the_reported_attempts_in_the_order_of_the_task
 
     assert values_in_order(options) == [b"d", b"b", b"c", b"a"]
     assert [path for path in stored_files(driver_files) if "writes" not in path.name] == []
+
+
+@pytest.mark.parametrize("kind", ["plain", "job", "foreach_batch", "stream"])
+def test_commit_waits_for_the_broker_as_long_as_a_sending_task(options, task, monkeypatch, kind):
+    named = {"bootstrap": options["bootstrap"], "topic": options["topic"]}
+    named = named if kind == "plain" else options | {"txnversion": "0"}
+    writer = sent(stream_writer(options) if kind == "stream" else BatchWriter(SCHEMA, named, False))
+    task(**({"batch": None, "query": None} if kind in {"plain", "job"} else {}))
+    message = writer.write(iter(rows(b"a")))
+    used, connect = set(), Connection.client
+    monkeypatch.setattr(
+        Connection,
+        "client",
+        lambda self, settings: (
+            used.add(settings.first_connection_ms or settings.deadline_ms) or connect(self, settings)
+        ),
+    )
+
+    writer.commit([message], *[0] * (kind == "stream"))
+
+    assert used == {60_000}
 
 
 def test_abort_without_task_results_deletes_the_rows_of_its_own_stream(options, task, driver_files):
