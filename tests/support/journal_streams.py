@@ -144,7 +144,7 @@ def replicate_embedded(broker, path, topic, *, skipped=(), pointers=None, segmen
             await async_wait_until(lambda: _has_seen(replicator, topic, ends))
             running.cancel()
             await asyncio.wait([running])
-            return replicator.parked
+            return replicator.quarantined
 
     return asyncio.run(run())
 
