@@ -5,7 +5,7 @@ import time
 import pytest
 from confluent_kafka import Producer
 
-from exactlog.eos.processing import refill_reader
+from exactlog.eos.processing import refill, refill_reader
 from tests.conformance.eos import processors, test_refill
 from tests.conformance.eos.processors import copy
 
@@ -60,8 +60,9 @@ def test_refill_stops_reading_partitions_that_are_ahead(broker, books, monkeypat
     poll = refill_reader.RangeReader.poll
 
     def count_after_poll(reader):
-        poll(reader)
+        advanced = poll(reader)
         waiting.extend(len(each.unhandled) for each in reader.assignment)
+        return advanced
 
     monkeypatch.setattr(refill_reader.RangeReader, "poll", count_after_poll)
 
@@ -69,3 +70,14 @@ def test_refill_stops_reading_partitions_that_are_ahead(broker, books, monkeypat
 
     assert books.calls == numbers
     assert max(waiting) == 29
+
+
+def test_refill_checks_only_the_partitions_that_it_has_just_read(broker, books, monkeypatch):
+    numbers = lose(broker, books, [0, 1, 2, 3] * 3)
+    checked = []
+    monkeypatch.setattr(refill.DatabaseRefill, "_check_unchanged", lambda _, gaps, __: checked.append(list(gaps)))
+
+    books.run(broker, refill=True, batch_records_max=1, **TOPICS)
+
+    assert books.calls == numbers
+    assert all(checked.count([("sales", partition)]) >= 3 for partition in range(4))

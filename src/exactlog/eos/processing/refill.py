@@ -177,8 +177,9 @@ class DatabaseRefill:
         with closing(RangeReader(job, ranges, letters.time_ms)) as reader:
             batches = RefillDispatcher(job, self._sql, reader, letters)
             while reader.unfinished and not job.is_stopping:
-                reader.poll()
-                self._check_unchanged({each: gaps[each] for each in reader.unfinished if ranges[each]}, histories)
+                # A check of every partition would take longer than the batch. A change can also leave nothing to read.
+                suspects = reader.poll() or reader.unfinished
+                self._check_unchanged({each: gaps[each] for each in suspects if ranges[each]}, histories)
                 batches.handle_ready()
                 self._show_in_status(batches.pending_retry())
                 if monotonic() >= checked_at + database_check.INTERVAL_S:

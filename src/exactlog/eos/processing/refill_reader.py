@@ -57,9 +57,13 @@ class RangeReader:
         for key in ranges:
             self.assignment.begin(key)
 
-    def poll(self) -> None:
-        """Read up to a batch of records. Finish the ready ones before the next call."""
+    def poll(self) -> set[PartitionKey]:
+        """Read up to a batch of records, and return the partitions that have shown a record or their end.
+
+        Finish the ready records before the next call.
+        """
         assignment, waiting_bytes = self.assignment, self._waiting_bytes
+        offsets, fully_read = {each: each.last_polled_offset for each in assignment}, self._fully_read.copy()
         for partition in assignment:
             self._make_room(partition)
         inbox.release_due(assignment)
@@ -75,6 +79,8 @@ class RangeReader:
             while partition.unhandled and self._is_at_end(partition.unhandled[-1].record):
                 partition.unhandled.pop()
                 self._fully_read.add(partition.key)
+        advanced = {each.key for each, offset in offsets.items() if each.last_polled_offset != offset}
+        return advanced | (self._fully_read - fully_read)
 
     def ready(self) -> list[PendingRecord]:
         """Return up to a batch of records, oldest first. It ends where an unread record could be the next one.
