@@ -145,11 +145,8 @@ class BatchScan:
         return GuardedSource(source, fail_on_data_loss=self.options.fail_on_data_loss)
 
     def _extents(self, source: BrokerSource | PathSource, options: ReadOptions) -> Mapping[TopicPartition, Extent]:
-        if options.view_extents is None:
-            extents = batch_extents(source, options)
-        else:
-            kind = list[tuple[TopicPartition, Extent]]
-            extents = dict(msgspec.json.decode(options.view_extents, type=prepared(kind)))
+        view = options.view_extents
+        extents = batch_extents(source, options) if view is None else _view_extents(source, view)
         if not isinstance(source, PathSource):
             return extents_since(source, bounded_extents(options, extents, source), options)
         if isinstance(version := options.starting_version, int) and version:  # Version 0 means earliest.
@@ -169,6 +166,18 @@ class BatchScan:
                 piece = Slice(*topic_partition, start, end, extent.version, first_row, extent.size_bytes, extent.cutoff)
                 is_unwrapped = journals.get(piece.topic, False)
                 yield replace(piece, is_unwrapped=is_unwrapped, planned_end=end if is_present else None)
+
+
+def _view_extents(source: BrokerSource | PathSource, encoded: str) -> dict[TopicPartition, Extent]:
+    """Keep a view's ends, but start at the oldest remaining records, as the first query of any read does.
+
+    A retention can delete a segment at any time after the view's creation, such as while its types are inferred.
+    """
+    starts = {name: extent.start_offset for name, extent in source.extents().items()}
+    return {
+        name: replace(extent, start_offset=min(max(extent.start_offset, starts.get(name, 0)), extent.end_offset))
+        for name, extent in msgspec.json.decode(encoded, type=prepared(list[tuple[TopicPartition, Extent]]))
+    }
 
 
 def _may_lack_keys(source: Source, piece: Slice) -> bool:

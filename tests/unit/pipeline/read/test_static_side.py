@@ -220,6 +220,15 @@ def test_read_fails_if_compaction_has_taken_its_keys(broker, source, micro_batch
         frame.column(micro_batch)
 
 
+@both_sources
+@pytest.mark.parametrize(("start", "remaining"), [(1, [1, 2]), (4, [])])
+def test_view_starts_at_the_oldest_record_that_remains_at_its_first_query(broker, source, start, remaining):
+    write(broker, 0, 1, 2, 3, 4)
+    trim(broker, start)
+
+    assert Frame({**source, "topics": TOPIC, **view_up_to(3)}).column(None) == remaining
+
+
 def test_view_fails_if_compaction_takes_its_keys_before_its_first_query(broker, source):
     write(broker, 0, 1, 2)
     replace_keys_and_compact(broker)
