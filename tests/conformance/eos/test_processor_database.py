@@ -15,7 +15,6 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from exactlog.core.log.positions import ReadPosition
 from exactlog.eos import FatalError, RecordFailedError
-from exactlog.eos.processing import serial_dispatch
 from exactlog.eos.processing.processor_format import (
     GroupOffset,
     Progress,
@@ -76,11 +75,6 @@ def books(request, tmp_path):
     if getattr(request, "param", "sqlite") == "sqlite":
         return Books(f"sqlite:///{tmp_path}/books.db")
     return Books(request.getfixturevalue("postgresql").create_database())
-
-
-@pytest.fixture
-def one_batch(monkeypatch):
-    monkeypatch.setattr(serial_dispatch, "BATCH_DURATION_S_MAX", 60)
 
 
 def assert_only_order_two_failed(broker, books):
@@ -353,68 +347,6 @@ def test_output_that_is_rejected_after_the_sql_commit_stops_the_processor(broker
 
     assert books.rows() == books.calls == ALL
     assert invoices(broker) == [b"0", b"1", *([] if is_dropped else [b"2", bytes(1_000)]), b"3", b"4"]
-
-
-@pytest.mark.peer
-@pytest.mark.parametrize("books", ["postgresql"], indirect=True)
-@pytest.mark.parametrize("driver", ["url", "engine", "asyncpg"])
-@pytest.mark.parametrize(
-    ("table", "first"),
-    [
-        ("IF NOT EXISTS staged (id int) ON COMMIT DELETE ROWS", 0),
-        ("IF NOT EXISTS staged (id int) ON COMMIT DELETE ROWS", 2),
-        ("staged (id int) ON COMMIT DROP", 0),
-        ("staged (id int) ON COMMIT DROP", 2),
-    ],
-    ids=["emptied", "emptied-later", "dropped", "dropped-later"],
-)
-@pytest.mark.usefixtures("one_batch")
-def test_temporary_table_has_only_the_rows_of_its_record(broker, books, driver, table, first):
-    async def handle(order, transaction):
-        execute = getattr(transaction.db, "exec_driver_sql", transaction.db.execute)
-        statements = [f"INSERT INTO billed VALUES ({order.offset()})"]
-        if order.offset() >= first:
-            fill = f"INSERT INTO staged VALUES ({order.offset()})"
-            statements = [f"CREATE TEMP TABLE {table}", fill, "INSERT INTO billed SELECT id FROM staged"]
-        for statement in statements:
-            if asyncio.iscoroutine(result := execute(statement)):
-                await result
-        books.calls.append(order.offset())
-        copy(order, transaction)
-
-    database = {"url": books.url, "engine": books.engine}.get(driver)
-    database = database or create_async_engine(books.url.replace(":", f"+{driver}:", 1))
-
-    books.run(broker, handle, database=database)
-
-    assert (books.rows(), invoices(broker)) == (ALL, ORDERS)
-    assert first or books.calls == ALL
-
-
-@pytest.mark.peer
-@pytest.mark.parametrize("books", ["postgresql"], indirect=True)
-@pytest.mark.usefixtures("one_batch")
-def test_records_share_a_commit_if_their_temporary_table_keeps_its_rows(broker, books):
-    def handle(order, transaction):
-        transaction.db.execute("CREATE TEMP TABLE IF NOT EXISTS rates AS SELECT 1 AS rate")
-        transaction.db.execute("INSERT INTO billed SELECT txid_current() FROM rates")
-
-    books.run(broker, handle)
-
-    assert books.rows()[1:] == books.rows()[-1:] * 4
-
-
-@pytest.mark.peer
-@pytest.mark.parametrize("books", ["postgresql"], indirect=True)
-def test_handler_may_take_a_role_that_cannot_read_its_temporary_table(broker, books):
-    def handle(order, transaction):
-        transaction.db.execute("RESET ROLE; CREATE TEMP TABLE IF NOT EXISTS staged (id int) ON COMMIT DELETE ROWS")
-        transaction.db.execute(f"INSERT INTO staged VALUES ({order.offset()}); INSERT INTO billed TABLE staged")
-        transaction.db.execute("SET LOCAL ROLE pg_monitor")
-
-    books.run(broker, handle)
-
-    assert books.rows() == ALL
 
 
 class Base(DeclarativeBase):

@@ -126,6 +126,8 @@ class ProcessorService(Service):
 
 
 class ProjectionService(Service):
+    attempts = 1
+
     def __init__(self, broker, kind, url):
         super().__init__(broker, kind, url)
         self.journals = self.enter_context(Journals.open_sync(f"kafka://{broker.bootstrap_servers}"))
@@ -141,8 +143,8 @@ class ProjectionService(Service):
         return event.record.event, db
 
     def _worker(self, name, handle, database, skips):
-        on_error = "set_aside" if skips else "stop"
-        return self.journals.projection(name, self.name, handle, database=database, attempts=1, on_error=on_error)
+        options = {"attempts": self.attempts, "on_error": "set_aside" if skips else "stop"}
+        return self.journals.projection(name, self.name, handle, database=database, **options)
 
     def _waiting_for(self, worker):
         return "".join(partition.problem or "" for partition in worker.status())

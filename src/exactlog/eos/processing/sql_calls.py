@@ -10,7 +10,7 @@ has the rows and the output of exactly the records that `handle` returns. A fail
 3. If the commit itself fails on a deferred constraint, the batch is halved until one record remains.
 
 A batch handler has a savepoint for each list. After path 1, its halves continue in the same transaction. A call that
-leaves rows in a temporary table ends its transaction: see `temporary_tables.py`.
+leaves rows in a temporary table ends its transaction: see `sql.temporary_tables`.
 
 Once its rows have committed, a record can no longer become a dead letter, because a redrive would write them again. So
 its output is checked against the topic's limits while its savepoint can still be rolled back.
@@ -33,12 +33,12 @@ from exactlog.eos.processing.list_calls import ListCaller
 from exactlog.eos.processing.output_checks import OutputValidator
 from exactlog.eos.processing.settings import ProcessorJob, RunCoroutine
 from exactlog.eos.processing.sql_progress import SqlProgress
-from exactlog.eos.processing.temporary_tables import SharedTableError, TemporaryTables
 from exactlog.sql.errors import RejectedError, SerializationError
 from exactlog.sql.failures import REPEATS_MAX, check_not_interrupted, exceeded_limit
 from exactlog.sql.guard import UNFINISHED
 from exactlog.sql.locations import database_at, is_async_engine
 from exactlog.sql.postgres_rules import IDLE_MS_MAX, IDLE_TIMEOUT
+from exactlog.sql.temporary_tables import SharedTableError, TemporaryTables
 
 _logger = logging.getLogger("exactlog.eos")
 

@@ -78,14 +78,10 @@ class _Batch:
         for step in self._steps:
             event = step.event
             self.current, self.caller = step, thread_id
-            if event is None:
-                assert step.error is None, "an unreadable event is never in a batch"
-            elif type(event.record.event) is not Erased:
-                call(handle, event)
-            else:
-                call(forget, event)
+            assert event is not None or step.error is None, "an unreadable event is never in a batch"
+            needs_commit = event is not None and call(forget if type(event.record.event) is Erased else handle, event)
             self.done += 1
-            if time.monotonic() > deadline:
+            if needs_commit or time.monotonic() > deadline:
                 break
         self.current = None
         return self._feed.progress_after(self.done)

@@ -39,6 +39,7 @@ from exactlog.sql.failures import REPEATS_MAX, blaming_handler, check_in_transac
 from exactlog.sql.isolation import in_original_scope
 from exactlog.sql.position_schemas import PositionSchemas
 from exactlog.sql.state_table import MARKER_PREFIX, TABLE, StateTable
+from exactlog.sql.temporary_tables import SharedTableError, TemporaryTables
 
 _log = logging.getLogger(__name__)
 
@@ -55,6 +56,7 @@ class SqlTarget:
         self._marker = MARKER_PREFIX + sha256(name.encode()).hexdigest()[:16]
         self._runner = database.runner(f"projection-{name}")
         self._state = StateTable(database, table=TABLE, name=name)
+        self._tables = TemporaryTables(database, checks_each_call=False)
         self._last_timeout: LockTimeoutError | None = None
 
     def assign_to_worker(self) -> None:
@@ -142,7 +144,10 @@ class SqlTarget:
         self, partition: int, expected: str | None, apply: Callable[[Call], Progress], set_aside: FailedEvent | None
     ) -> str:
         """Commit as `Claim.commit` does if a partition's entry is the expected one, and return its new entry."""
-        return await self._attempt(partial(self._commit, partition, expected, apply, set_aside))
+        work = partial(self._commit, partition, expected, apply, set_aside)
+        with suppress(SharedTableError):  # the second attempt checks each call
+            return await self._attempt(work)
+        return await self._attempt(work)
 
     async def _run(self, work: Callable[[], Result]) -> Result:
         for _ in range(REPEATS_MAX):
@@ -285,12 +290,17 @@ class SqlTarget:
         return entries[key]
 
     def _with_handlers(self, apply: Callable[[Call], Result]) -> Result:
-        with self._database.lent() as connection, blaming_handler(self._database):
+        with self._database.lent() as connection:
 
-            def call(handler: Handler, event: SubscribedEvent) -> None:
+            def call(handler: Handler, event: SubscribedEvent) -> bool:
                 self._finish(handler(event, connection))
+                return self._tables.needs_commit()
 
-            return apply(call)
+            self._tables.begin()
+            with blaming_handler(self._database):
+                result = apply(call)
+            self._tables.end()
+            return result
 
     def _finish(self, result: object) -> None:
         self._runner.finish(result)

@@ -13,8 +13,8 @@ Handler: TypeAlias = Callable[[SubscribedEvent, Any], object]
 Reset: TypeAlias = Callable[[Any], object]
 """Creates an empty view. Its argument is a database connection."""
 
-Call: TypeAlias = Callable[[Handler, SubscribedEvent], None]
-"""Calls a handler inside the target's open transaction."""
+Call: TypeAlias = Callable[[Handler, SubscribedEvent], bool]
+"""Calls a handler inside the target's open transaction, and returns whether that must commit before the next call."""
 
 
 class Claim(Protocol):
