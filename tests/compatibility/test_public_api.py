@@ -21,7 +21,7 @@ from tests.compatibility.public_identifiers import identifier_entries, metric_so
 from tools.api_pages import PAGES
 
 RELEASED = Path(__file__).with_name("released_api.txt").read_text().splitlines()
-RELEASED_CLUSTER_FORMAT = 4
+RELEASED_CLUSTER_FORMAT = 5
 UNRELEASED = (Path(__file__).parents[2] / "CHANGELOG.md").read_text("utf-8").partition(f"\n## {__version__} ")[0]
 ANNOUNCED = words_in(" ".join(re.findall(r"`([^`]+)`", UNRELEASED)))
 
