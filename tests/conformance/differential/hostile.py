@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from exactlog.core.codec.message_schema import ArrayOf, StructureOf, fields_of
 from exactlog.core.codec.wire_types import Fixed, Sized
 from exactlog.core.protocol.messages.produce import FIRST_TAG_OF_OUR_OWN
+from exactlog.core.protocol.messages.share_fetch import ShareFetchRequest
 
 NOBODY = uuid.UUID("00000000-0000-4000-8000-000000000bad")
 
@@ -58,7 +59,9 @@ class Mutator:
             value = getattr(structure, field.name)
             where = f"{path}.{field.name}" if path else field.name
             for label, changed in self._of_value(field.type, value, where):
-                yield label, replace(structure, **{field.name: changed})
+                # On Kafka, a share fetch that cannot wait has a random result.
+                if not (isinstance(structure, ShareFetchRequest) and field.name == "max_wait_ms" and changed <= 7):
+                    yield label, replace(structure, **{field.name: changed})
             if self._version in field.nullable and value is not None:
                 yield f"{where} null", replace(structure, **{field.name: None})
 
