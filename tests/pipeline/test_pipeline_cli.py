@@ -158,6 +158,7 @@ def test_tables_lists_counts_and_view_of_each_partition(run, broker, writer):
     writer.write(1, b"gone")
     writer.abort(1)
     writer.write(2, b"open")
+    writer.plain(b"waiting")
 
     code, out, _ = run("tables", "--path", broker.data_dir)
 
@@ -168,7 +169,7 @@ def test_tables_lists_counts_and_view_of_each_partition(run, broker, writer):
         [0, 1],
     )
     first = rows[0]
-    assert first | {"records": 3, "committed": 1, "aborted": 1, "open": 1, "waiting": 0, "markers": 1} == first
+    assert first | {"records": 4, "committed": 2, "aborted": 1, "open": 1, "waiting": 1, "markers": 1} == first
 
 
 def test_tables_rejects_a_path_without_a_log(run, tmp_path):
