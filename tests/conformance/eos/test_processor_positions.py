@@ -147,6 +147,7 @@ def test_offset_that_a_mirror_copied_with_its_metadata_is_plain(broker):
 def test_login_that_only_confluent_kafka_supports_still_finds_a_loss(caplog):
     caplog.set_level(logging.INFO, "exactlog.eos")
     with Broker(security=True) as broker:
+        broker.create_topic("orders", config={"retention.ms": 7 * 86_400_000})
         broker.produce("orders", "0")
         processor(broker).run(follow=False)
         assert "only the ids" not in caplog.text
