@@ -2,7 +2,6 @@
 
 import json
 import re
-import select
 import socket
 import ssl
 import struct
@@ -12,6 +11,7 @@ import traceback
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
+from multiprocessing.connection import wait as wait_readable
 
 import pytest
 import trustme
@@ -88,7 +88,7 @@ def test_link_that_was_reset_before_its_handshake_leaves_no_socket_open(tmp_path
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as peer:
         connection, _ = listener.accept()
         peer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    select.select([connection], [], [], 30)
+    wait_readable([connection], 30)
     tls, link = issue(tmp_path), Link(connection, timeout_s=30)
 
     with pytest.raises(LinkError, match="TLS handshake") as caught:
@@ -190,7 +190,7 @@ def test_etcd_with_a_slow_handshake_gets_only_one_connection_for_a_request(tmp_p
             with pytest.raises(EtcdUnavailableError):
                 reading.result()
 
-        assert select.select([server], [], [], 0)[0] == []
+        assert wait_readable([server], 0) == []
 
 
 @pytest.mark.parametrize("setting", [None, "SSL_KEY_LOCATION", "CLUSTER_TLS_KEY"])

@@ -1,12 +1,12 @@
 """Tokens with a key server like that of Kubernetes, behind a proxy, and with Java's properties files."""
 
 import json
-import select
 import socket
 import ssl
 import threading
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from multiprocessing.connection import wait as wait_readable
 from types import SimpleNamespace
 
 import pytest
@@ -63,7 +63,7 @@ class Proxy(Provider):
         with socket.create_connection(self.server.upstream) as upstream, suppress(ConnectionError):
             self.respond(200)
             other = {upstream: self.connection, self.connection: upstream}
-            while (ready := select.select(list(other), [], [], 60)[0]) and (content := ready[0].recv(65_536)):
+            while (ready := wait_readable(list(other), 60)) and (content := ready[0].recv(65_536)):
                 other[ready[0]].sendall(content)
 
 
