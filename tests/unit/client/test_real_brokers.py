@@ -264,8 +264,8 @@ async def test_read_committed_hides_transactions_aborted_by_librdkafka(apache_ka
                 producer.abort_transaction()
         await markers_written(client, TopicPartition(topic, 0), end=8)
         committed = await read_all(client, topic, 1, isolation=IsolationLevel.READ_COMMITTED)
-        uncommitted = await read_all(client, topic, 1)
-        markers = await read_all(client, topic, 1, include_control=True)
+        uncommitted = await read_all(client, topic, 1, isolation=IsolationLevel.READ_UNCOMMITTED)
+        markers = await read_all(client, topic, 1, isolation=IsolationLevel.READ_UNCOMMITTED, include_control=True)
     assert [value for _, _, value in committed] == [b"0 1", b"3 1"]
     assert [value for _, _, value in uncommitted] == [b"0 1", b"1 0", b"2 0", b"3 1"]
     assert [offset for _, offset, _ in markers] == list(range(8))
