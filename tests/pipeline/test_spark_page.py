@@ -69,7 +69,7 @@ def test_documented_examples_run(tmp_path):
         done = run_page(page, tmp_path, broker)
 
     assert done.returncode == 0, done.stderr
-    assert len(page) == 13
+    assert len(page) == 12
     assert missing_outputs(page, done.stdout) == [], done.stdout
     assert '"is_stopped":false' in done.stdout
     assert "\tat " not in done.stdout + done.stderr
