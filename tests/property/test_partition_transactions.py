@@ -126,7 +126,10 @@ class PartitionTransactionsMachine(RuleBasedStateMachine):
         if entry is not None and len(entry.batches) >= back:
             sent = next(kept for kept in self.log if kept.offset == entry.batches[-back].offset_start)
             ask = self.send(producer, sent.epoch, sent.sequence, sent.count, is_transactional=sent.is_transactional)
-            self.expect(ask, sent)
+            has_ended = sent.is_transactional and any(
+                kept.is_marker and kept.producer == producer and kept.offset > sent.offset for kept in self.log
+            )
+            self.expect(ask, ErrorCode.UNKNOWN_PRODUCER_ID if has_ended else sent)
 
     # --- markers -----------------------------------------------------------------------------------------------
 
