@@ -193,8 +193,9 @@ def test_topic_copy_runs_on_a_cluster_from_the_wheel(cluster, wheel, log, tmp_pa
 
 def test_worker_without_the_package_reports_package_missing(cluster, log, tmp_path):
     python = python_without("exactlog", tmp_path / "machine")
+    given = ["--master", cluster.url, "--conf", "spark.executor.memory=512m"]
     done = subprocess.run(
-        [sys.executable, "-m", "exactlog.cli.main", "pipeline", "tables", "--path", log, "--master", cluster.url],
+        [sys.executable, "-m", "exactlog.cli.main", "pipeline", "tables", "--path", log, *given],
         env={**os.environ, "PYSPARK_PYTHON": str(python), "SPARK_LOCAL_IP": "127.0.0.1"},
         capture_output=True,
         text=True,
