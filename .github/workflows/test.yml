@@ -139,7 +139,9 @@ jobs:
           - spark-programs
           - spark
           - demo
+          - packaging
           - deploy
+          - peer-sqlite
           - peer-servers
           - peer-contracts
           - peer-searches
