@@ -136,6 +136,7 @@ jobs:
           - spark-gigabytes
           - spark-journal
           - spark-sink
+          - spark-clusters
           - spark-programs
           - spark
           - demo

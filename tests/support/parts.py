@@ -40,6 +40,7 @@ class Part(NamedTuple):
         return (self.trait is None or self.trait in traits) and self.collects(file)
 
 
+_SPARK_CLUSTERS = ("pipeline/test_cluster.py", "pipeline/test_spark_connect.py", "simulation/test_spark.py")
 PARTS = (
     Part("quick", trait="same in make test"),
     Part("durability", ("durability/*", "property/*"), "no peer"),
@@ -52,7 +53,8 @@ PARTS = (
     Part("spark-gigabytes", ("pipeline/test_gigabytes.py",), is_serial=True),
     Part("spark-journal", ("pipeline/test_journal_*", "pipeline/test_jobs_*"), is_serial=True),
     Part("spark-sink", ("pipeline/test_sink*", "pipeline/*_copy.py", "pipeline/*_kafka.py"), is_serial=True),
-    Part("spark-programs", ("pipeline/*", "simulation/test_spark.py"), "own Spark", is_serial=True),
+    Part("spark-clusters", _SPARK_CLUSTERS, "own Spark", is_serial=True),
+    Part("spark-programs", ("pipeline/*",), "own Spark", is_serial=True),
     Part("spark", ("pipeline/*",), is_serial=True),
     Part("demo", ("demo/*",), is_serial=True),
     Part("packaging", ("packaging/*",), is_serial=True),
