@@ -28,6 +28,9 @@ HEADLINES: Final = {
         "Orders billed by `Processor`, 1,000 in each transaction, compiled broker",
         f"A hand-written Python loop with the same transactions, {_SAME_BROKER}",
     ),
+    "processor-batch-copy-quix": Caption(
+        "Orders billed into PostgreSQL by a batch handler, compiled broker", "Quix Streams, which can repeat them"
+    ),
     "spark-typed": Caption("JSON records read into columns in Spark, compiled broker", f"{_CONNECTOR}, {_SAME_BROKER}"),
     "spark-export-rate": Caption(
         "JSON records exported to Delta Lake in Spark, compiled broker",
