@@ -203,9 +203,24 @@ async def test_rejection_uses_no_sequence():
     assert (first.producer_id, first.base_sequence) == (second.producer_id, second.base_sequence)
 
 
+def sent_identities(cluster: ToyCluster) -> list[tuple[int, int]]:
+    return [(header.producer_id, header.producer_epoch) for header in sent_headers(cluster)]
+
+
+def ignore_first_identity(cluster: ToyCluster) -> None:
+    """Drop every batch with the first producer id and epoch, because the client may retry just before its deadline."""
+    store = cluster.handle_produce
+
+    def handle(*arguments):
+        identities = sent_identities(cluster)
+        return None if identities[-1] == identities[0] else store(*arguments)
+
+    cluster.handle_produce = handle
+
+
 async def test_unknown_outcome_raises_the_epoch():
     cluster = cluster_with(1)
-    cluster.scripts[ApiKey.PRODUCE].append(lambda *_: None)
+    ignore_first_identity(cluster)
     async with running(cluster) as client:
         with (
             impatient(SETTINGS, deadline_ms=300),
@@ -215,8 +230,8 @@ async def test_unknown_outcome_raises_the_epoch():
         assert not error.value.retryable
         assert error.value.code == "outcome-unknown"
         await client.produce("orders", [NewRecord(b"b")])
-    first, second = sent_headers(cluster)
-    assert (second.producer_id, second.producer_epoch) == (first.producer_id, first.producer_epoch + 1)
+    (producer_id, epoch), second = dict.fromkeys(sent_identities(cluster))
+    assert second == (producer_id, epoch + 1)
     assert contents(cluster) == [[b"b"]]
 
 
@@ -224,13 +239,13 @@ async def test_unknown_outcome_in_the_last_epoch_replaces_the_producer_id():
     cluster = cluster_with(1)
     last = InitProducerIdResponse(producer_id=7, producer_epoch=2**15 - 1)
     cluster.scripts[ApiKey.INIT_PRODUCER_ID].append(lambda *_: last)
-    cluster.scripts[ApiKey.PRODUCE].append(lambda *_: None)
+    ignore_first_identity(cluster)
     async with running(cluster) as client:
         with impatient(SETTINGS, deadline_ms=300), pytest.raises(OutcomeUnknownError):
             await client.produce("orders", [NewRecord(b"a")])
         await client.produce("orders", [NewRecord(b"b")])
     newest = (cluster.next_producer_id, 0)  # a repeated request for an id leaves the earlier one unused
-    assert [(sent.producer_id, sent.producer_epoch) for sent in sent_headers(cluster)] == [(7, 2**15 - 1), newest]
+    assert list(dict.fromkeys(sent_identities(cluster))) == [(7, 2**15 - 1), newest]
 
 
 async def test_sequence_error_after_a_lost_response_raises_the_epoch():
