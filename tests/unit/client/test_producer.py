@@ -204,23 +204,17 @@ async def test_rejection_uses_no_sequence():
 
 
 def sent_identities(cluster: ToyCluster) -> list[tuple[int, int]]:
-    return [(header.producer_id, header.producer_epoch) for header in sent_headers(cluster)]
+    """Return the distinct producer ids and epochs, in order.
 
-
-def ignore_first_identity(cluster: ToyCluster) -> None:
-    """Drop every batch with the first producer id and epoch, because the client may retry just before its deadline."""
-    store = cluster.handle_produce
-
-    def handle(*arguments):
-        identities = sent_identities(cluster)
-        return None if identities[-1] == identities[0] else store(*arguments)
-
-    cluster.handle_produce = handle
+    A request without a response fails its connection just after the call has given up. The next call's batch may
+    already be on that connection, and is then sent again.
+    """
+    return list(dict.fromkeys((header.producer_id, header.producer_epoch) for header in sent_headers(cluster)))
 
 
 async def test_unknown_outcome_raises_the_epoch():
     cluster = cluster_with(1)
-    ignore_first_identity(cluster)
+    cluster.scripts[ApiKey.PRODUCE].append(lambda *_: None)
     async with running(cluster) as client:
         with (
             impatient(SETTINGS, deadline_ms=300),
@@ -230,7 +224,7 @@ async def test_unknown_outcome_raises_the_epoch():
         assert not error.value.retryable
         assert error.value.code == "outcome-unknown"
         await client.produce("orders", [NewRecord(b"b")])
-    (producer_id, epoch), second = dict.fromkeys(sent_identities(cluster))
+    (producer_id, epoch), second = sent_identities(cluster)
     assert second == (producer_id, epoch + 1)
     assert contents(cluster) == [[b"b"]]
 
@@ -239,13 +233,13 @@ async def test_unknown_outcome_in_the_last_epoch_replaces_the_producer_id():
     cluster = cluster_with(1)
     last = InitProducerIdResponse(producer_id=7, producer_epoch=2**15 - 1)
     cluster.scripts[ApiKey.INIT_PRODUCER_ID].append(lambda *_: last)
-    ignore_first_identity(cluster)
+    cluster.scripts[ApiKey.PRODUCE].append(lambda *_: None)
     async with running(cluster) as client:
         with impatient(SETTINGS, deadline_ms=300), pytest.raises(OutcomeUnknownError):
             await client.produce("orders", [NewRecord(b"a")])
         await client.produce("orders", [NewRecord(b"b")])
     newest = (cluster.next_producer_id, 0)  # a repeated request for an id leaves the earlier one unused
-    assert list(dict.fromkeys(sent_identities(cluster))) == [(7, 2**15 - 1), newest]
+    assert sent_identities(cluster) == [(7, 2**15 - 1), newest]
 
 
 async def test_sequence_error_after_a_lost_response_raises_the_epoch():
