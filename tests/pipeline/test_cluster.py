@@ -4,9 +4,11 @@ import itertools
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 import textwrap
+from contextlib import contextmanager
 
 import pytest
 from deltalake import DeltaTable
@@ -208,6 +210,63 @@ def test_worker_without_the_package_reports_package_missing(cluster, log, tmp_pa
     assert "module exactlog" in fault["message"]
     assert "--py-files" in fault["hint"]
     assert "\tat " not in done.stderr
+
+
+@contextmanager
+def in_background(command, output):
+    """Run a program until the block ends, and write its output to a file."""
+    spark = {"SPARK_HOME": str(spark_home()), "PYSPARK_PYTHON": sys.executable, "SPARK_LOCAL_IP": "127.0.0.1"}
+    with output.open("w") as file:
+        program = subprocess.Popen(command, env=os.environ | spark, stdout=file, stderr=file, start_new_session=True)
+    try:
+        yield
+    finally:
+        os.killpg(program.pid, signal.SIGKILL)
+        program.wait()
+
+
+def wait_for_text(text, output):
+    wait_until(lambda: text in output.read_text(), timeout_s=JOB_SECONDS, describe=output.read_text)
+
+
+def test_command_says_that_no_worker_fits_an_executor(cluster, log, tmp_path):
+    output = tmp_path / "output"
+    command = [sys.executable, "-m", "exactlog.cli.main", "pipeline", "tables", "--path", log, "--master", cluster.url]
+
+    with in_background(command, output):  # The workers have 768 MiB.
+        wait_for_text(f"waited 15 s for an executor from {cluster.url}", output)
+
+    assert "1024 MiB of free memory" in output.read_text()
+
+
+SLOW_JOB = """
+import time
+from exactlog.pipeline import session
+
+context = session().sparkContext
+context.parallelize([0], 1).count()  # The executors may be slow to start.
+print("started", flush=True)
+context.parallelize([25], 1).foreach(time.sleep)
+print("finished", flush=True)
+context.parallelize([3600], 1).foreach(time.sleep)
+"""
+
+
+def test_submitted_job_reports_lost_workers_but_not_a_slow_task(cluster, tmp_path):
+    program, output = tmp_path / "job.py", tmp_path / "output"
+    program.write_text(SLOW_JOB)
+    command = [spark_home() / "bin" / "spark-submit", "--master", cluster.url, "--executor-memory", "512m", program]
+
+    with in_background(command, output):
+        wait_for_text("finished\n", output)
+        assert "for an executor" not in output.read_text().partition("started\n")[2]
+        cluster.kill_worker(0)
+        cluster.kill_worker(1)
+        wait_until(
+            lambda: "512 MiB of free memory" in output.read_text().partition("finished\n")[2],
+            timeout_s=JOB_SECONDS,
+            describe=output.read_text,
+        )
 
 
 WRITE_JOB = """

@@ -19,6 +19,7 @@ from urllib.parse import unquote, urlsplit
 from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.pipeline.capabilities import is_connect
 from exactlog.pipeline.errors import explain, java_message
+from exactlog.pipeline.spark.executor_watch import watch_executors
 from exactlog.pipeline.spark.memory import default_heap, limit_arrow_batches
 from exactlog.pipeline.spark.rerun_comparison import COMPARISON, compare_reruns
 from exactlog.pipeline.spark.spark_requirements import (
@@ -226,6 +227,7 @@ def _start(master: str | None, app_name: str, wanted: dict[str, str], jars: Sequ
         raise SparkStartError(f"Spark failed to start: {explained}", hint=explained.hint) from error
     if is_submitted() and context.getConf().get(LOG_LEVEL) is None:
         context.setLogLevel("OFF")
+    watch_executors(context)
     limit_arrow_batches(spark)
     compare_reruns(spark)
     register(spark)
