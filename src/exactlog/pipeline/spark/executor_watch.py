@@ -20,11 +20,12 @@ _PATIENCE_S: Final = 3 * _INTERVAL_S
 
 def watch_executors(context: "SparkContext") -> None:
     """Until the session stops, warn once each time that a job has waited too long for an executor."""
-    if context.master.partition("[")[0] != "local":
-        threading.Thread(target=_watch, args=(context,), name="exactlog-executor-watch", daemon=True).start()
+    master = context.master or "local"
+    if master.partition("[")[0] != "local":
+        threading.Thread(target=_watch, args=(context, master), name="exactlog-executor-watch", daemon=True).start()
 
 
-def _watch(context: "SparkContext") -> None:
+def _watch(context: "SparkContext", master: str) -> None:
     from py4j.protocol import Py4JError  # noqa: PLC0415  optional dependency
 
     waited_s = 0
@@ -33,7 +34,7 @@ def _watch(context: "SparkContext") -> None:
             status = java.sc().statusTracker()  # PySpark 4.0's own tracker does not list executors.
             if len(status.getActiveJobIds()) > 0 and len(status.getExecutorInfos()) <= 1:  # One entry is the driver.
                 if waited_s == _PATIENCE_S:
-                    _warn(context.master, java.sc().executorMemory())
+                    _warn(master, java.sc().executorMemory())
                 waited_s += _INTERVAL_S
             else:
                 waited_s = 0
