@@ -8,9 +8,10 @@ import asyncio
 import contextlib
 import itertools
 import math
+import threading
 import time
 from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -339,9 +340,30 @@ def _outside_event_loop(call: Callable[[], Result]) -> Result:
     except RuntimeError:
         pass
     else:
-        with ThreadPoolExecutor(1, "exactlog-source") as thread:
-            return thread.submit(call).result()
+        return _on_new_thread(call)
     return call()
+
+
+def _on_new_thread(call: Callable[[], Result]) -> Result:
+    """Make a call on a thread that belongs to no executor.
+
+    The garbage collector closes the source of an abandoned read on any thread, even in the middle of an executor's
+    `submit`. All executors share a lock there, so a second `submit` would wait forever.
+    """
+    outcome: Future[Result] = Future()
+
+    def run() -> None:
+        try:
+            outcome.set_result(call())
+        except BaseException as error:  # noqa: BLE001  the caller raises it
+            outcome.set_exception(error)
+
+    thread = threading.Thread(target=run, name="exactlog-source")
+    thread.start()
+    try:
+        return outcome.result()
+    finally:
+        thread.join()  # After an interrupt, the event loop must stop before the source is closed.
 
 
 def _requested_topics(response: MetadataResponse, options: ReadOptions) -> list[MetadataResponseTopic]:

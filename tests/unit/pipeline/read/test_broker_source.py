@@ -2,6 +2,8 @@
 
 import asyncio
 import itertools
+import threading
+from concurrent.futures import thread as executors
 from contextlib import closing
 from uuid import UUID
 
@@ -16,6 +18,7 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import (
     DamageError,
+    KafkaError,
     NotFoundError,
     OffsetOutOfRangeError,
     UnavailableError,
@@ -249,6 +252,34 @@ async def test_source_works_inside_a_running_event_loop_as_in_a_notebook():
     found = await asked(cluster_with(batch(b"0", b"1")), lambda source: asyncio.run(cell(source)))
 
     assert found == (2, [b"0", b"1"])
+
+
+async def test_error_inside_a_running_event_loop_reaches_the_caller():
+    async def cell(source):
+        with closing(source), pytest.raises(KafkaError, match="offset 5 is past the end"):
+            values(source, 5, 6)
+
+    await asked(cluster_with(batch(b"0")), lambda source: asyncio.run(cell(source)))
+
+
+async def test_source_closes_while_an_executor_is_taking_work():
+    """The garbage collector can close an abandoned source on an event loop's thread, in the middle of a `submit`."""
+    closed = threading.Event()
+
+    async def collect(source):
+        source.close()
+        closed.set()
+
+    def close_during_submit(source):
+        source.extents()
+        collector = threading.Thread(target=asyncio.run, args=(collect(source),))
+        with executors._global_shutdown_lock:
+            collector.start()
+            in_time = closed.wait(20)
+        collector.join()
+        return in_time
+
+    assert await asked(cluster_with(batch(b"0")), close_during_submit)
 
 
 async def test_denied_size_lookup_is_tolerated_and_not_repeated():
