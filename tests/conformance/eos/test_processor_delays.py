@@ -10,7 +10,8 @@ from types import SimpleNamespace
 import pytest
 from confluent_kafka import Producer
 
-from exactlog.eos.processing import assignment, delay_gate, status
+from exactlog.eos.processing import assignment, status
+from exactlog.eos.processing.delays import gate
 from exactlog.errors import ConfigError
 from tests.conformance.eos import processors
 from tests.conformance.eos.processors import (
@@ -133,13 +134,13 @@ def test_due_timeout_waits_for_a_payment_behind_an_open_transaction(broker, star
 
 
 def test_late_timeout_is_logged_only_if_its_wait_lasts(broker, start, delayed, clock, monkeypatch, *, caplog):
-    monkeypatch.setattr(delay_gate, "LOG_INTERVAL_S", 600)
+    monkeypatch.setattr(gate, "LOG_INTERVAL_S", 600)
     broker.produce("timeouts", "after downtime")
     clock.ahead_ms = 2 * HALF_HOUR_MS
     processor(broker, **delayed).run(follow=False)
     assert "before it handles" not in caplog.text
 
-    monkeypatch.setattr(delay_gate, "LOG_INTERVAL_S", 0.1)
+    monkeypatch.setattr(gate, "LOG_INTERVAL_S", 0.1)
     other = open_transaction(broker, "orders", "open")
     broker.produce("timeouts", "held up")
     start(**delayed)
@@ -221,7 +222,7 @@ def test_run_without_follow_waits_for_the_retry_that_holds_up_a_timeout(broker, 
 
 
 def test_due_timeout_stops_waiting_for_a_deleted_topic(broker, start, delayed, clock, monkeypatch):
-    monkeypatch.setattr(delay_gate, "_RESAMPLE_S", 0)
+    monkeypatch.setattr(gate, "_RESAMPLE_S", 0)
     broker.produce("timeouts", "timeout")
     broker.create_topic("orders.old")
     other = open_transaction(broker, "orders.old", "never committed")

@@ -9,8 +9,8 @@ import pytest
 
 from exactlog.client import TopicPartition
 from exactlog.eos import DataLossError, LogChangedError
-from exactlog.eos.processing import database_check
-from exactlog.eos.processing.sql_progress import SqlProgress
+from exactlog.eos.processing.sql import database_check
+from exactlog.eos.processing.sql.progress import SqlProgress
 from tests.conformance.eos import processors, test_refill
 from tests.conformance.eos.processors import processor
 from tests.conformance.eos.test_refill import LETTERS, TEN, RestorableBooks, order, redrive, sent

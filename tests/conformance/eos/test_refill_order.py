@@ -5,7 +5,7 @@ import time
 import pytest
 from confluent_kafka import Producer
 
-from exactlog.eos.processing import refill, refill_reader
+from exactlog.eos.processing.refill import plan, reader
 from tests.conformance.eos import processors, test_refill
 from tests.conformance.eos.processors import copy
 
@@ -55,16 +55,16 @@ def test_refill_keeps_the_order_while_a_record_is_retried(broker, books):
 
 def test_refill_stops_reading_partitions_that_are_ahead(broker, books, monkeypatch):
     numbers = lose(broker, books, [partition for partition in range(4) for _ in range(100)])
-    monkeypatch.setattr(refill_reader, "_WAITING_BYTES_MAX", 4 * 10_000)  # 29 records of each partition
+    monkeypatch.setattr(reader, "_WAITING_BYTES_MAX", 4 * 10_000)  # 29 records of each partition
     waiting = []
-    poll = refill_reader.RangeReader.poll
+    poll = reader.RangeReader.poll
 
     def count_after_poll(reader):
         advanced = poll(reader)
         waiting.extend(len(each.unhandled) for each in reader.assignment)
         return advanced
 
-    monkeypatch.setattr(refill_reader.RangeReader, "poll", count_after_poll)
+    monkeypatch.setattr(reader.RangeReader, "poll", count_after_poll)
 
     books.run(broker, refill=True, **TOPICS)
 
@@ -75,7 +75,7 @@ def test_refill_stops_reading_partitions_that_are_ahead(broker, books, monkeypat
 def test_refill_checks_only_the_partitions_that_it_has_just_read(broker, books, monkeypatch):
     numbers = lose(broker, books, [0, 1, 2, 3] * 3)
     checked = []
-    monkeypatch.setattr(refill.DatabaseRefill, "_check_unchanged", lambda _, gaps, __: checked.append(list(gaps)))
+    monkeypatch.setattr(plan.DatabaseRefill, "_check_unchanged", lambda _, gaps, __: checked.append(list(gaps)))
 
     books.run(broker, refill=True, batch_records_max=1, **TOPICS)
 

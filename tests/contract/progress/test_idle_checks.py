@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from exactlog.eos.processing import database_check
-from exactlog.eos.processing.sql_progress import SqlProgress
+from exactlog.eos.processing.sql import database_check
+from exactlog.eos.processing.sql.progress import SqlProgress
 from tests.contract.sql.conftest import broker
 from tests.contract.sql.test_sql_rules import on
 from tests.contract.sql.workers import POSTGRES, SQLITE, ProcessorService

@@ -8,7 +8,7 @@ from confluent_kafka import Consumer, TopicPartition
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.assignment import Assignment
-from exactlog.eos.processing.delay_gate import DelayGate
+from exactlog.eos.processing.delays.gate import DelayGate
 from exactlog.eos.processing.settings import ProcessorJob, selects
 from exactlog.eos.processing.stable_offsets import stable_offsets
 

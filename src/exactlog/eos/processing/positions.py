@@ -20,17 +20,17 @@ from exactlog.eos.processing.admin import TIMEOUT_S, TopicAdmin
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import Handled, position_after
 from exactlog.eos.processing.clients import POLL_S
-from exactlog.eos.processing.database_check import DatabaseCheck
 from exactlog.eos.processing.histories import HistoryFetcher
 from exactlog.eos.processing.interruptions import RestartNeededError
 from exactlog.eos.processing.partition import PartitionState, PendingRecord
 from exactlog.eos.processing.processor_format import GroupOffset, encode_metadata
 from exactlog.eos.processing.settings import ProcessorJob
+from exactlog.eos.processing.sql.database_check import DatabaseCheck
 from exactlog.eos.processing.stable_offsets import decode_offsets, stable_offsets
 from exactlog.eos.processing.starts import StartResolver
 
 if TYPE_CHECKING:
-    from exactlog.eos.processing.sql_progress import SqlProgress
+    from exactlog.eos.processing.sql.progress import SqlProgress
 
 # ruff: noqa: ANN401  the consumer
 

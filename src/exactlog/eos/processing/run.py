@@ -25,7 +25,7 @@ from exactlog.eos.processing.interruptions import RestartNeededError
 from exactlog.eos.processing.list_calls import ListCaller
 from exactlog.eos.processing.loop import ProcessingLoop
 from exactlog.eos.processing.positions import PositionTracker
-from exactlog.eos.processing.refill import DatabaseRefill
+from exactlog.eos.processing.refill.plan import DatabaseRefill
 from exactlog.eos.processing.run_state import RunState
 from exactlog.eos.processing.settings import NAME, ProcessorJob
 from exactlog.eos.processing.token_file import TokenFile
@@ -52,7 +52,7 @@ def run(job: ProcessorJob, submit: SubmitCoroutine, *, follow: bool) -> None:
             if job.concurrency > 1:
                 state.pool = stack.enter_context(closing(CallPool(caller, job.handle, submit)))
         else:
-            from exactlog.eos.processing.sql_calls import SqlHandlerCaller  # noqa: PLC0415  imports the database drivers
+            from exactlog.eos.processing.sql.calls import SqlHandlerCaller  # noqa: PLC0415  imports the database drivers
 
             sql = SqlHandlerCaller(job, admin, wait)
             stack.callback(sql.progress.close)

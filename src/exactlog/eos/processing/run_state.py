@@ -13,7 +13,7 @@ from exactlog.eos.processing.positions import PositionTracker
 from exactlog.eos.processing.settings import ProcessorJob
 
 if TYPE_CHECKING:
-    from exactlog.eos.processing.sql_calls import SqlHandlerCaller
+    from exactlog.eos.processing.sql.calls import SqlHandlerCaller
 
 
 @dataclass

@@ -11,7 +11,7 @@ from exactlog.client.adapters import ClientUrlError, broker_addresses
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.processing.batch import ProcessorTransaction
 from exactlog.eos.processing.certificates import CertificateWatch
-from exactlog.eos.processing.delays import Delays
+from exactlog.eos.processing.delays.rules import Delays
 from exactlog.eos.processing.list_limits import ListLimits
 from exactlog.eos.processing.metrics import ProcessorMetrics
 from exactlog.eos.processing.status import WaitReasons

@@ -25,10 +25,10 @@ from exactlog.core.log.positions import (
 )
 from exactlog.core.model.errors import DataLossError, ExactlogError, LogChangedError
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing.gaps import RowGap, gap_between
 from exactlog.eos.processing.interruptions import RestartNeededError
 from exactlog.eos.processing.processor_format import GroupOffset, Progress, Unsent, print_group_offset
 from exactlog.eos.processing.settings import ProcessorJob
+from exactlog.eos.processing.sql.gaps import RowGap, gap_between
 
 _logger = logging.getLogger("exactlog.eos")
 

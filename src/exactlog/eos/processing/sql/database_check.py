@@ -18,14 +18,14 @@ from confluent_kafka import KafkaException
 
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.admin import TopicAdmin
-from exactlog.eos.processing.gaps import RowGap, gaps_between, group_offsets, is_input
 from exactlog.eos.processing.interruptions import DatabaseOutageError, RestartNeededError
 from exactlog.eos.processing.processor_format import GroupOffset, LetterTopic, Progress
 from exactlog.eos.processing.settings import ProcessorJob
+from exactlog.eos.processing.sql.gaps import RowGap, gaps_between, group_offsets, is_input
 from exactlog.eos.processing.starts import report_gap
 
 if TYPE_CHECKING:
-    from exactlog.eos.processing.sql_progress import SqlProgress
+    from exactlog.eos.processing.sql.progress import SqlProgress
 
 _logger = logging.getLogger("exactlog.eos")
 

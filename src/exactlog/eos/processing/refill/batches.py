@@ -17,13 +17,13 @@ from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing import failures, inbox
 from exactlog.eos.processing.batch import BATCH_DURATION_S_MAX, Handled, partition_of
 from exactlog.eos.processing.partition import PendingRecord
-from exactlog.eos.processing.refill_letters import DeadLetterIndex
-from exactlog.eos.processing.refill_reader import RangeReader
+from exactlog.eos.processing.refill.letters import DeadLetterIndex
+from exactlog.eos.processing.refill.reader import RangeReader
 from exactlog.eos.processing.settings import ProcessorJob
 from exactlog.eos.processing.starts import report_loss
 
 if TYPE_CHECKING:
-    from exactlog.eos.processing.sql_calls import SqlHandlerCaller
+    from exactlog.eos.processing.sql.calls import SqlHandlerCaller
 
 # ruff: noqa: ANN401  a Message's accessors are typed as optional
 

@@ -6,7 +6,7 @@ but the database has lost their rows. A refill calls the handler for them again,
 
 The invariant is the usual one: the database has the rows of exactly the records before its position. Each batch moves
 the position together with its rows, so a refill needs no state of its own. After a kill, the next run finds a smaller
-gap. If several workers refill at the same time, the comparison of positions in `sql_progress.py` lets one continue.
+gap. If several workers refill at the same time, the comparison of positions in `sql/progress.py` lets one continue.
 
 The result is right only if the refill handles the same records as the first run. Four things would break that:
 
@@ -29,20 +29,20 @@ from confluent_kafka import KafkaException
 from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_continuity
 from exactlog.core.model.errors import DataLossError, LogChangedError
 from exactlog.eos.consumer_state import PartitionKey
-from exactlog.eos.processing import database_check
 from exactlog.eos.processing.admin import TopicAdmin
-from exactlog.eos.processing.gaps import RowGap, gaps_between, group_offsets, is_input
 from exactlog.eos.processing.histories import HistoryFetcher
 from exactlog.eos.processing.interruptions import DatabaseOutageError, PositionsChangedError, RestartNeededError
 from exactlog.eos.processing.processor_format import GroupOffset, Progress
-from exactlog.eos.processing.refill_batches import ACCEPT_LOSS, RefillDispatcher
-from exactlog.eos.processing.refill_letters import DeadLetterIndex
-from exactlog.eos.processing.refill_reader import RangeReader
+from exactlog.eos.processing.refill.batches import ACCEPT_LOSS, RefillDispatcher
+from exactlog.eos.processing.refill.letters import DeadLetterIndex
+from exactlog.eos.processing.refill.reader import RangeReader
 from exactlog.eos.processing.settings import ProcessorJob
+from exactlog.eos.processing.sql import database_check
+from exactlog.eos.processing.sql.gaps import RowGap, gaps_between, group_offsets, is_input
 from exactlog.eos.processing.starts import report_loss
 
 if TYPE_CHECKING:
-    from exactlog.eos.processing.sql_calls import SqlHandlerCaller
+    from exactlog.eos.processing.sql.calls import SqlHandlerCaller
 
 
 _logger = logging.getLogger("exactlog.eos")

@@ -30,9 +30,9 @@ from exactlog.eos.processing.calls import CallResults, HandlerCaller
 from exactlog.eos.processing.failures import LETTER_HINT, is_outage, record_failed
 from exactlog.eos.processing.interruptions import DatabaseOutageError, LookupInterruptedError, OutputRejectedError
 from exactlog.eos.processing.list_calls import ListCaller
-from exactlog.eos.processing.output_checks import OutputValidator
 from exactlog.eos.processing.settings import ProcessorJob, RunCoroutine
-from exactlog.eos.processing.sql_progress import SqlProgress
+from exactlog.eos.processing.sql.output_checks import OutputValidator
+from exactlog.eos.processing.sql.progress import SqlProgress
 from exactlog.sql.errors import RejectedError, SerializationError
 from exactlog.sql.failures import REPEATS_MAX, check_not_interrupted, exceeded_limit
 from exactlog.sql.guard import UNFINISHED

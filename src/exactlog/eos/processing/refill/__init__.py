@@ -1,0 +1,1 @@
+"""`run(refill=True)`, which writes the rows that a restored database lacks."""

@@ -1,0 +1,1 @@
+"""A processor's database: the handler's SQL transaction, and the positions that commit with its rows."""
