@@ -59,9 +59,9 @@ def test_refill_stops_reading_partitions_that_are_ahead(broker, books, monkeypat
     waiting = []
     poll = reader.RangeReader.poll
 
-    def count_after_poll(reader):
-        advanced = poll(reader)
-        waiting.extend(len(each.unhandled) for each in reader.assignment)
+    def count_after_poll(self):
+        advanced = poll(self)
+        waiting.extend(len(each.unhandled) for each in self.assignment)
         return advanced
 
     monkeypatch.setattr(reader.RangeReader, "poll", count_after_poll)

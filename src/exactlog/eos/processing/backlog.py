@@ -9,7 +9,8 @@ from exactlog.core.model.errors import ConfigError
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.delays.gate import DelayGate
-from exactlog.eos.processing.settings import ProcessorJob, selects
+from exactlog.eos.processing.job import ProcessorJob
+from exactlog.eos.processing.settings import selects
 from exactlog.eos.processing.stable_offsets import stable_offsets
 
 _REQUEST_TIMEOUT_S: Final = 10.0
@@ -20,15 +21,15 @@ class InitialBacklog:
     """The records that the topics had when the run began, and that were due. Any member may commit them."""
 
     def __init__(self, consumer: Consumer, job: ProcessorJob) -> None:
-        self._delays = job.delays
-        self._began_ms = job.delays.now_ms()
+        self._delays = job.options.delays
+        self._began_ms = job.options.delays.now_ms()
         self._ends: dict[PartitionKey, int] = {}
         self._due_ends: dict[PartitionKey, int] = {}
         self._next_check = 0.0
         existing = consumer.list_topics(timeout=_REQUEST_TIMEOUT_S).topics
         for wanted in job.topics:
             names = [name for name in existing if selects(wanted, name)]
-            if not names and wanted not in job.delays.retry_topics:  # Apache Kafka may not list a new one yet
+            if not names and wanted not in job.retry_topics:  # Apache Kafka may not list a new one yet
                 hint = f"Check its name. With ACLs, the user needs read on the topic {wanted}."
                 raise ConfigError(f"there is no topic {wanted}, or it is hidden from this user", hint=hint)
             for partition in ((name, index) for name in names for index in existing[name].partitions):

@@ -29,8 +29,9 @@ from exactlog.eos.processing.batch import (
     headers_of,
 )
 from exactlog.eos.processing.crash_point import crash_if_requested
+from exactlog.eos.processing.event_loops import RunCoroutine
 from exactlog.eos.processing.handler_tasks import complete
-from exactlog.eos.processing.settings import ProcessorJob, RunCoroutine
+from exactlog.eos.processing.job import ProcessorJob
 
 if TYPE_CHECKING:
     from exactlog.eos.processing.tracing import CallSpan, CallTracer
@@ -60,12 +61,12 @@ class HandlerCaller:
     def __init__(self, job: ProcessorJob, wait: RunCoroutine, needs_commit: Callable[[], bool] | None = None) -> None:
         self.late_sends: list[ConfigError] = []
         self._job = job
-        self._handler = job.handle
+        self._handler = job.options.handle
         self._wait = wait
         self._needs_commit = needs_commit
         self._metrics_lock = threading.Lock()  # concurrent calls end on several threads
         self._tracer: CallTracer | None = None
-        if job.is_traced:
+        if job.options.is_traced:
             from exactlog.eos.processing import tracing  # noqa: PLC0415  optional dependency
 
             self._tracer = tracing.CallTracer(job)
@@ -100,7 +101,7 @@ class HandlerCaller:
         span = None if self._tracer is None else self._tracer.begin(record, headers)
         job.running_calls[id(record)] = (record, began, None)
         try:
-            result = cast("Awaitable[object]", job.handle(shown, transaction))
+            result = cast("Awaitable[object]", job.options.handle(shown, transaction))
             job.running_calls[id(record)] = (record, began, result)
             del transaction  # from here on, only the user's code keeps it alive
             with self._closing(result, reference):
@@ -130,12 +131,12 @@ class HandlerCaller:
 
     def _to_show(self, record: Any, headers: Any) -> Any:  # noqa: ANN401  a Message and its headers
         """Return what the handler gets for a record with headers, or None if it is a copy for another group."""
-        job, topic = self._job, record.topic()
+        options, topic = self._job.options, record.topic()
         if retry_step_of(topic) is None:
-            return None if is_redriven_for_another_group(headers, group_id=job.group, topic=topic) else record
-        if job.delays.step_of(topic):
-            return job.delays.original(record)
-        return record if topic in job.topics else None  # a pattern has matched it, perhaps with the original's topic
+            return None if is_redriven_for_another_group(headers, group_id=options.group, topic=topic) else record
+        if options.delays.step_of(topic):
+            return options.delays.original(record)
+        return record if topic in options.topics else None  # a pattern matched it, perhaps with the original's topic
 
     def _handle(  # noqa: C901, PLR0912, PLR0915  a further call would slow down each record
         self,

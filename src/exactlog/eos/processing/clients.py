@@ -25,6 +25,7 @@ from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.batch import Output, output_bytes
 from exactlog.eos.processing.certificates import describe_failure
 from exactlog.eos.processing.interruptions import AbortedError, OutputRejectedError, RestartNeededError
+from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.membership import (
     CooperativeGuard,
     EagerGuard,
@@ -32,7 +33,7 @@ from exactlog.eos.processing.membership import (
     IncrementalGuard,
     MembershipGuard,
 )
-from exactlog.eos.processing.settings import ProcessorJob, selects, uses_classic_protocol
+from exactlog.eos.processing.settings import selects, uses_classic_protocol
 from exactlog.eos.processing.status import LOG_INTERVAL_S
 from exactlog.eos.processing.unassigned import UnassignedTopics
 
@@ -70,12 +71,12 @@ def _new_producer(job: ProcessorJob, settings: dict[str, Any]) -> Producer:
 
     An agent replaces the public class. Its producer would add a second `traceparent`, from an unrelated trace.
     """
-    return (cimpl.Producer if job.is_traced else Producer)(settings)
+    return (cimpl.Producer if job.options.is_traced else Producer)(settings)
 
 
 def new_consumer(job: ProcessorJob, settings: dict[str, Any]) -> Consumer:
     """Like `_new_producer`. An agent's consumer would give each record a second span."""
-    return (cimpl.Consumer if job.is_traced else Consumer)(settings)
+    return (cimpl.Consumer if job.options.is_traced else Consumer)(settings)
 
 
 class ClientPair:
@@ -83,8 +84,9 @@ class ClientPair:
 
     def __init__(self, job: ProcessorJob, admin: TopicAdmin) -> None:
         self._job = job
+        self._options = job.options
         self._admin = admin
-        self._settings = settings = job.settings
+        self._settings = settings = job.options.settings
         self.is_classic = uses_classic_protocol(settings.consumer)
         strategies = str(settings.consumer.get("partition.assignment.strategy", ""))
         self.is_eager = self.is_classic and "cooperative-sticky" not in strategies
@@ -113,13 +115,15 @@ class ClientPair:
         return EagerGuard(self.consumer) if self.is_eager else CooperativeGuard(self.consumer, self)
 
     def subscribe(self, **callbacks: Callable[..., None]) -> None:
-        self.unassigned = UnassignedTopics(self._admin, self._job.group, self._job.topics if self.is_classic else ())
+        self.unassigned = UnassignedTopics(
+            self._admin, self._options.group, self._job.topics if self.is_classic else ()
+        )
         if isinstance(self.membership, CooperativeGuard):
             self._first_input = self._partition_counts()
         self.consumer.subscribe(list(self._job.topics), **callbacks)
 
     def group_phase(self) -> GroupPhase:
-        return self._admin.group_phase(self._job.group)
+        return self._admin.group_phase(self._options.group)
 
     def has_input_changed(self) -> bool:
         return self._partition_counts() != self._first_input
@@ -135,7 +139,7 @@ class ClientPair:
 
         Only a run's first connection can fail. It shows that the settings work, so a later error is an outage.
         """
-        timeout_s = self._job.connect_timeout_s if is_first else None
+        timeout_s = self._options.connect_timeout_s if is_first else None
         began = monotonic()
         servers = self._settings.producer.get("bootstrap.servers")
         while not self._job.is_stopping:

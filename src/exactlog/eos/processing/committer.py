@@ -38,6 +38,7 @@ class BatchCommitter:
     def __init__(self, run: RunState, clients: ClientPair, assignment: Assignment) -> None:
         self._run = run
         self._job = run.job
+        self._options = run.job.options
         self._positions = run.positions
         self._clients = clients
         self._assignment = assignment
@@ -52,7 +53,7 @@ class BatchCommitter:
             try:
                 self._commit_part(part)
             except AbortedError as error:
-                _logger.warning("A transaction of group %s was aborted, and is retried: %s", self._job.group, error)
+                _logger.warning("A transaction of group %s was aborted, and is retried: %s", self._options.group, error)
                 self._job.waits.stall.note_report()
                 self._run.records_per_transaction = max(len(part) // 2, 1)
                 if not isinstance(error, OutputRejectedError):
@@ -65,15 +66,15 @@ class BatchCommitter:
             else:
                 del batch[: len(part)]
                 self._run.records_per_transaction = min(
-                    2 * self._run.records_per_transaction, self._job.records_per_batch_max
+                    2 * self._run.records_per_transaction, self._options.records_per_batch_max
                 )
         self._job.waits.end("commit")
         return True
 
     def _commit_part(self, part: list[PendingRecord]) -> None:
         positions = self._positions.after(self._assignment, part)
-        outputs = self._job.delays.stamped([output for each in part for output in each.outputs or ()])
-        timeout_ms = self._job.settings.producer["transaction.timeout.ms"]
+        outputs = self._options.delays.stamped([output for each in part for output in each.outputs or ()])
+        timeout_ms = self._options.settings.producer["transaction.timeout.ms"]
         metrics = self._job.metrics
         began = monotonic()
         try:
@@ -88,7 +89,7 @@ class BatchCommitter:
         metrics.committed.observe(monotonic() - began)
         if part and self._run.sql is None:  # with a database, the records have counted at their SQL commit
             records = [each.record for each in part]
-            age_s = self._job.delays.age_s(records[0])
+            age_s = self._options.delays.age_s(records[0])
             metrics.count_batch(age_s, count_records(records), [each.outputs for each in part])
         self._positions.note_committed(self._assignment, positions)
         for each in part:
@@ -116,7 +117,7 @@ class BatchCommitter:
             _logger.warning(
                 "Group %s has again failed to send the output of %s within transaction.timeout.ms=%d. It has %d "
                 "records and %d bytes. If the brokers are healthy, raise that setting, or send less in one call.",
-                self._job.group,
+                self._options.group,
                 record,
                 timeout_ms,
                 len(outputs),
@@ -128,7 +129,7 @@ class BatchCommitter:
     def _count_rejection(self, pending: PendingRecord, error: OutputRejectedError) -> None:
         """Replace a record's output once it has used its retries."""
         pending.rejections += 1
-        if pending.rejections <= max(self._job.retries, 1):
+        if pending.rejections <= max(self._options.retries, 1):
             return
         pending.rejections = 0
         record = pending.record
@@ -136,7 +137,7 @@ class BatchCommitter:
             if isinstance(pending.outputs, DeadLetterOutput):
                 raise failures.record_failed(record, error, failures.LETTER_HINT) from error
             pending.outputs = give_up(self._run, record, error)
-        elif self._job.accepts_loss and self._job.takes_lists:
+        elif self._job.accepts_loss and self._options.takes_lists:
             pending.outputs = self._without_rejected(pending, pending.outputs or [])
         elif self._job.accepts_loss:
             _logger.error("The processor drops the output of %s: %s", failures.describe(record), error)
@@ -146,7 +147,7 @@ class BatchCommitter:
                 "Its rows are committed, and its output is stored. Make the topic accept the output and run again, or "
                 "call run(accept_loss=True) once to drop it."
             )
-            if self._job.takes_lists:
+            if self._options.takes_lists:
                 hint = f"The cause may be any record of the list that ends at this offset. {hint}"
             raise failures.record_failed(record, error, hint) from error
 

@@ -48,6 +48,7 @@ class ConcurrentDispatcher:
     def __init__(self, run: RunState, assignment: Assignment, pool: CallPool) -> None:
         self._run = run
         self._job = run.job
+        self._options = run.job.options
         self._assignment = assignment
         self._pool = pool
         self._turns = count(1)
@@ -84,7 +85,7 @@ class ConcurrentDispatcher:
         while self._pool.running and (remaining_s := deadline - monotonic()) > 0:
             self._collect(remaining_s)
             self._start_calls()
-        is_full = self._assignment.handled_count() >= self._job.batch_records_max
+        is_full = self._assignment.handled_count() >= self._options.batch_records_max
         if self._pool.running and not is_full and monotonic() < self._commit_at:
             return False
         self._commit_at = monotonic() + BATCH_DURATION_S_MAX
@@ -99,7 +100,9 @@ class ConcurrentDispatcher:
             if monotonic() >= warn_at:
                 warn_at = monotonic() + LOG_INTERVAL_S
                 oldest = describe(min(running, key=attrgetter("rank")).record)
-                _logger.warning("A stop or a rebalance in group %s waits for the call for %s.", self._job.group, oldest)
+                _logger.warning(
+                    "A stop or a rebalance in group %s waits for the call for %s.", self._options.group, oldest
+                )
                 self._job.waits.stall.note_report()
             self._collect(BATCH_DURATION_S_MAX)
             if monotonic() >= meanwhile_at:
@@ -111,7 +114,7 @@ class ConcurrentDispatcher:
     def _start_calls(self) -> None:
         """Start calls up to the limit, each from the partition that has waited longest for its turn."""
         waiting = deque(sorted(self._assignment, key=attrgetter("last_turn")))
-        while waiting and len(self._pool.running) < self._job.concurrency and not self._job.is_stopping:
+        while waiting and len(self._pool.running) < self._options.concurrency and not self._job.is_stopping:
             partition = waiting.popleft()
             if (call := partition.calls.peek()) is None or not self._is_due(call):
                 continue
@@ -160,7 +163,7 @@ class ConcurrentDispatcher:
 
     def _handle_failure(self, call: RecordCall, error: BaseException) -> None:
         if not retry_later(self._job, self._assignment, call.item, error):
-            if self._job.dead_letter_topic is not None or self._job.delays.next_retry_topic(call.item.record):
+            if self._options.dead_letter_topic is not None or self._options.delays.next_retry_topic(call.item.record):
                 self._give_up(call, error)
                 return
             call.final_error = error

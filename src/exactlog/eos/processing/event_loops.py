@@ -11,6 +11,8 @@ from exactlog.concurrency.handler_threads import handler_thread
 from exactlog.concurrency.held_tasks import submit_task
 from exactlog.core.model.errors import ConfigError
 
+RunCoroutine: TypeAlias = Callable[[Coroutine[Any, Any, Any]], Any]
+"""Runs a coroutine on the handlers' event loop, and returns its result."""
 SubmitCoroutine: TypeAlias = Callable[[Coroutine[Any, Any, Any]], Future[Any]]
 """Runs a coroutine on the handlers' event loop."""
 

@@ -7,7 +7,7 @@ from exactlog.core.group.share.dead_letter_format import processor_letter_header
 from exactlog.eos.errors import RecordFailedError
 from exactlog.eos.processing.batch import ANY_PARTITION, CURRENT_TIME, DeadLetterOutput, RecordList, RetryOutput
 from exactlog.eos.processing.interruptions import OutputRejectedError
-from exactlog.eos.processing.settings import ProcessorJob
+from exactlog.eos.processing.options import ProcessorOptions
 
 # ruff: noqa: ANN401  a Message's accessors are typed as optional
 
@@ -15,33 +15,33 @@ _REASON_CHARACTERS_MAX: Final = 1_000
 LETTER_HINT: Final = "Make that topic accept it."
 
 
-def failure_output(job: ProcessorJob, record: Any, error: BaseException) -> DeadLetterOutput:
+def failure_output(options: ProcessorOptions, record: Any, error: BaseException) -> DeadLetterOutput:
     """Return a failed record's copy for its next step, or its letter. Raises `RecordFailedError` if it has neither."""
-    original = job.delays.original(record)
-    if (topic := job.delays.next_retry_topic(record)) is not None:
+    original = options.delays.original(record)
+    if (topic := options.delays.next_retry_topic(record)) is not None:
         source = RetrySource(original.topic(), original.partition(), original.offset(), *original.timestamp())
         headers = encode_retry_headers(original.headers() or (), source, reason_of(error))
         return RetryOutput([(topic, record.value(), record.key(), ANY_PARTITION, CURRENT_TIME, [*headers])])
-    if job.dead_letter_topic is None:
+    if options.dead_letter_topic is None:
         raise record_failed(record, error, "Fix the handler, or pass dead_letter_topic= to continue.") from error
     headers = processor_letter_headers(
         original.headers() or (),
-        group_id=job.group,
+        group_id=options.group,
         topic=original.topic(),
         partition=original.partition(),
         offset=original.offset(),
         message=reason_of(error),
     )
     return DeadLetterOutput(
-        [(job.dead_letter_topic, record.value(), record.key(), ANY_PARTITION, CURRENT_TIME, [*headers])]
+        [(options.dead_letter_topic, record.value(), record.key(), ANY_PARTITION, CURRENT_TIME, [*headers])]
     )
 
 
-def is_outage(job: ProcessorJob, error: BaseException) -> bool:
+def is_outage(options: ProcessorOptions, error: BaseException) -> bool:
     """Return whether `wait_on` covers an error, or any error in a group. It never covers rejected output."""
     if isinstance(error, BaseExceptionGroup):
-        return error.subgroup(job.wait_on) is not None
-    return isinstance(error, job.wait_on) and not isinstance(error, OutputRejectedError)
+        return error.subgroup(options.wait_on) is not None
+    return isinstance(error, options.wait_on) and not isinstance(error, OutputRejectedError)
 
 
 def describe(record: Any) -> str:

@@ -18,7 +18,7 @@ from time import monotonic
 from types import CellType, CoroutineType, FunctionType, ModuleType, TracebackType
 from typing import Any, Final
 
-from exactlog.eos.processing.settings import ProcessorJob
+from exactlog.eos.processing.job import ProcessorJob
 
 # ruff: noqa: ANN401  a task factory passes on whichever arguments this version of Python has
 
@@ -51,7 +51,7 @@ async def _wait_for_senders(
     deadline = monotonic() + GRACE_S
     senders: list[asyncio.Task[Any]] = []
     while transaction() is not None and (pending := [each for each in tasks if not (each.done() or each.cancelling())]):
-        shared = _shared_objects(job.handle)
+        shared = _shared_objects(job.options.handle)
         holders = [each for each in pending if _holds(each, transaction(), shared)]
         # A task that a running sender has started is that sender's own concern, and so is its exception.
         if all(each.done() for each in senders):

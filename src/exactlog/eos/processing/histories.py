@@ -22,7 +22,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.admin import TIMEOUT_S, TopicAdmin
 from exactlog.eos.processing.clients import POLL_S
-from exactlog.eos.processing.settings import ProcessorJob
+from exactlog.eos.processing.job import ProcessorJob
 
 _logger = logging.getLogger("exactlog.eos")
 
@@ -80,7 +80,7 @@ class HistoryFetcher:
 
     async def _describe(self, partitions: list[PartitionKey]) -> _Results:
         if self._client is None:
-            self._client = _connect(self._job.settings.admin)
+            self._client = _connect(self._job.options.settings.admin)
         try:
             found = await self._client.describe_histories([TopicPartition(*each) for each in partitions])
         except (UnavailableError, NotFoundError, KafkaError) as error:

@@ -25,9 +25,10 @@ from exactlog.eos.processing.batch import (
     records_of,
 )
 from exactlog.eos.processing.calls import CallResults, HandlerCaller
+from exactlog.eos.processing.event_loops import RunCoroutine
 from exactlog.eos.processing.failures import is_outage
 from exactlog.eos.processing.interruptions import OutputRejectedError
-from exactlog.eos.processing.settings import ProcessorJob, RunCoroutine
+from exactlog.eos.processing.job import ProcessorJob
 
 
 class ListCaller(HandlerCaller):
@@ -46,7 +47,7 @@ class ListCaller(HandlerCaller):
         super().__init__(job, wait, needs_commit)
         self._undo = undo
         # The handler gets a copy, because it may sort or clear its list.
-        self._handler = lambda record, transaction: job.handle(list(records_of(record)), transaction)
+        self._handler = lambda record, transaction: job.options.handle(list(records_of(record)), transaction)
 
     def handle(
         self,
@@ -79,7 +80,7 @@ class ListCaller(HandlerCaller):
                 total_bytes += call_bytes
             else:
                 outcome = CallResults(handled, error, len(members))
-                if is_outage(job, error):
+                if is_outage(job.options, error):
                     return outcome
                 if len(members) > 1:
                     self._undo(outcome)  # first, because it raises the database's own outage

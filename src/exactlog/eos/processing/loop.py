@@ -206,7 +206,7 @@ class ProcessingLoop:
             [TopicPartition(*key, starts[key].offset if key in starts else OFFSET_END) for key in keys]
         )
         for key in keys:
-            delay_ms = self._job.delays.delay_ms(key[0])
+            delay_ms = self._job.options.delays.delay_ms(key[0])
             if (start := starts.get(key)) is None:
                 self._assignment.begin(key, delay_ms=delay_ms).is_held = True
             else:
@@ -267,7 +267,7 @@ class ProcessingLoop:
             self._run.poll_overruns += 1
             if self._run.poll_overruns >= POLL_OVERRUNS_MAX:
                 unit, hint = "record", "Raise max.poll.interval.ms above the time of the slowest record."
-                if self._job.takes_lists:
+                if self._job.options.takes_lists:
                     unit, hint = "list", "Lower batch_records_max, or raise max.poll.interval.ms."
                 raise ConfigError(f"the handler keeps taking too long for one {unit}: {error.str()}", hint=hint)
         elif is_missing_group(error) and self._run.missing_groups < _MISSING_GROUPS_MAX:

@@ -22,9 +22,9 @@ from exactlog.eos.processing.batch import Handled, position_after
 from exactlog.eos.processing.clients import POLL_S
 from exactlog.eos.processing.histories import HistoryFetcher
 from exactlog.eos.processing.interruptions import RestartNeededError
+from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.partition import PartitionState, PendingRecord
 from exactlog.eos.processing.processor_format import GroupOffset, encode_metadata
-from exactlog.eos.processing.settings import ProcessorJob
 from exactlog.eos.processing.sql.database_check import DatabaseCheck
 from exactlog.eos.processing.stable_offsets import decode_offsets, stable_offsets
 from exactlog.eos.processing.starts import StartResolver
@@ -58,6 +58,7 @@ class PositionTracker:
         self, job: ProcessorJob, admin: TopicAdmin, histories: HistoryFetcher, sql: "SqlProgress | None"
     ) -> None:
         self._job = job
+        self._options = job.options
         self._source = histories
         self._admin = admin
         self._sql = sql
@@ -171,8 +172,8 @@ class PositionTracker:
 
     def check_all(self, assignment: Assignment) -> None:
         """Check the assigned partitions, and report an outage or a missing topic even if none is assigned."""
-        if self._admin.retention_check.is_due and self._job.dead_letter_topic is not None:
-            self._admin.check_dead_letter_retention(self._job.dead_letter_topic)
+        if self._admin.retention_check.is_due and self._options.dead_letter_topic is not None:
+            self._admin.check_dead_letter_retention(self._options.dead_letter_topic)
         began = monotonic()
         started = [each.key for each in assignment if each.history is not None]
         assigned = {topic for topic, _ in started}
@@ -195,7 +196,7 @@ class PositionTracker:
             if not StartResolver(self._job, key, history).check_same_log(self._reached[key]):
                 del self._reached[key]
                 raise RestartNeededError("the log has changed")
-            if self._job.needs_tombstones and check_tombstones(self._reached[key], history):
+            if self._options.needs_tombstones and check_tombstones(self._reached[key], history):
                 raise RestartNeededError("compaction has removed tombstones")  # the next assignment reports the loss
             if partition.waiting and check_continuity(
                 position_after(partition.waiting[-1], self._reached[key]), history

@@ -5,9 +5,9 @@ import logging
 from exactlog.eos.processing import failures
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import Output, RetryOutput
+from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.partition import PendingRecord
 from exactlog.eos.processing.run_state import RunState
-from exactlog.eos.processing.settings import ProcessorJob
 
 _logger = logging.getLogger("exactlog.eos")
 
@@ -17,12 +17,12 @@ def retry_later(job: ProcessorJob, assignment: Assignment, pending: PendingRecor
     if job.is_stopping:
         return True  # the shutdown may have caused the failure, so the next run gets the record
     described = failures.describe(pending.record)
-    is_outage = failures.is_outage(job, error)
+    is_outage = failures.is_outage(job.options, error)
     if not is_outage:
         retry = pending.partition.retry_of(pending)
         retry.failures += 1
         # In an outage, a retry topic gets every record. Retries in its partition would make it fall behind.
-        if retry.failures > job.retries or job.delays.step_of(pending.record.topic()):
+        if retry.failures > job.options.retries or job.options.delays.step_of(pending.record.topic()):
             return False
         _logger.warning("The handler failed on %s, and is called again: %r", described, error)
     assignment.schedule_retry(pending, f"a retry of {described}: {failures.reason_of(error)}", is_logged=is_outage)
@@ -31,10 +31,10 @@ def retry_later(job: ProcessorJob, assignment: Assignment, pending: PendingRecor
 
 def give_up(run: RunState, record: object, error: BaseException) -> list[Output]:
     """Return the retry or the dead letter that replaces a record's output. Raises `RecordFailedError`."""
-    letter = failures.failure_output(run.job, record, error)
+    letter = failures.failure_output(run.job.options, record, error)
     if run.sql is not None:
         run.sql.commit_letter(record, letter)
-    described, topic = failures.describe(run.job.delays.original(record)), letter[0][0]
+    described, topic = failures.describe(run.job.options.delays.original(record)), letter[0][0]
     if isinstance(letter, RetryOutput):
         _logger.warning("The handler failed on %s, which now waits in %s: %r", described, topic, error)
     else:

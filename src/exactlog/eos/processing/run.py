@@ -22,12 +22,13 @@ from exactlog.eos.processing.clients import ClientPair, raise_if_permanent
 from exactlog.eos.processing.event_loops import SubmitCoroutine
 from exactlog.eos.processing.histories import HistoryFetcher
 from exactlog.eos.processing.interruptions import RestartNeededError
+from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.list_calls import ListCaller
 from exactlog.eos.processing.loop import ProcessingLoop
 from exactlog.eos.processing.positions import PositionTracker
 from exactlog.eos.processing.refill.plan import DatabaseRefill
 from exactlog.eos.processing.run_state import RunState
-from exactlog.eos.processing.settings import NAME, ProcessorJob
+from exactlog.eos.processing.settings import NAME
 from exactlog.eos.processing.token_file import TokenFile
 
 _logger = logging.getLogger("exactlog.eos")
@@ -40,17 +41,17 @@ def run(job: ProcessorJob, submit: SubmitCoroutine, *, follow: bool) -> None:
     def wait(work: Coroutine[Any, Any, object]) -> object:
         return submit(work).result()
 
-    if isinstance(token_file := job.settings.producer.get("oauth_cb"), TokenFile):
+    if isinstance(token_file := job.options.settings.producer.get("oauth_cb"), TokenFile):
         token_file.load()
     with ExitStack() as stack:
-        admin = stack.enter_context(closing(TopicAdmin(job.settings.admin)))
+        admin = stack.enter_context(closing(TopicAdmin(job.options.settings.admin)))
         histories = stack.enter_context(closing(HistoryFetcher(job, admin)))
         refill = None
-        if job.database is None:
-            caller = (ListCaller if job.takes_lists else HandlerCaller)(job, wait)
+        if job.options.database is None:
+            caller = (ListCaller if job.options.takes_lists else HandlerCaller)(job, wait)
             state = RunState(job, PositionTracker(job, admin, histories, None), caller)
-            if job.concurrency > 1:
-                state.pool = stack.enter_context(closing(CallPool(caller, job.handle, submit)))
+            if job.options.concurrency > 1:
+                state.pool = stack.enter_context(closing(CallPool(caller, job.options.handle, submit)))
         else:
             from exactlog.eos.processing.sql.calls import SqlHandlerCaller  # noqa: PLC0415  imports the database drivers
 
@@ -102,16 +103,15 @@ def _prepare_topics(job: ProcessorJob, admin: TopicAdmin) -> None:
     Records may still wait in the topics of removed steps, so every run reads those too. It asks for one name after
     another, because a list of all topics is slow on a large cluster.
     """
-    if job.dead_letter_topic is not None:
-        admin.prepare_dead_letter_topic(job.dead_letter_topic)
-    delays = job.delays
+    if job.options.dead_letter_topic is not None:
+        admin.prepare_dead_letter_topic(job.options.dead_letter_topic)
+    delays = job.options.delays
     found = [delays.retry_topic(step + 1) for step in range(len(delays.steps_ms))]
     for topic in found:
         admin.prepare_retry_topic(topic)
     while NAME.fullmatch(topic := delays.retry_topic(len(found) + 1)) and admin.is_visible(topic):
         found.append(topic)
-    job.topics = [*(each for each in job.topics if each not in {*delays.retry_topics, *found}), *found]
-    delays.retry_topics = found
+    job.retry_topics = found
 
 
 def _new_clients(state: RunState, admin: TopicAdmin, *, is_first: bool) -> ClientPair | None:
@@ -153,10 +153,10 @@ class _NameClaim:
 
 
 def _check_can_restart(job: ProcessorJob, clients: ClientPair, error: KafkaError) -> None:
-    raise_if_permanent(error, f"group {job.group} cannot process {', '.join(job.topics)}")
-    if job.is_named:
+    raise_if_permanent(error, f"group {job.options.group} cannot process {', '.join(job.topics)}")
+    if job.options.is_named:
         clients.check_not_replaced(error)
 
 
 def _log_restart(job: ProcessorJob, reason: str) -> None:
-    _logger.warning("The processor restarts from the offsets of group %s: %s", job.group, reason)
+    _logger.warning("The processor restarts from the offsets of group %s: %s", job.options.group, reason)

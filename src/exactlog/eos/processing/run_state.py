@@ -8,9 +8,9 @@ from exactlog.eos.blocks import retry_pause_s
 from exactlog.eos.processing.backlog import InitialBacklog
 from exactlog.eos.processing.call_pool import CallPool
 from exactlog.eos.processing.calls import HandlerCaller
+from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.output_retention import OutputRetention
 from exactlog.eos.processing.positions import PositionTracker
-from exactlog.eos.processing.settings import ProcessorJob
 
 if TYPE_CHECKING:
     from exactlog.eos.processing.sql.calls import SqlHandlerCaller
@@ -37,8 +37,8 @@ class RunState:
     retention: OutputRetention = field(init=False)
 
     def __post_init__(self) -> None:
-        self.records_per_transaction = self.job.records_per_batch_max
-        self.retention = OutputRetention(self.job.settings.admin)
+        self.records_per_transaction = self.job.options.records_per_batch_max
+        self.retention = OutputRetention(self.job.options.settings.admin)
 
     def back_off(self) -> None:
         self.failures += 1

@@ -18,8 +18,9 @@ class SerialDispatcher:
     def __init__(self, run: RunState, assignment: Assignment) -> None:
         self._run = run
         self._job = run.job
+        self._options = run.job.options
         self._assignment = assignment
-        self._records_max = run.job.batch_records_max  # of the next batch
+        self._records_max = run.job.options.batch_records_max  # of the next batch
 
     def poll(self, _released: object) -> None:
         inbox.poll_batch(self._assignment, self._records_max)
@@ -29,7 +30,7 @@ class SerialDispatcher:
         """Handle records until the batch is full or old, so a commit is always due. Raises `RecordFailedError`."""
         assignment = self._assignment
         deadline = 0.0 if is_after_abort else monotonic() + BATCH_DURATION_S_MAX
-        find_ready = assignment.ready_by_partition if self._job.takes_lists else assignment.ready
+        find_ready = assignment.ready_by_partition if self._options.takes_lists else assignment.ready
         offered_max = self._records_max
         total = assignment.handled_count()
         try:
@@ -43,7 +44,7 @@ class SerialDispatcher:
                 if error is not None:
                     self._handle_failure(ready[count], error)
                     total += ready[count].outputs is not None  # it has become a letter
-                    offered_max = self._job.batch_records_max  # each failure costs a pass over the offered records
+                    offered_max = self._options.batch_records_max  # each failure costs a pass over the offered records
                 if error is None or monotonic() >= deadline:
                     break
         except DatabaseOutageError as outage:
@@ -51,7 +52,7 @@ class SerialDispatcher:
                 if partition.unhandled and not partition.is_held:
                     inbox.hold_for_retry(assignment, partition.unhandled[0], str(outage))
         # Each step passes over the polled records, so the next batch polls only about as many as it can handle.
-        self._records_max = min(max(2 * total, self._job.batch_records_max), self._job.records_per_batch_max)
+        self._records_max = min(max(2 * total, self._options.batch_records_max), self._options.records_per_batch_max)
         return True
 
     def wait_for_calls(self, _partitions: object, _meanwhile: object) -> None:

@@ -1,29 +1,16 @@
 """Derives the settings of a processor's clients from the user's, and rejects unsafe ones."""
 
 import re
-from collections.abc import Callable, Coroutine, Mapping, Sequence
-from dataclasses import dataclass, field
-from time import sleep
-from typing import Any, Final, NamedTuple, TypeAlias
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
 from exactlog.client.adapters import ClientUrlError, broker_addresses
 from exactlog.core.model.errors import ConfigError
-from exactlog.eos.processing.batch import ProcessorTransaction
-from exactlog.eos.processing.certificates import CertificateWatch
-from exactlog.eos.processing.delays.rules import Delays
-from exactlog.eos.processing.list_limits import ListLimits
-from exactlog.eos.processing.metrics import ProcessorMetrics
-from exactlog.eos.processing.status import WaitReasons
 from exactlog.eos.processing.token_file import with_token_file
 from exactlog.keepalive import silence_s_max
 
-RunCoroutine: TypeAlias = Callable[[Coroutine[Any, Any, Any]], Any]
-"""Runs a coroutine on the handlers' event loop, and returns its result."""
-
 NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")  # Kafka's rule for topics and static members
-_LISTS_PER_BATCH: Final = 10
-_PAUSE_STEP_S: Final = 0.1
 _TRUE: Final = ("true", "t", "1")
 _FALSE: Final = ("false", "f", "0")
 _EARLIEST: Final = ("earliest", "smallest", "beginning")
@@ -78,52 +65,6 @@ class ClientSettings(NamedTuple):
     producer: dict[str, Any]
     consumer: dict[str, Any]
     admin: dict[str, Any]
-
-
-@dataclass(kw_only=True)
-class ProcessorJob:
-    """A processor's checked arguments, and the state of its run. Signal handlers set the stop flag without a lock."""
-
-    settings: ClientSettings
-    group: str
-    topics: Sequence[str]
-    """The subscriptions. A run adds the group's retry topics."""
-    handle: Callable[[Any, ProcessorTransaction], object]
-    is_named: bool
-    dead_letter_topic: str | None
-    retries: int
-    delays: Delays
-    batch_records_max: int
-    wait_on: tuple[type[BaseException], ...]
-    database: object
-    concurrency: int
-    connect_timeout_s: float | None
-    waits: WaitReasons
-    takes_lists: bool = False
-    is_traced: bool = False
-    needs_tombstones: bool = True
-    accepts_loss: bool = False
-    may_refill: bool = False
-    discards_output: bool = False
-    is_stopping: bool = False
-    running_calls: dict[object, tuple[Any, float, object]] = field(default_factory=dict)
-    """Each running call's record, start time, and coroutine or thread id. Another thread copies it before reading."""
-
-    def __post_init__(self) -> None:
-        self.certificates = CertificateWatch(self.settings.producer, self.waits)
-        self.metrics = ProcessorMetrics(self.group, self.waits)
-        self.list_limits = ListLimits(self.batch_records_max)
-
-    @property
-    def records_per_batch_max(self) -> int:
-        """A list takes less time than its commit, so a batch handler's batch may have several full ones."""
-        return self.batch_records_max * (_LISTS_PER_BATCH if self.takes_lists else 1)
-
-    def pause(self, seconds: float) -> None:
-        """Sleep, but only until a stop."""
-        for _ in range(round(seconds / _PAUSE_STEP_S)):
-            if not self.is_stopping:
-                sleep(_PAUSE_STEP_S)
 
 
 def selects(subscription: str, topic: str) -> bool:

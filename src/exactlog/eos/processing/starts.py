@@ -26,8 +26,8 @@ from exactlog.core.log.positions import (
 from exactlog.core.model.errors import DataLossError, ExactlogError, LogChangedError
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.interruptions import RestartNeededError
+from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.processor_format import GroupOffset, Progress, Unsent, print_group_offset
-from exactlog.eos.processing.settings import ProcessorJob
 from exactlog.eos.processing.sql.gaps import RowGap, gap_between
 
 _logger = logging.getLogger("exactlog.eos")
@@ -38,6 +38,7 @@ class StartResolver:
 
     def __init__(self, job: ProcessorJob, partition: PartitionKey, history: PartitionHistory) -> None:
         self._job = job
+        self._options = job.options
         self._topic, self._index = partition
         self._name = f"{self._topic}-{self._index}"
         self._history = history
@@ -112,12 +113,12 @@ class StartResolver:
         if position is None:
             _logger.info(
                 "Group %s has no offset in %s, and starts at its oldest record, offset %d.",
-                *(self._job.group, self._name, history.start_offset),
+                *(self._options.group, self._name, history.start_offset),
             )
             return history.begin(history.start_offset)
         if position == ReadPosition(history.start_offset):  # a reset to the start reads all that a new group would
             return history.begin(history.start_offset)
-        if (change := check_position(position, history, needs_tombstones=self._job.needs_tombstones)) is not None:
+        if (change := check_position(position, history, needs_tombstones=self._options.needs_tombstones)) is not None:
             self._report_change(change)
             return change.resume
         return history.advance(position, max(position.offset, history.start_offset))
@@ -136,8 +137,8 @@ class StartResolver:
                 DataLossError,
             )
             return
-        if self._job.database is None:
-            target = f"{shlex.quote(self._job.group)} {self._topic}:{self._index}"
+        if self._options.database is None:
+            target = f"{shlex.quote(self._options.group)} {self._topic}:{self._index}"
             hint += f", or run `exactlog group reset-offsets {target} --to start`"
         self._report(change.reason, f"{hint}.", DataLossError)
 
@@ -172,5 +173,5 @@ def report_loss(
     """Raise the error, or log the reason if the run accepts losses."""
     name = f"{partition[0]}-{partition[1]}"
     if not job.accepts_loss:
-        raise error(f"group {job.group} cannot continue in {name}: {reason}", hint=hint)
-    _logger.warning("Group %s accepts a loss in %s: %s.", job.group, name, reason)
+        raise error(f"group {job.options.group} cannot continue in {name}: {reason}", hint=hint)
+    _logger.warning("Group %s accepts a loss in %s: %s.", job.options.group, name, reason)

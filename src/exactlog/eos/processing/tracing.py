@@ -12,7 +12,7 @@ from opentelemetry import context, propagate, trace
 from exactlog import __version__
 from exactlog.eos.processing.batch import Output, RecordList, headers_of
 from exactlog.eos.processing.failures import describe
-from exactlog.eos.processing.settings import ProcessorJob
+from exactlog.eos.processing.job import ProcessorJob
 
 # ruff: noqa: ANN401  a Message and its headers
 
@@ -35,7 +35,7 @@ class CallTracer:
             "messaging.system": "kafka",
             "messaging.operation.name": operation,
             "messaging.operation.type": "process",
-            "messaging.consumer.group.name": self._job.group,
+            "messaging.consumer.group.name": self._job.options.group,
             "messaging.destination.name": record.topic(),
             "messaging.destination.partition.id": str(record.partition()),
             "messaging.kafka.offset": record.offset(),

@@ -26,8 +26,9 @@ from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.failures import describe
 from exactlog.eos.processing.interruptions import RestartNeededError
+from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.partition import PartitionState, PendingRecord
-from exactlog.eos.processing.settings import ProcessorJob, selects
+from exactlog.eos.processing.settings import selects
 from exactlog.eos.processing.status import LOG_INTERVAL_S, Overdue
 
 _logger = logging.getLogger("exactlog.eos")
@@ -44,7 +45,7 @@ class DelayGate:
 
     def __init__(self, job: ProcessorJob, admin: TopicAdmin, assignment: Assignment) -> None:
         self._job = job
-        self._delays = job.delays
+        self._delays = job.options.delays
         self._admin = admin
         self._assignment = assignment
         self._passed_ms = -inf  # the group has handled all input that had arrived by then
@@ -117,7 +118,7 @@ class DelayGate:
         if not self._stages:
             self._barrier_ms, self._began_at = delays.now_ms(), monotonic()
             undelayed = [each for each in self._job.topics if delays.delay_ms(each) is None]
-            self._stages = [undelayed, *([each] for each in delays.retry_topics)]
+            self._stages = [undelayed, *([each] for each in self._job.retry_topics)]
         while self._stages:
             if self._ends is None:
                 self._ends = self._sample_ends(self._stages[0])
@@ -138,7 +139,9 @@ class DelayGate:
         return {each: end for each, end in self._admin.high_watermarks(topics).items() if end}
 
     def _has_group_reached(self, ends: dict[PartitionKey, int]) -> bool:
-        offsets = {(each.topic, each.partition): each.offset for each in self._admin.group_offsets(self._job.group)}
+        offsets = {
+            (each.topic, each.partition): each.offset for each in self._admin.group_offsets(self._job.options.group)
+        }
         for (topic, index), end in ends.items():
             if (offset := max(offsets.get((topic, index), 0), 0)) < end:
                 self._obstacle = f"the group to reach offset {end} of {topic}-{index} (it is at {offset})"
@@ -176,4 +179,4 @@ class DelayGate:
         waits.overdue = overdue
         if waits.overdue_s() and monotonic() >= self._log_at:
             self._log_at = monotonic() + LOG_INTERVAL_S
-            _logger.warning("The processor of group %s waits for %s", self._job.group, overdue.reason)
+            _logger.warning("The processor of group %s waits for %s", self._job.options.group, overdue.reason)

@@ -23,7 +23,6 @@ class Delays:
     Attributes:
         topics_ms: the delay of each topic in `delays_s`.
         steps_ms: the delay of each step in `retry_delays_s`.
-        retry_topics: the group's retry topics in order, as of the run's start. They include those of removed steps.
     """
 
     def __init__(
@@ -31,7 +30,6 @@ class Delays:
     ) -> None:
         self.topics_ms = {topic: ceil(seconds * 1000) for topic, seconds in delays_s.items()}
         self.steps_ms = [ceil(seconds * 1000) for seconds in steps_s]
-        self.retry_topics: list[str] = []
         self._group = str(group)
         self._clock = clock
 

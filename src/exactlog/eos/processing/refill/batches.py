@@ -16,10 +16,10 @@ from exactlog.core.model.errors import DataLossError
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing import failures, inbox
 from exactlog.eos.processing.batch import BATCH_DURATION_S_MAX, Handled, partition_of
+from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.partition import PendingRecord
 from exactlog.eos.processing.refill.letters import DeadLetterIndex
 from exactlog.eos.processing.refill.reader import RangeReader
-from exactlog.eos.processing.settings import ProcessorJob
 from exactlog.eos.processing.starts import report_loss
 
 if TYPE_CHECKING:
@@ -87,7 +87,7 @@ class RefillDispatcher:
         job = self._job
         record = pending.record
         partition = pending.partition.key
-        self._failures[partition] += not failures.is_outage(job, error)
+        self._failures[partition] += not failures.is_outage(job.options, error)
         if self._failures[partition] <= self._reader.retries or self._reader.unfinished - self._failures.keys():
             reason = f"a retry of {failures.describe(record)}: {failures.reason_of(error)}"
             self._retry_reasons[partition] = reason

@@ -20,7 +20,7 @@ from exactlog.core.group.share.dead_letter_format import decode_dead_letter
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.batch import headers_of, partition_of
-from exactlog.eos.processing.settings import ProcessorJob
+from exactlog.eos.processing.job import ProcessorJob
 
 # ruff: noqa: ANN401  a Message's accessors are typed as optional
 
@@ -38,8 +38,9 @@ class DeadLetterIndex:
     def __init__(
         self, job: ProcessorJob, ranges: Mapping[PartitionKey, range], intact_from: Mapping[PartitionKey, int]
     ) -> None:
-        self._group = job.group
-        self._delays = job.delays
+        self._group = job.options.group
+        self._delays = job.options.delays
+        self._has_retry_topics = bool(job.retry_topics)
         self._ranges = ranges
         self._intact_from = intact_from
         self._last_steps: dict[tuple[PartitionKey, int, int], float] = {}  # by the original
@@ -62,7 +63,7 @@ class DeadLetterIndex:
         if group != self._group:
             return
         step = self._step_of(message.topic())
-        if is_intact and (step == 1 or not delays.retry_topics):
+        if is_intact and (step == 1 or not self._has_retry_topics):
             self._first_offsets.setdefault((partition, source), offset)
         key = source, offset, _content_hash(message)
         is_refilled_retry = original is not message and message.offset() in self._ranges.get(partition, ())

@@ -32,11 +32,11 @@ from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.histories import HistoryFetcher
 from exactlog.eos.processing.interruptions import DatabaseOutageError, PositionsChangedError, RestartNeededError
+from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.processor_format import GroupOffset, Progress
 from exactlog.eos.processing.refill.batches import ACCEPT_LOSS, RefillDispatcher
 from exactlog.eos.processing.refill.letters import DeadLetterIndex
 from exactlog.eos.processing.refill.reader import RangeReader
-from exactlog.eos.processing.settings import ProcessorJob
 from exactlog.eos.processing.sql import database_check
 from exactlog.eos.processing.sql.gaps import RowGap, gaps_between, group_offsets, is_input
 from exactlog.eos.processing.starts import report_loss
@@ -85,7 +85,7 @@ class DatabaseRefill:
         groups = group_offsets(job, self._admin, cluster_id)
         if not (known := self._progress.read_all()):
             raise LogChangedError(
-                f"group {job.group} cannot refill {label}, because it has no position of the group",
+                f"group {job.options.group} cannot refill {label}, because it has no position of the group",
                 hint="Check that it is the right database, and restore a backup with its table exactlog_projections. "
                 "A new group starts without refill=True.",
             )
@@ -118,15 +118,15 @@ class DatabaseRefill:
                     "Group %s has committed more records of %s-%d during the refill, and %s did not get their rows. "
                     "Unless that database has just gone back, a member of the group writes to another database, as a "
                     "second environment does. Stop the workers of the copy, and give each environment its own group.",
-                    *(self._job.group, *partition, self._progress.label),
+                    *(self._job.options.group, *partition, self._progress.label),
                 )
                 return
 
     def _warn_of_changed_topics(
         self, gaps: Mapping[PartitionKey, RowGap], in_database: set[str], in_group: set[str]
     ) -> None:
-        group, label = self._job.group, self._progress.label
-        retry_topics = set(self._job.delays.retry_topics)  # the group has read these from their start
+        group, label = self._job.options.group, self._progress.label
+        retry_topics = set(self._job.retry_topics)  # the group has read these from their start
         for topic in sorted({topic for (topic, _), gap in gaps.items() if gap.end.offset} - in_database - retry_topics):
             _logger.warning(
                 "Group %s refills topic %s from offset 0, because %s has no position in it. If the group joined that "
@@ -172,7 +172,10 @@ class DatabaseRefill:
         sent = {each: min(stored[each].sent, start.offset) if each in stored else 0 for each, start in starts.items()}
         self._progress.save({each: Progress(start, sent[each], []) for each, start in starts.items()})
         _logger.info(
-            "Group %s refills %s with %d offsets.", job.group, self._progress.label, sum(map(len, ranges.values()))
+            "Group %s refills %s with %d offsets.",
+            job.options.group,
+            self._progress.label,
+            sum(map(len, ranges.values())),
         )
         with closing(RangeReader(job, ranges, letters.time_ms)) as reader:
             batches = RefillDispatcher(job, self._sql, reader, letters)
@@ -189,7 +192,7 @@ class DatabaseRefill:
                 if ends := {each: gaps[each].end for each in reader.take_finished()}:
                     self._progress.save({each: Progress(end, end.offset, []) for each, end in ends.items()})
             if not reader.unfinished:
-                _logger.info("Group %s has refilled %s.", job.group, self._progress.label)
+                _logger.info("Group %s has refilled %s.", job.options.group, self._progress.label)
 
     def _start_of(self, partition: PartitionKey, gap: RowGap, history: PartitionHistory) -> ReadPosition:
         """Return the position from which to refill. An accepted loss moves it, at most to the end of the gap."""
@@ -227,7 +230,7 @@ class DatabaseRefill:
     def _read_letters(self, ranges: Mapping[PartitionKey, range]) -> DeadLetterIndex:
         """Read up to the high watermarks, which follow every letter that was committed with the group's offsets."""
         job = self._job
-        if not any(ranges.values()) or not (topics := [*job.delays.retry_topics, *self._letter_topics(ranges)]):
+        if not any(ranges.values()) or not (topics := [*job.retry_topics, *self._letter_topics(ranges)]):
             return DeadLetterIndex(job, ranges, {})
         histories = self._fetch(
             [(topic, each.id) for topic in topics for each in self._admin.describe(topic).partitions]
@@ -236,7 +239,7 @@ class DatabaseRefill:
         letters = DeadLetterIndex(job, ranges, trimmed)
         for topic in topics:
             whole = {each: range(at.start_offset, at.end_offset) for each, at in histories.items() if each[0] == topic}
-            with closing(RangeReader(job, whole, job.delays.due_ms)) as reader:
+            with closing(RangeReader(job, whole, job.options.delays.due_ms)) as reader:
                 while any(whole.values()) and reader.unfinished and not job.is_stopping:
                     reader.poll()
                     for pending in reader.assignment.ready():
@@ -248,13 +251,13 @@ class DatabaseRefill:
     def _letter_topics(self, ranges: Mapping[PartitionKey, range]) -> set[str]:
         """Return today's dead-letter topic and that of the backup's time, unless that one was deleted."""
         job, earlier = self._job, self._progress.letter_topic
-        topics = set() if job.dead_letter_topic is None else {job.dead_letter_topic}
+        topics = set() if job.options.dead_letter_topic is None else {job.options.dead_letter_topic}
         if earlier is None or earlier.name is None:
             for topic in topics:
                 _logger.warning(
                     "The refill of group %s cannot know whether %s was deleted since the backup, which names no "
                     "dead-letter topic. If it was, the records that had failed get rows too, and a redriven one twice.",
-                    *(job.group, topic),
+                    *(job.options.group, topic),
                 )
         elif self._exists(earlier.name, earlier.topic_id):
             topics.add(earlier.name)

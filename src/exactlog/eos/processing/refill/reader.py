@@ -21,8 +21,8 @@ from exactlog.eos.processing import inbox
 from exactlog.eos.processing.assignment import Assignment
 from exactlog.eos.processing.batch import BATCH_BYTES_MAX, memory_bytes, partition_of, records_of
 from exactlog.eos.processing.clients import POLL_S, new_consumer
+from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.partition import PartitionState, PendingRecord
-from exactlog.eos.processing.settings import ProcessorJob
 
 _WAITING_BYTES_MAX: Final = 64 * 2**20
 _FETCH_WAIT_MS: Final = 20
@@ -44,13 +44,13 @@ class RangeReader:
         self._ranges = ranges
         self._time_ms = time_ms
         self._certificates = job.certificates
-        settings = job.certificates.watching(job.settings.consumer) | {"fetch.wait.max.ms": _FETCH_WAIT_MS}
+        settings = job.certificates.watching(job.options.settings.consumer) | {"fetch.wait.max.ms": _FETCH_WAIT_MS}
         self._consumer = new_consumer(job, {k: v for k, v in settings.items() if k != "group.instance.id"})
         self._consumer.assign([TopicPartition(*each, offsets.start) for each, offsets in ranges.items() if offsets])
         self._fully_read = {each for each, offsets in ranges.items() if not offsets}
         self.unfinished = set(ranges)
-        self._records_max = job.batch_records_max
-        self.retries = job.retries + len(job.delays.steps_ms)
+        self._records_max = job.options.batch_records_max
+        self.retries = job.options.retries + len(job.options.delays.steps_ms)
         self._share_bytes = _WAITING_BYTES_MAX // max(len(ranges), 1)
         self._waiting_bytes = dict.fromkeys(ranges, 0)
         self.assignment = Assignment(self._consumer, job.waits, self._handle_event)

@@ -27,10 +27,11 @@ from exactlog.concurrency.held_tasks import start_task
 from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.batch import Output, partition_of
 from exactlog.eos.processing.calls import CallResults, HandlerCaller
+from exactlog.eos.processing.event_loops import RunCoroutine
 from exactlog.eos.processing.failures import LETTER_HINT, is_outage, record_failed
 from exactlog.eos.processing.interruptions import DatabaseOutageError, LookupInterruptedError, OutputRejectedError
+from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.list_calls import ListCaller
-from exactlog.eos.processing.settings import ProcessorJob, RunCoroutine
 from exactlog.eos.processing.sql.output_checks import OutputValidator
 from exactlog.eos.processing.sql.progress import SqlProgress
 from exactlog.sql.errors import RejectedError, SerializationError
@@ -50,14 +51,15 @@ class SqlHandlerCaller:
     """Replaces `HandlerCaller` for a processor with a database. No transaction stays open between its methods."""
 
     def __init__(self, job: ProcessorJob, admin: TopicAdmin, wait: RunCoroutine) -> None:
-        self._database = database_at(job.database)
-        self._database.guard.assign_to_worker(f"Group {job.group}", _logger)
+        self._database = database_at(job.options.database)
+        self._database.guard.assign_to_worker(f"Group {job.options.group}", _logger)
         self._job = job
-        self._records_max = job.records_per_batch_max
+        self._options = job.options
+        self._records_max = job.options.records_per_batch_max
         enter: Callable[[Callable[[], Any]], Any] = call
         blocking: Callable[[Callable[[], Any]], Any] = call
         finish = wait
-        if is_async_engine(job.database):
+        if is_async_engine(job.options.database):
             from sqlalchemy.util import await_only, greenlet_spawn  # noqa: PLC0415  optional dependency
 
             # The same blocking code runs in a greenlet on the event loop, and suspends it for each statement.
@@ -65,14 +67,16 @@ class SqlHandlerCaller:
             blocking = lambda work: await_only(asyncio.to_thread(work))  # noqa: E731
             finish = lambda work: await_only(start_task(work))  # noqa: E731  each call gets its own context
         self.progress = SqlProgress(self._database, job, enter)
-        self._tables = TemporaryTables(self._database, checks_each_call=job.takes_lists)
+        self._tables = TemporaryTables(self._database, checks_each_call=job.options.takes_lists)
         self._calls = (
             ListCaller(job, finish, self._undo_list, self._tables.needs_commit)
-            if job.takes_lists
+            if job.options.takes_lists
             else HandlerCaller(job, finish, self._tables.needs_commit)
         )
         self.late_sends = self._calls.late_sends
-        self._checks = OutputValidator(job, admin, blocking)
+        self._checks = OutputValidator(
+            job.options.settings.producer, admin, now_ms=job.options.delays.now_ms, blocking=blocking
+        )
         self._attempted = CallResults([])
         self._released: list[Output] | None = None  # identifies the last record whose savepoint may be released
 
@@ -91,7 +95,7 @@ class SqlHandlerCaller:
         again = self.handle(records[:count], seconds) if count else CallResults([])
         if again.record_count < count:
             return again
-        if self._job.takes_lists and not is_outage(self._job, cause):
+        if self._options.takes_lists and not is_outage(self._options, cause):
             self._job.list_limits.halve(records[count : count + failed_count], cause)
             if failed_count > 1:
                 return again
@@ -104,7 +108,7 @@ class SqlHandlerCaller:
         except OutputRejectedError as error:
             raise record_failed(record, error, LETTER_HINT) from error
         self.progress.save(self.progress.after([(record, letter)]))
-        self._job.metrics.count_batch(self._job.delays.age_s(record), 1, [letter])
+        self._job.metrics.count_batch(self._options.delays.age_s(record), 1, [letter])
 
     def _outlast_conflicts(self, records: Sequence[Any], seconds: float) -> CallResults:
         """Commit the first records. Halve them after a conflict, because a shorter transaction meets fewer writers."""
@@ -114,7 +118,9 @@ class SqlHandlerCaller:
             try:
                 outcome = self.progress.run(partial(self._commit, records[: self._records_max], seconds))
             except SharedTableError:
-                _logger.info("Group %s repeats a batch, because a call has created a temporary table.", self._job.group)
+                _logger.info(
+                    "Group %s repeats a batch, because a call has created a temporary table.", self._options.group
+                )
             except DatabaseOutageError as outage:
                 if not isinstance(outage.__cause__, SerializationError):
                     raise
@@ -122,12 +128,12 @@ class SqlHandlerCaller:
                 repeats += 1
                 if repeats > REPEATS_MAX or self._job.is_stopping:
                     raise
-                _logger.info("Group %s repeats a batch at half its size: %s", self._job.group, outage)
+                _logger.info("Group %s repeats a batch at half its size: %s", self._options.group, outage)
             else:
-                self._records_max = min(2 * self._records_max, self._job.records_per_batch_max)
+                self._records_max = min(2 * self._records_max, self._options.records_per_batch_max)
                 if outcome.handled:
                     outputs = [each for _, each in outcome.handled]
-                    age_s = self._job.delays.age_s(records[0])
+                    age_s = self._options.delays.age_s(records[0])
                     self._job.metrics.count_batch(
                         age_s, outcome.record_count, outputs, is_refill=self._job.discards_output
                     )

@@ -19,8 +19,8 @@ from confluent_kafka import KafkaException
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.interruptions import DatabaseOutageError, RestartNeededError
+from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.processor_format import GroupOffset, LetterTopic, Progress
-from exactlog.eos.processing.settings import ProcessorJob
 from exactlog.eos.processing.sql.gaps import RowGap, gaps_between, group_offsets, is_input
 from exactlog.eos.processing.starts import report_gap
 
@@ -37,6 +37,7 @@ class DatabaseCheck:
 
     def __init__(self, job: ProcessorJob, admin: TopicAdmin, sql: "SqlProgress") -> None:
         self._job = job
+        self._options = job.options
         self._admin = admin
         self._sql = sql
         self._checked_outage_count = 0
@@ -59,7 +60,7 @@ class DatabaseCheck:
         try:
             groups = group_offsets(self._job, self._admin, cluster_id)
         except (KafkaException, RestartNeededError) as error:
-            _logger.warning("Group %s postpones the check of %s: %s", self._job.group, self._sql.label, error)
+            _logger.warning("Group %s postpones the check of %s: %s", self._options.group, self._sql.label, error)
             self._checked_at = monotonic()
             return
         self._compare(groups, self._read_after_idling())
@@ -70,7 +71,7 @@ class DatabaseCheck:
 
         Call this only after a check. While rows are missing, their refill still needs the earlier value.
         """
-        name = self._job.dead_letter_topic
+        name = self._options.dead_letter_topic
         try:
             current = LetterTopic(name, None if name is None else self._admin.topic_id(name))
         except KafkaException as error:  # the next check tries again
@@ -106,5 +107,5 @@ class DatabaseCheck:
             "Group %s has committed records of topic %s whose rows %s lacks. A refill leaves them out, because the "
             "topic is not in topics=. To write them, add it and call run(refill=True), which also handles its newer "
             "records.",
-            *(self._job.group, topic, self._sql.label),
+            *(self._options.group, topic, self._sql.label),
         )

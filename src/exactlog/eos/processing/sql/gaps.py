@@ -6,8 +6,9 @@ from typing import NamedTuple
 from exactlog.core.log.positions import ReadPosition
 from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.admin import TopicAdmin
+from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.processor_format import GroupOffset, Progress, print_group_offset
-from exactlog.eos.processing.settings import ProcessorJob, selects
+from exactlog.eos.processing.settings import selects
 from exactlog.eos.processing.stable_offsets import decode_offsets
 
 
@@ -38,7 +39,7 @@ def gaps_between(
 
 def group_offsets(job: ProcessorJob, admin: TopicAdmin, cluster_id: str) -> dict[PartitionKey, GroupOffset]:
     """Return the offsets in all of the group's topics. They are not stable, so no other worker can delay this."""
-    return decode_offsets(admin.group_offsets(job.group), cluster_id=cluster_id)
+    return decode_offsets(admin.group_offsets(job.options.group), cluster_id=cluster_id)
 
 
 def is_input(job: ProcessorJob, topic: str) -> bool:

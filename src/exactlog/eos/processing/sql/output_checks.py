@@ -1,6 +1,6 @@
 """Rejects output that the client or the broker would reject, while the record's rows can still be rolled back."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from operator import index
 from time import monotonic
@@ -14,7 +14,7 @@ from exactlog.eos.processing.admin import TopicAdmin
 from exactlog.eos.processing.batch import ANY_PARTITION, Data, Output
 from exactlog.eos.processing.clients import raise_if_unwritable
 from exactlog.eos.processing.interruptions import LookupInterruptedError, OutputRejectedError
-from exactlog.eos.processing.settings import NAME, ProcessorJob
+from exactlog.eos.processing.settings import NAME
 
 _RULES_AGE_S_MAX: Final = 60.0
 _UNLIMITED: Final = 2**63 - 1
@@ -37,12 +37,21 @@ class _TopicLimits(NamedTuple):
 
 
 class OutputValidator:
-    """Checks output against its topic's settings. `blocking` calls a function that waits for the broker."""
+    """Checks output against its topic's settings, and against `producer`, the settings of the client that sends it.
 
-    def __init__(self, job: ProcessorJob, admin: TopicAdmin, blocking: Callable[[Callable[[], Any]], Any]) -> None:
-        producer = job.settings.producer
+    `blocking` calls a function that waits for the broker.
+    """
+
+    def __init__(
+        self,
+        producer: Mapping[str, Any],
+        admin: TopicAdmin,
+        *,
+        now_ms: Callable[[], int],
+        blocking: Callable[[Callable[[], Any]], Any],
+    ) -> None:
         self._admin = admin
-        self._now_ms = job.delays.now_ms
+        self._now_ms = now_ms
         self._blocking = blocking
         self._client_bytes_max = int(producer["message.max.bytes"]) - _CLIENT_FRAMING_BYTES
         self._codec = _CODECS.get(str(producer.get("compression.type", producer.get("compression.codec"))).lower())

@@ -31,6 +31,7 @@ from exactlog.eos.consumer_state import PartitionKey
 from exactlog.eos.processing.batch import Handled, StoredRecord, last_records, position_after
 from exactlog.eos.processing.clients import POLL_S
 from exactlog.eos.processing.interruptions import DatabaseOutageError, PositionsChangedError
+from exactlog.eos.processing.job import ProcessorJob
 from exactlog.eos.processing.processor_format import (
     LetterTopic,
     Progress,
@@ -39,7 +40,6 @@ from exactlog.eos.processing.processor_format import (
     encode_letter_topic,
     encode_progress,
 )
-from exactlog.eos.processing.settings import ProcessorJob
 from exactlog.sql.database import Database
 from exactlog.sql.errors import LockTimeoutError, SerializationError
 from exactlog.sql.failures import translating_errors
@@ -69,8 +69,8 @@ class SqlProgress:
         self.letter_topic: LetterTopic | None = None
         self._database = database
         self._job = job
-        self._group = job.group
-        self._name = _PREFIX + job.group
+        self._group = job.options.group
+        self._name = _PREFIX + job.options.group
         self._table = StateTable(database, table=TABLE, name=self._name)
         self._enter = enter
         self._rows: dict[PartitionKey, str | None] = {}

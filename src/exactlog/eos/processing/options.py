@@ -1,0 +1,40 @@
+"""The checked arguments of a `Processor`."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from exactlog.eos.processing.batch import ProcessorTransaction
+from exactlog.eos.processing.delays.rules import Delays
+from exactlog.eos.processing.settings import ClientSettings
+
+_LISTS_PER_BATCH: Final = 10
+
+
+@dataclass(frozen=True, kw_only=True)
+class ProcessorOptions:
+    """The values that are the same in every run. `Processor` describes each of them."""
+
+    settings: ClientSettings
+    group: str
+    topics: tuple[str, ...]
+    """The names and patterns that the user has passed. `ProcessorJob.topics` also has the retry topics."""
+    handle: Callable[[Any, ProcessorTransaction], object]
+    """It takes a record, or a list of them if `takes_lists` is true."""
+    takes_lists: bool
+    is_named: bool
+    dead_letter_topic: str | None
+    retries: int
+    delays: Delays
+    batch_records_max: int
+    wait_on: tuple[type[BaseException], ...]
+    database: object
+    concurrency: int
+    connect_timeout_s: float | None
+    is_traced: bool
+    needs_tombstones: bool
+
+    @property
+    def records_per_batch_max(self) -> int:
+        """A list takes less time than its commit, so a batch handler's batch may have several full ones."""
+        return self.batch_records_max * (_LISTS_PER_BATCH if self.takes_lists else 1)
